@@ -64,7 +64,7 @@ pub(crate) enum EffectError {
     Id { target_type: &'static str },
     #[error("the name of a timer must have 1 to {MAX_TIMER_NAME_BYTES} bytes")]
     TimerName,
-    #[error("`erase` sets a timer, which could never fire")]
+    #[error("`erase` sets a timer, but the timers of an erased aggregate never fire; remove it")]
     TimerAfterErasure,
     #[error("the cron timer `{expression}` is invalid: {source}")]
     Cron {
@@ -357,7 +357,9 @@ fn checked<A: Aggregate>(command: JsonCommand, fill: Fill) -> Result<Reply, Effe
     if reply.fill != Fill::Nothing {
         let shown = |value| parse::<A>(&reply.filled(value)).map(|parsed| format!("{parsed:?}"));
         if shown("a")? == shown("b")? {
-            return Err(unreadable::<A>("it lacks the field for the outcome"));
+            return Err(unreadable::<A>(
+                "the reply lacks the field that should receive the outcome",
+            ));
         }
     }
     Ok(reply)

@@ -266,7 +266,7 @@ impl<E> EventType<E> {
 pub struct EventSchema<E> {
     /// In the order of the enum.
     types: Vec<EventType<E>>,
-    /// Every type is in its first version.
+    /// Whether every event type is still at version 1.
     has_no_upcasters: bool,
     problem: Option<UpcasterError>,
     accepted: Vec<(&'static str, &'static str)>,
@@ -457,7 +457,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         self.decode(stored).map_err(|error| {
             let is_too_new = match &error {
                 CodecError::SchemaVersion { .. } | CodecError::EventType { .. } => true,
-                // Too new if the translation rejected its tag or version.
+                // If the translation does not know the event's tag or version, a newer binary wrote it.
                 CodecError::Decode(DecodeError::OtherString(_)) => self.identify(stored).is_none(),
                 _ => false,
             };

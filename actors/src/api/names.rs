@@ -49,7 +49,7 @@ impl StreamName {
     /// of that shard.
     ///
     /// # Errors
-    /// [`InvalidId`] when the prefix gives no valid id, or there is no such shard.
+    /// [`InvalidId`] when the prefix does not form a valid id, or there is no such shard.
     #[doc(hidden)]
     pub fn in_shard(
         aggregate_type: &str,

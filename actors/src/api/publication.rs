@@ -187,7 +187,8 @@ pub(crate) struct Mapped<E> {
 
 /// The mapping of one aggregate type.
 pub(crate) trait Mapping<E>: Send + Sync {
-    /// The state before `record`, if the mapping needs one: `cached` if that fits, else from the journal.
+    /// Returns the state before `record`, if the mapping needs one. Uses `cached` if it is that state, and otherwise
+    /// loads it from the journal.
     fn state_before<'a>(
         &'a self,
         journal: &'a dyn Journal,

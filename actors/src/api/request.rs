@@ -282,28 +282,28 @@ impl Failure {
         self.kind == FailureKind::NotReady && self.pointer.is_some()
     }
 
-    /// The refusal of a sealed shard.
+    /// The failure with which a sealed shard refuses a request.
     #[doc(hidden)]
     #[must_use]
     pub fn sealed() -> Self {
         Self::new(FailureKind::NotReady, SEALED_DETAIL)
     }
 
-    /// Whether it is [`Self::sealed`].
+    /// Whether this failure was created by [`Self::sealed`].
     #[doc(hidden)]
     #[must_use]
     pub fn is_sealed(&self) -> bool {
         self.kind == FailureKind::NotReady && self.detail == SEALED_DETAIL
     }
 
-    /// The refusal of a standby's shard.
+    /// The failure with which a standby's shard refuses a request.
     #[doc(hidden)]
     #[must_use]
     pub fn standby() -> Self {
         Self::new(FailureKind::NotReady, STANDBY_DETAIL)
     }
 
-    /// Whether it is [`Self::standby`].
+    /// Whether this failure was created by [`Self::standby`].
     #[doc(hidden)]
     #[must_use]
     pub fn is_standby(&self) -> bool {
@@ -331,7 +331,7 @@ impl Failure {
             )
     }
 
-    /// Adds to [`Self::erased`] that the request may have been stored before the erasure.
+    /// Extends a [`Self::erased`] failure to say that the request may have been applied before the erasure.
     pub(crate) fn with_used_key(self) -> Self {
         Self {
             detail: format!(
@@ -360,7 +360,7 @@ impl Failure {
         }
     }
 
-    /// Whether it is [`Self::module_failed`].
+    /// Whether this failure was created by [`Self::module_failed`].
     #[doc(hidden)]
     #[must_use]
     pub fn is_of_module(&self) -> bool {

@@ -178,7 +178,7 @@ pub(crate) fn stream_name(
 ) -> Result<StreamName, InvalidTransaction> {
     StreamName::new(aggregate_type, id).map_err(|error| InvalidTransaction::InvalidId {
         index,
-        detail: format!("`{}` is not an id: {error}", brief(id.to_owned())),
+        detail: format!("`{}` is not a valid id: {error}", brief(id.to_owned())),
     })
 }
 
@@ -286,8 +286,11 @@ impl<'a> Tx<'a> {
             return Ok(());
         };
         let body = finite::check(command).and_then(|()| variant::variant_fields(command, name));
-        let body = body
-            .map_err(|error| internal(format!("the command `{name}` has no JSON form: {error}")))?;
+        let body = body.map_err(|error| {
+            internal(format!(
+                "the command `{name}` cannot be serialized as JSON: {error}"
+            ))
+        })?;
         let checked = schemas.check(participant, name, body.get().as_bytes());
         checked.map_err(|failure| of_command(name, &failure))
     }

@@ -8,7 +8,7 @@ use super::request::Answer;
 /// The code of the rejection for a value that another aggregate has. Its field `unique` names the function.
 pub const VALUE_TAKEN: &str = "value-taken";
 
-/// The most values that one function may give for a state.
+/// The maximum number of values that one function may return for a state.
 pub const MAX_VALUES: usize = 16;
 
 /// A state's unique values, each paired with its function's name.
@@ -55,7 +55,7 @@ impl<S> fmt::Debug for Unique<S> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the unique function `{name}` gives {count} values, but the limit is {MAX_VALUES}")]
+#[error("the unique function `{name}` returned {count} values, but the limit is {MAX_VALUES}")]
 pub(crate) struct TooManyValues {
     name: &'static str,
     count: usize,

@@ -293,8 +293,8 @@ fn hash(version: u16, fields: &impl Serialize) -> u64 {
 /// Whether the binary may be older than the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rollback {
-    /// A previously recorded binary may start without understanding newer layouts. It refuses those events
-    /// individually.
+    /// A binary whose shapes are already recorded may start even if it cannot read newer layouts. It refuses such
+    /// events when it encounters them.
     Allowed,
     Refused,
 }
@@ -385,7 +385,8 @@ impl TypeShapes {
         let mut needed = 0;
         for (index, event) in (0..).zip(&declared.events) {
             for (version, fields) in (1..).zip(&event.versions) {
-                // An old version is only read, so the shape of its struct need not be recorded again.
+                // Old versions are read but never written, so any recorded layout will do, even if the upcaster's
+                // struct differs.
                 let serves = |layout: &&Layout| {
                     (event.owns(layout) && layout.version == version)
                         && (event.current != Some(version) || layout.fields.is_equivalent(fields))

@@ -65,7 +65,7 @@ pub enum ValueType {
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// Fewer bytes than the envelope needs.
-    #[error("the value is cut short: {len} bytes")]
+    #[error("the value is truncated: only {len} bytes are present")]
     Short {
         /// Bytes found.
         len: usize,
@@ -224,7 +224,9 @@ fn draft_into(
 /// Writes the length of a draft's payload into its envelope.
 pub(super) fn write_length(draft: &mut [u8]) -> Result<(), CodecError> {
     let length = u32::try_from(draft.len() - HEADER_LEN).map_err(|_| {
-        CodecError::Encode(bincode::error::EncodeError::Other("a value of over 4 GiB"))
+        CodecError::Encode(bincode::error::EncodeError::Other(
+            "the value is larger than 4 GiB",
+        ))
     })?;
     if let Some(slot) = draft.get_mut(5..9) {
         slot.copy_from_slice(&length.to_le_bytes());
@@ -303,7 +305,9 @@ pub(crate) fn append_sized<T>(
     out.extend_from_slice(&[0; 4]);
     let written = write(out)?;
     let length = u32::try_from(out.len() - at - 4).map_err(|_| {
-        CodecError::Encode(bincode::error::EncodeError::Other("a value of over 4 GiB"))
+        CodecError::Encode(bincode::error::EncodeError::Other(
+            "the value is larger than 4 GiB",
+        ))
     })?;
     if let Some(slot) = out.get_mut(at..at + 4) {
         slot.copy_from_slice(&length.to_le_bytes());
@@ -332,7 +336,7 @@ pub fn take_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a 
     Ok((value, bytes.get(used..).unwrap_or_default()))
 }
 
-/// Checks an envelope and gives its schema version and payload.
+/// Validates an envelope, and returns its schema version and payload.
 ///
 /// # Errors
 /// When a check fails; see [`CodecError`].

@@ -334,8 +334,8 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
     Ok(changes)
 }
 
-/// Whether a timer set at `now_us` resets the effect chain's depth, which keeps periodic timers below the depth limit.
-/// True if it is due later, or advances a series that is catching up after an outage.
+/// Whether a timer set at `now_us` starts a new chain of effects, so that periodic timers never reach the depth limit.
+/// It does if it is due in the future, or is the next in a series that is catching up after an outage.
 pub(crate) fn starts_chain(due_us: i64, now_us: i64, fired_due_us: Option<i64>) -> bool {
     due_us > now_us || fired_due_us.is_some_and(|fired_us| fired_us < due_us && due_us < now_us)
 }

@@ -102,8 +102,8 @@ pub fn participants(record: &Record) -> Result<Vec<StreamName>, CodecError> {
     Ok(items(&RecordView::open(&record.bytes)?)?.0)
 }
 
-/// The aggregate and the last sequence number of each record that a transaction has stored, given its receipt;
-/// empty for any other receipt.
+/// Given a transaction's receipt, returns the aggregate and last sequence number of each record that the transaction
+/// stored. Returns an empty list for any other receipt.
 ///
 /// # Errors
 /// When the receipt is damaged.

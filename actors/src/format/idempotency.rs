@@ -52,10 +52,10 @@ fn hash(command: &str, body: &[u8]) -> [u8; 16] {
     xxhash_rust::xxh3::xxh3_128_with_seed(body, seed).to_le_bytes()
 }
 
-/// The other way to write a key: `"pay-1"` (a string of RFC 8941) for `pay-1`, and the reverse.
+/// Converts between the two spellings of a key: `pay-1` and `"pay-1"` (an RFC 8941 string).
 pub(crate) fn other_spelling(key: &str) -> Option<String> {
     if let Some(content) = unquote(key) {
-        // Content that is itself quoted has no unquoted spelling.
+        // If the content is itself a quoted string, removing the outer quotes would produce a different key.
         return unquote(&content).is_none().then_some(content);
     }
     let mut quoted = String::with_capacity(key.len() + 2);

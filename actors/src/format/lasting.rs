@@ -36,14 +36,14 @@ pub struct Cause {
     pub position: Position,
 }
 
-/// A non-expiring idempotency key with its command's cause and timer, as released APIs encode it.
+/// A non-expiring idempotency key, with its command's cause and timer. The public API passes all three in one string.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastingKey {
     /// The key as it is stored.
     pub key: String,
     /// `None` for a client's command.
     pub cause: Option<Cause>,
-    /// The command is dropped unless the aggregate's named timer is still this effect.
+    /// If a timer sent the command, its name and effect id. The command is dropped if the timer is no longer current.
     pub timer: Option<(String, EffectId)>,
 }
 

@@ -16,8 +16,8 @@ use super::codec::{self, CodecError};
 use super::shape::{Shape, reader};
 use crate::replay::fold::guarded;
 
-/// First byte of an event or snapshot in MessagePack. In bincode both begin with a variable-length
-/// integer, which never begins with this byte.
+/// The first byte of an event or snapshot that is stored as MessagePack. It is unambiguous: in bincode, both start with
+/// a variable-length integer, whose first byte is never this one.
 const MARKER: u8 = 0xFF;
 
 /// MessagePack's header of a map with one entry: an enum variant with its fields.

@@ -208,7 +208,10 @@ impl EncodedEvents {
         let mut versions = events.iter().map(&version_of);
         let first = versions.next().unwrap_or(1);
         if first >= FIRST_RESERVED_VERSION {
-            return Err((0, CodecError::encoding("its version is reserved")));
+            return Err((
+                0,
+                CodecError::encoding("the event's version number is reserved for internal use"),
+            ));
         }
         let is_mixed = versions.any(|version| version != first);
         let mut bytes = Vec::with_capacity(64 * events.len());
@@ -394,7 +397,9 @@ impl Draft {
     /// Appends zeros up to this length. The record must have no state hash, which is read from its end.
     pub(super) fn padded_to(mut self, length: usize) -> Result<Self, CodecError> {
         if self.bytes.len() > length {
-            return Err(CodecError::encoding("a redacted record has grown"));
+            return Err(CodecError::encoding(
+                "the redacted record is longer than the original",
+            ));
         }
         self.bytes.resize(length, 0);
         codec::write_length(&mut self.bytes)?;
@@ -441,7 +446,7 @@ impl<'a> RecordView<'a> {
     pub fn open(bytes: &'a [u8]) -> Result<Self, CodecError> {
         let (version, payload) = codec::open(ValueType::Record, bytes)?;
         let event_schema_version = match version {
-            // These hold the ordinary bookkeeping event.
+            // These versions are only markers: the record holds the ordinary bookkeeping event, which is at version 1.
             REDACTED_BOOKKEEPING | PURGE => 1,
             version => version,
         };

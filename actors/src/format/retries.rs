@@ -28,9 +28,9 @@ pub enum RetryEvent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Retry {
-    /// The view that has the letter.
+    /// The view that has the dead letter.
     pub view: String,
-    /// The letter's aggregate.
+    /// The aggregate that has the dead letter.
     #[schemars(with = "String")]
     pub stream: StreamName,
     /// The sequence number of its event.

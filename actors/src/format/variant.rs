@@ -217,7 +217,7 @@ fn parse_object_text<T: DeserializeOwned>(body: &[u8]) -> Result<T, Mismatch> {
         pointer: brief(pointer),
         detail: brief(detail),
     };
-    // An array would be taken as the fields in order.
+    // Reject arrays, which serde would read as the fields in order.
     if body.trim_ascii_start().first() != Some(&b'{') {
         let detail = "the body must be a JSON object".to_owned();
         return Err(mismatch(String::new(), detail));
@@ -236,7 +236,8 @@ fn explain<T: DeserializeOwned>(name: &str, body: &[u8]) -> Mismatch {
     if body.trim_ascii_start().first() != Some(&b'{') {
         return Mismatch {
             pointer: String::new(),
-            detail: "the body must be a JSON object; `{}` for a command without fields".to_owned(),
+            detail: "the body must be a JSON object; send `{}` for a command without fields"
+                .to_owned(),
         };
     }
     let mut json = serde_json::Deserializer::from_slice(body);
@@ -370,7 +371,7 @@ impl<'de, R: serde_json::de::Read<'de>> VariantAccess<'de> for Variant<'_, '_, R
         _fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Self::Error> {
-        // A map and nothing else: an array would be taken as the fields in order.
+        // Accept only a JSON object. serde would otherwise read an array as the fields in order.
         serde::Deserializer::deserialize_map(self.json, visitor)
     }
 }

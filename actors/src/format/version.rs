@@ -9,8 +9,8 @@ use crate::api::names::PARTITION_END;
 /// The hidden type that holds the shapes of a cluster's events.
 pub const SHAPES_TYPE: &str = "_shapes";
 
-/// A sample domain's aggregate type and command whose event release 0.2.0 cannot read. Sample domains ship with the
-/// node, so users cannot delay this change during an upgrade.
+/// The aggregate type and name of a command in a sample domain. Release 0.2.0 cannot read the event that it produces.
+/// Sample domains ship with the node, so users cannot hold back this change until an upgrade is complete.
 pub(crate) const NEW_SAMPLE_COMMAND: (&str, &str) = ("standing_order", "FailPayment");
 
 /// The oldest data format whose releases handle this record correctly.

@@ -16,7 +16,7 @@ pub async fn last_record(
     stream: &StreamName,
 ) -> Result<Option<Record>, JournalError> {
     let mut last = None;
-    // The stream has the event `present`, and lacks the event `absent`.
+    // Invariant: the stream reaches sequence number `present`, but not `absent`.
     let (mut present, mut absent) = (0_u64, u64::MAX);
     while absent - present > 1 {
         // Doubles until it has passed the end, and bisects from then on.

@@ -51,7 +51,7 @@ pub enum LoadError {
 pub(crate) struct Postponed(pub(crate) String);
 
 impl LoadError {
-    /// [`Self::Fold`], unless a module's code could not be run.
+    /// Converts an error of the domain's code. The result is [`Self::Fold`], unless a module's code could not be run.
     #[doc(hidden)]
     #[must_use]
     pub fn of_code(sequence: u64, error: RuleError) -> Self {
@@ -121,7 +121,8 @@ pub(crate) struct Replayed<S = DynState> {
     /// When the last event was decided, in microseconds since the Unix epoch.
     pub(crate) last_time_us: i64,
     pub(crate) state: S,
-    /// The state derives from another code version's snapshot, so a replay may differ. It must not be saved.
+    /// Whether the state was loaded from a snapshot that another version of the code wrote. A full replay may produce a
+    /// different state, so this one must not be saved.
     #[serde(skip)]
     pub(crate) is_unverified: bool,
 }
@@ -213,7 +214,7 @@ fn check_follows(record: &Record, sequence: u64) -> Result<(), LoadError> {
     })
 }
 
-/// How far to fold: whichever comes first.
+/// Limits how far a stream is folded. Folding stops at whichever limit it reaches first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bound {
     /// The last event, by its sequence number.

@@ -55,15 +55,15 @@ pub trait StreamImport {
         event: &ForeignEvent<'_>,
         correlation_id: Option<&str>,
     ) -> Result<Draft, Failure> {
-        let detail = "this import cannot keep a correlation id";
+        let detail = "this import does not support correlation ids";
         match correlation_id {
             Some(_) => Err(Failure::new(FailureKind::MalformedBody, detail)),
             None => self.append(event),
         }
     }
 
-    /// Like [`Self::append_correlated`], for an exported event, perhaps stored under a looser schema. Also returns
-    /// whether it fits the current one.
+    /// Like [`Self::append_correlated`], for an exported event, which may have been stored under a looser schema. Also
+    /// returns whether the event satisfies the current schema.
     #[doc(hidden)]
     fn append_exported(
         &mut self,

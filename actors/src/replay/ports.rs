@@ -163,8 +163,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async move { self.current_timer(shard, stream, name) })
     }
 
-    /// Whether the index has a scheduled command for the stream, or a non-erasure outcome under a non-expiring
-    /// idempotency key. Either may exist without any event.
+    /// Whether the index has a scheduled command for the stream, or an outcome stored under a non-expiring idempotency
+    /// key. Outcomes of erasures do not count. Even a stream without events can have either.
     #[doc(hidden)]
     fn has_stored_requests<'a>(
         &'a self,

@@ -26,7 +26,7 @@ const PAST_INTERVALS: u64 = 4;
 /// The storage budget for historical snapshots, per event. Large states are saved less often.
 const PAST_BYTES_PER_EVENT: u64 = 32;
 
-/// Counts an aggregate that new code folds to another state, although its state version is the same.
+/// Counts an aggregate for which new code computes a different state, although the state version is unchanged.
 #[doc(hidden)]
 pub fn count_state_difference() {
     metrics::counter!(STATE_DIFFERENCES_TOTAL).increment(1);
@@ -109,7 +109,7 @@ pub(crate) struct Refresh {
     newest: u64,
     /// Sequence number from which the next past snapshot is due.
     next_past: u64,
-    /// Off once equal states are seen to have different hashes.
+    /// Cleared when equal states turn out to have different hashes, which makes comparing hashes useless.
     compares_hashes: bool,
     /// The first event after which the state differs from the recorded one.
     diverged: Option<u64>,
@@ -188,8 +188,8 @@ impl Refresh {
         self.skip_to_newest(journal)
     }
 
-    /// Starts from the newest snapshot, unless that would leave a gap in the historical snapshots. On a leader, whose
-    /// actors keep it fresh, this usually leaves nothing to fold.
+    /// Skips ahead to the newest snapshot, unless that would leave a gap in the historical snapshots. A leader's actors
+    /// keep that snapshot up to date, so a leader usually has nothing left to fold.
     fn skip_to_newest(&mut self, journal: &dyn Journal) -> Result<(), RefreshError> {
         let Some(bytes) = journal.read_snapshot(self.target.shard, &self.target.stream)? else {
             return Ok(());
@@ -243,7 +243,8 @@ impl Refresh {
         let limit = usize::try_from(missing).map_or(CHUNK, |missing| missing.min(CHUNK));
         let Target { shard, stream, .. } = &self.target;
         let records = journal.peek_stream(*shard, stream, before + 1, limit)?;
-        // Each module fold is an engine call, so split only where a snapshot may be due.
+        // For a module, each fold is a call into the JavaScript engine, so split the records only where a snapshot may
+        // be due.
         let interval = match self.rules.revision() {
             Some(_) => self.target.interval.max(1),
             None => 1,

@@ -21,7 +21,7 @@ use crate::format::erasure;
 use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
 use crate::format::state_hash::StateHash;
 
-/// Why the domain's code has no result. A state that it was changing is unusable.
+/// Why the domain's code failed. Any state that it was modifying is unusable afterwards.
 #[derive(Debug, Clone, thiserror::Error)]
 #[doc(hidden)]
 #[non_exhaustive]
@@ -106,7 +106,7 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// Encodes a state for hashing and sizing. `capacity` is a size hint.
     fn state_bytes(&self, state: &DynState, capacity: usize) -> Result<Vec<u8>, CodecError>;
 
-    /// Whether two states are equal, ignoring entry order.
+    /// Whether two states are equal, ignoring the order of the entries in their collections.
     fn has_same_entries(&self, one: &DynState, other: &DynState) -> bool;
 
     /// Appends a snapshot's content, if it round-trips.
@@ -129,13 +129,14 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// does not panic.
     fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<DynEvent, Failure>;
 
-    /// Reads an exported event as replay would: no schema refuses or changes it. `None` if only
+    /// Reads an exported event as a replay would, without applying a schema. Returns `None` if only
     /// [`Self::parse_event`] can read it.
     fn unchecked_event(&self, _name: &str, _data: &RawValue) -> Option<DynEvent> {
         None
     }
 
-    /// Encodes events, and replaces each by what replay will read. An error has the index of its event.
+    /// Encodes the events, and replaces each with its decoded copy, which is what a replay will see. An error includes
+    /// the index of the failed event.
     fn encode(&self, events: &mut [DynEvent]) -> Result<EncodedEvents, (usize, CodecError)>;
 
     /// A stored event's name and version; `None` for an unknown type.

@@ -34,7 +34,8 @@ pub(crate) async fn nearest(
     Box::pin(nearest_past(rules, journal, shard, stream, bound)).await
 }
 
-/// Bisects by sequence number, which also orders the times. An unusable snapshot counts as too late.
+/// Finds the newest past snapshot within `bound` by binary search. Times never decrease with the sequence number, so
+/// this works for a time bound too. If a snapshot is unusable, the search continues with earlier ones.
 async fn nearest_past(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -87,7 +88,8 @@ async fn usable(
         Maker::Earlier if start.sequence > SHORT_STREAM_EVENTS => start.is_unverified = true,
         Maker::Earlier | Maker::RolledBack => return Ok(None),
     }
-    // Only another binary's snapshot needs the hash check: members share modules, but may have run different binaries.
+    // Check the state hash only if another binary wrote the snapshot. All members run the same modules, but they may
+    // have run different binaries.
     if maker == Maker::Running {
         return Ok(Some(start));
     }

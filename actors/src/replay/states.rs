@@ -22,7 +22,8 @@ pub(crate) async fn before(
     };
     let (mut folded, _) = fold::replay(rules, journal, shard, &record.stream, bound).await?;
     if folded.sequence < sequence {
-        // The index lags behind the feed. Waiting forces an index write, so it is only a fallback.
+        // The index has not caught up with the feed yet. We did not wait up front, because waiting forces an index
+        // write.
         journal.wait_indexed(shard, record.first_position).await?;
         (folded, _) = fold::replay(rules, journal, shard, &record.stream, bound).await?;
     }

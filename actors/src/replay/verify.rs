@@ -22,8 +22,8 @@ use crate::format::state_hash::StateHash;
 const CHUNK: usize = 256;
 /// The most differing fields to report.
 const MAX_FIELDS: usize = 50;
-/// A hash mismatch counts only if this many decoded copies of the state hash alike. Even a two-entry hash map changes
-/// order in about half of them.
+/// A hash mismatch counts only if this many decoded copies of the state all have the same hash. That detects hash maps:
+/// even with two entries, the order differs in about half of the copies.
 const ORDER_PROBES: usize = 64;
 
 /// Upcast counts for one event type and version.
@@ -216,7 +216,7 @@ impl<'a> Checker<'a> {
     fn count(&mut self, record: &Record) {
         let rules = self.rules;
         let Ok(view) = RecordView::open(&record.bytes) else {
-            // The fold reports the error.
+            // Folding the record reports this error.
             return;
         };
         let upcasts = guarded(|| rules.decode_all(&view).map_err(|error| error.to_string()));

@@ -189,7 +189,7 @@ impl AggregateState {
             Phase::Live(live) if live.has_been_replayed(&self.stream, &self.shard_term) => {
                 Some(live.ticket)
             }
-            // The erase hook needs a state, and a reload may succeed.
+            // Try loading again: an erasure needs a state for the `erase` hook, and newer code may not fail.
             Phase::Quarantined(_, _, ticket) if message.is_erasure() || is_outdated => {
                 let clock = &self.shard_term.services().clock;
                 self.occupancy.count_uses(clock.monotonic_ns());
@@ -424,8 +424,8 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Lends the state to a transaction. If a deployment replaced the code meanwhile, returns the request to retry and
-    /// the ticket to await first.
+    /// Lends the state to a transaction. If a deployment replaced the code in the meantime, returns the request, which
+    /// must be retried once the returned ticket has committed.
     async fn lend(
         &mut self,
         mut lend: Lend,
@@ -488,8 +488,8 @@ impl AggregateState {
     fn quarantine(&mut self, reason: &str) {
         tracing::error!(stream = %self.stream, reason = %self.rules.loggable(reason), "aggregate quarantined");
         self.shard_term.services().metrics.quarantines.increment(1);
-        // Reload after the idle timeout even under constant traffic: through passivation, or on the next message if
-        // requests are always in flight.
+        // Stop counting requests as activity, so that the aggregate is reloaded after the idle timeout even under
+        // constant traffic. Either it is passivated or, if requests are always in flight, the next message reloads it.
         self.occupancy.ignore_uses();
         let (keys, ticket) = match std::mem::replace(&mut self.phase, Phase::Cold) {
             Phase::Live(live) => (live.keys, live.ticket),

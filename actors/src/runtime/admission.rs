@@ -113,7 +113,8 @@ impl Admission {
         })
     }
 
-    /// Charges a state reply against the memory budget. One above the limit is admitted alone.
+    /// Charges a state reply against the memory budget. A reply that exceeds the whole budget is admitted only when
+    /// nothing else is charged.
     ///
     /// # Errors
     /// When too many state bytes are in flight.
@@ -291,12 +292,12 @@ impl Occupancy {
         }
     }
 
-    /// Stops recording uses.
+    /// Stops updating the time of last use, so that the aggregate appears idle.
     pub(crate) fn ignore_uses(&self) {
         self.ignores_uses.store(true, Ordering::Relaxed);
     }
 
-    /// Resumes recording uses, starting with one now.
+    /// Resumes updating the time of last use, and sets it to `now_ns`.
     pub(crate) fn count_uses(&self, now_ns: u64) {
         self.ignores_uses.store(false, Ordering::Relaxed);
         self.touch(now_ns);
@@ -315,7 +316,7 @@ impl Occupancy {
         *self.rendered.lock() = Some(Box::new(Rendered { view, state }));
     }
 
-    /// The cached state, unless a request is in flight, which a read must not overtake.
+    /// Returns the cached state. Returns `None` while a request is in flight, because a read must not overtake it.
     pub(crate) fn rendered(&self) -> Option<Rendered> {
         let rendered = self.is_idle().then(|| self.rendered.lock())?;
         rendered.as_deref().cloned()

@@ -32,7 +32,7 @@ pub struct CommandEnvelope {
 pub(crate) struct Lasting {
     /// `None` for a client's command.
     pub(crate) cause: Option<Cause>,
-    /// The command is dropped unless the aggregate's named timer is still this effect.
+    /// If a timer sent the command, its name and effect id. The command is dropped if the timer is no longer current.
     pub(crate) timer: Option<(String, EffectId)>,
     /// Rejection codes that are not stored, so retries are decided again.
     retryable: Vec<String>,

@@ -27,9 +27,9 @@ const HOMES: &str = "_inbox_home";
 #[non_exhaustive]
 pub enum InboxError {
     /// Not a usable name.
-    #[error("`{0}` is not an inbox name: use 1 to 64 of a-z, 0-9 and _")]
+    #[error("`{0}` is not a valid inbox name: use 1 to 64 characters from a-z, 0-9 and _")]
     Name(&'static str),
-    /// Two inboxes of one name.
+    /// Two inboxes have the same name.
     #[error("there are two inboxes called `{0}`")]
     Taken(&'static str),
     /// Its events are not an enum.
@@ -217,7 +217,7 @@ impl InboxDefinition {
         match &self.mapping {
             Mapping::Typed { map, .. } => run(|| map(attributes, data, &mut commands))?,
             Mapping::Module(code) => code.map_event(attributes, data, &mut commands)?,
-            Mapping::Json(_) => commands.refuse("the inbox takes no CloudEvents"),
+            Mapping::Json(_) => commands.refuse("this inbox does not accept CloudEvents"),
         }
         let event = digest(&unescaped(&attributes.source), &unescaped(&attributes.id));
         self.keyed(&event, commands)
@@ -237,7 +237,7 @@ impl InboxDefinition {
         let id = match &self.mapping {
             Mapping::Json(map) => run(|| map(body, headers, &mut commands))?,
             Mapping::Module(code) => code.map_plain(body, headers, &mut commands)?,
-            Mapping::Typed { .. } => return Err(refused("the inbox takes only CloudEvents")),
+            Mapping::Typed { .. } => return Err(refused("this inbox accepts only CloudEvents")),
         };
         let id = id.filter(|it| !it.trim().is_empty());
         let id = id.ok_or_else(|| refused("the inbox found no event id in the request"))?;
@@ -304,8 +304,8 @@ impl InboxDefinition {
         Ok(keyed.collect())
     }
 
-    /// A command that binds signed bytes to their unsigned attributes. It is rejected if the same bytes came with
-    /// other attributes before.
+    /// Builds a command that ties a signed body to the attributes it arrived with, which the signature does not cover.
+    /// The command is rejected if the same body arrived earlier with different attributes.
     ///
     /// # Errors
     /// [`MappingError::Failed`].
@@ -330,7 +330,7 @@ fn checked_name(name: &'static str) -> Result<&'static str, InboxError> {
     is_valid.then_some(name).ok_or(InboxError::Name(name))
 }
 
-/// Runs a mapping in Rust, which may panic.
+/// Runs a Rust mapping, turning a panic into an error.
 fn run<T>(map: impl FnOnce() -> Result<T, Mismatch>) -> Result<T, MappingError> {
     let mapped = guarded(|| Ok(map())).map_err(MappingError::Failed)?;
     mapped.map_err(MappingError::Data)

@@ -91,7 +91,8 @@ impl Leadership {
         }
     }
 
-    /// Whether the aggregate's served state comes from the active code alone. If not, queues its replay.
+    /// Whether the aggregate's state was computed entirely by the current code, and not from an older snapshot. If not,
+    /// queues the aggregate for replay.
     ///
     /// # Errors
     /// When the journal fails.

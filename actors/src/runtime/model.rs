@@ -296,7 +296,7 @@ impl CommandModel {
         checks
     }
 
-    /// The entries of [`Self::readiness`] while this node lacks the code for the stored events.
+    /// The checks of [`Self::readiness`] that fail because this node lacks the code to read the stored events.
     #[doc(hidden)]
     pub fn failed_code_checks(&self) -> impl Iterator<Item = (String, Result<(), String>)> {
         let terms = self.0.shards.iter().filter_map(ShardHandle::serving);
@@ -434,7 +434,7 @@ impl CommandModel {
     #[must_use]
     pub fn generate_key(&self) -> String {
         let number = self.0.next_key.fetch_add(1, Ordering::Relaxed);
-        // `format!` would start too small and grow.
+        // Preallocate, because `format!` would start with too small a buffer.
         let mut key = String::with_capacity(32);
         let _infallible = write!(key, "~{:x} {number:x}", self.0.key_seed);
         key
@@ -455,8 +455,8 @@ pub fn weight(request: &CommandRequest) -> usize {
     request.body.len() + request.command.len() + 256
 }
 
-/// The failure for a write whose reply was dropped. A term that ends cleanly answers every appended record, so the
-/// write was still in its actor's mailbox.
+/// The failure for a write whose reply channel was dropped. A term that ends cleanly answers every appended record, so
+/// in that case the write never left the mailbox. Otherwise its outcome is unknown.
 fn dropped(term: &ShardTerm) -> Failure {
     match term.sequencer().has_last_record() {
         true => closed(),
@@ -472,7 +472,7 @@ fn unanswered() -> Failure {
     )
 }
 
-/// The refusal of a node that is shutting down.
+/// The failure with which a node refuses requests while it shuts down.
 #[must_use]
 pub fn shutting_down() -> Failure {
     Failure::new(

@@ -19,7 +19,7 @@ use crate::api::names::StreamName;
 
 const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval while over a limit, since busy aggregates may soon be idle.
+/// The sweep interval while the node is over a limit. It is short, because busy aggregates may soon become idle.
 const CROWDED_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Passivation is late by at most the idle timeout divided by this.
@@ -48,7 +48,8 @@ async fn follow_deployments(services: &Services, shards: &[ShardHandle]) {
     }
 }
 
-/// A busy actor keeps its code until its next message, the idle timeout or the next deployment.
+/// Passivates idle actors whose code a deployment has replaced. A busy actor keeps the old code until its next message,
+/// the idle timeout or the next deployment.
 async fn release_replaced_code(term: &ShardTerm) {
     for batch in with_replaced_code(term).chunks(RELEASE_BATCH) {
         for (stream, occupancy) in batch {
@@ -158,7 +159,7 @@ fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
     let mut total: usize = large.iter().map(|(_, bytes, ..)| bytes).sum();
     let max = services.max_resident_bytes;
     if total <= max {
-        // The excess belongs to actors that are passivating already.
+        // The bytes over the limit belong to actors that are already being passivated.
         return;
     }
     large.sort_unstable_by_key(|(used, ..)| *used);

@@ -23,19 +23,22 @@ use crate::replay::ports::{BoxFuture, Journal};
 #[non_exhaustive]
 pub enum PublicationError {
     /// Not a usable name.
-    #[error("`{0}` is not a publication name: use 1 to 64 of a-z, 0-9 and _")]
+    #[error("`{0}` is not a valid publication name: use 1 to 64 characters from a-z, 0-9 and _")]
     Name(&'static str),
-    /// Two publications of one name.
+    /// Two publications have the same name.
     #[error("there are two publications called `{0}`")]
     Taken(&'static str),
-    /// It has no mapping, or the version 0.
+    /// The publication has no mapping, or its version is 0.
     #[error("the publication `{0}` needs a mapping and a version of at least 1")]
     Empty(&'static str),
     /// Its events are not an enum.
     #[error("the events of the publication `{0}` must be an externally tagged enum")]
     NotAnEnum(&'static str),
     /// An event's name is not URL-safe.
-    #[error("the publication `{0}` has an event `{1}`: use only A-Z, a-z, 0-9, `.`, `_` and `-`")]
+    #[error(
+        "the publication `{0}` has an invalid event name `{1}`: use only A-Z, a-z, \
+         0-9, `.`, `_` and `-`"
+    )]
     EventName(&'static str, String),
     /// Two mappings for one aggregate type.
     #[error("the publication `{0}` maps `{1}` twice")]
@@ -62,7 +65,7 @@ pub struct PublicEvent {
     pub data: Box<RawValue>,
 }
 
-/// An event whose mapping panicked, or gave something that has no JSON form.
+/// An event whose mapping panicked, or returned a value that cannot be serialized as JSON.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 #[non_exhaustive]

@@ -60,7 +60,7 @@ enum Held {
     Command(Reply, Answer),
     /// A stored reply for a retry.
     Replay(Reply, Answer),
-    /// An answer from state; it passes the read gate after the commit.
+    /// An answer derived from the state. After the commit, it must also wait for leadership to be confirmed.
     Derived(Reply, Answer),
     /// A snapshot, saved once its state is committed.
     Snapshot(StreamName, Vec<u8>),
@@ -81,7 +81,8 @@ struct Inner {
 }
 
 impl Inner {
-    /// Also applies to answers and snapshots, since an actor's state may include a refused record.
+    /// Whether new records are refused. Answers and snapshots are then refused too, because an actor's state may
+    /// include a refused record.
     fn refuses(&self) -> bool {
         self.closed || self.has_last_record
     }
@@ -547,7 +548,7 @@ impl Sequencer {
         self.close_refusing(NO_TICKETS);
     }
 
-    /// `refused` are the tickets that certainly never entered the log.
+    /// Closes the sequencer. `refused` holds the tickets of records that are known never to have entered the log.
     fn close_refusing(&self, refused: std::ops::RangeInclusive<u64>) {
         let (held, proposed) = {
             let mut inner = self.inner.lock();

@@ -93,7 +93,7 @@ pub struct Shapes {
     types: Vec<Registered>,
     /// Lets requests skip the lock of `hold`.
     is_held: AtomicBool,
-    /// Why events may not be read yet.
+    /// While reading events is blocked, the reason for it.
     hold: watch::Sender<Option<String>>,
 }
 

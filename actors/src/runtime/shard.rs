@@ -132,7 +132,7 @@ impl ShardHandle {
         }
     }
 
-    /// Refuses to serve, with a reason for operators: damaged storage.
+    /// Stops serving the shard, for example because its storage is damaged. `reason` is shown to operators.
     pub fn refuse(&self, reason: String) {
         *self.shared.refusal.write() = Some(reason);
         self.step_down();

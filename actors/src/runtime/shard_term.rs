@@ -135,7 +135,7 @@ impl Services {
             resident: AtomicUsize::new(0),
             resident_bytes: AtomicUsize::new(0),
             max_resident_bytes: usize::MAX,
-            // Twice what passivation frees at once.
+            // Twice the number of actors that one round of passivation frees.
             spare_room: Arc::new(AtomicUsize::new(limits.max_resident / 16 + 1)),
             crowded: Notify::new(),
             room: Notify::new(),
@@ -368,7 +368,7 @@ impl ShardTerm {
         held != 0 && self.services.types().and_then(active) != Some(held)
     }
 
-    /// The state of an idle aggregate that has not changed since its last read, if the lease holds.
+    /// Returns the state cached by the last read, if the aggregate is idle and unchanged and the leader lease is valid.
     pub(crate) fn read_unchanged(&self, stream: &StreamName) -> Option<Rendered> {
         let resident = self.registry.get(stream)?;
         let view = resident.occupancy.rendered()?;

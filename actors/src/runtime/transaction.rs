@@ -58,7 +58,7 @@ impl TransactionEnvelope {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum TransactionAnswer {
-    /// All of its events are stored, or none were needed.
+    /// The transaction's events, if it produced any, are all stored.
     Accepted {
         /// The position after all of them.
         position: Position,

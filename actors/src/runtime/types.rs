@@ -199,7 +199,7 @@ impl TypeRegistry {
     /// that are hidden from clients, and skips the schema.
     ///
     /// # Errors
-    /// The failure that sending it would give.
+    /// The failure that would result from sending it.
     pub fn check_command(
         &self,
         aggregate_type: &str,
@@ -215,7 +215,7 @@ impl TypeRegistry {
     /// Like [`Self::check_command`], for an effect that is due, so time-dependent schema rules apply too.
     ///
     /// # Errors
-    /// The failure that sending it would give.
+    /// The failure that would result from sending it.
     #[doc(hidden)]
     pub fn check_due_command(&self, kind: &str, command: &str, body: &[u8]) -> Result<(), Failure> {
         let known = self.erased(kind).ok_or_else(|| unknown_type(kind))?;
@@ -360,7 +360,8 @@ impl TypeRegistry {
         self.verify_until(journal, shard, stream, &|_| false)
     }
 
-    /// Like [`Self::verify`], but stops once `should_stop` is true of the number of checked records.
+    /// Like [`Self::verify`], but stops once `should_stop` returns true. It is called with the number of records
+    /// checked so far.
     #[doc(hidden)]
     pub fn verify_until(
         &self,
@@ -395,8 +396,7 @@ impl TypeRegistry {
         guarded(|| Ok(known.refresh_snapshots(target))).ok()
     }
 
-    /// An aggregate without events, to import its history into; `None` when its type is not registered, or
-    /// is hidden.
+    /// Starts importing the history of one aggregate. Returns `None` if the type is hidden or not registered.
     #[must_use]
     pub fn import(&self, aggregate_type: &str) -> Option<Box<dyn StreamImport>> {
         let (_, known) = self.types.get(aggregate_type)?;
@@ -434,12 +434,15 @@ pub(crate) fn unknown_type(name: &str) -> Failure {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistrationError {
     /// Not a usable name.
-    #[error("`{name}` is not a type name: use 1 to 64 of a-z, 0-9 and _, not starting with _")]
+    #[error(
+        "`{name}` is not a valid type name: use 1 to 64 characters from a-z, 0-9 and \
+         _, not starting with _"
+    )]
     Name {
         /// The name.
         name: &'static str,
     },
-    /// Two types of one name.
+    /// Two aggregate types have the same name.
     #[error("there are two aggregate types called `{name}`")]
     Taken {
         /// The name.
@@ -466,7 +469,7 @@ pub enum RegistrationError {
         /// The field.
         field: &'static str,
     },
-    /// Its upcasters fit no event type.
+    /// The type's upcasters are invalid.
     #[error("`{name}`: {source}")]
     Upcasters {
         /// The type's name.

@@ -173,7 +173,7 @@ pub enum Returned {
     Rejected(String),
     /// A retryable error.
     Failed(String),
-    /// The outcome cannot be stored, or a module's code failed, for this reason.
+    /// The outcome cannot be stored, or a module's code failed. Holds the reason.
     Unstorable(String),
     /// A retryable error, with the provider's requested backoff.
     Deferred(String, Duration),
@@ -201,7 +201,7 @@ impl Returned {
         match output.get().len() {
             ..=MAX_CALL_OUTPUT_BYTES => Self::Done(output),
             bytes => Self::Unstorable(format!(
-                "its output has {bytes} bytes, more than {MAX_CALL_OUTPUT_BYTES}"
+                "its output is {bytes} bytes long, but must not be more than {MAX_CALL_OUTPUT_BYTES}"
             )),
         }
     }
@@ -218,7 +218,7 @@ impl Returned {
             false => Self::Deferred(text, wait),
             true if (1..=MAX_CODE_BYTES).contains(&text.len()) => Self::Rejected(text),
             true => Self::Unstorable(format!(
-                "the code of a rejection must have 1 to {MAX_CODE_BYTES} bytes"
+                "a rejection code must be 1 to {MAX_CODE_BYTES} bytes long"
             )),
         }
     }

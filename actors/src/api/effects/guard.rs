@@ -58,7 +58,9 @@ impl Guard<'_> {
                 .map_err(|error| failed(format!("the state of {stream} does not parse: {error}"))),
             Some(None) => Ok(T::State::default()),
             None if self.states.len() < MAX_STATES => Err(GuardError(Stop::Read(stream))),
-            None => Err(failed(format!("it reads over {MAX_STATES} aggregates"))),
+            None => Err(failed(format!(
+                "it reads more than {MAX_STATES} aggregates"
+            ))),
         }
     }
 }

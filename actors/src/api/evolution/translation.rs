@@ -66,7 +66,7 @@ impl Translation {
                 added,
             }
         };
-        // Unknown tags and versions are refused without a translation too.
+        // Tags and versions that this binary does not know need no translation: they are refused either way.
         let is_native = |layout: &Layout| match declared.owner(layout) {
             Some((index, event)) => {
                 let own = event.fields(layout.version);
@@ -114,8 +114,8 @@ impl Translation {
         Ok((*variant, source.shape.as_ref()))
     }
 
-    /// Re-encodes an event in each recorded layout that may fit, oldest first because the most binaries can read that.
-    /// `json` is called only for MessagePack.
+    /// Re-encodes an event in each recorded layout that may fit it. The oldest layout comes first, because more
+    /// binaries can read it. `json` is called only for MessagePack.
     pub(super) fn stored_forms<'a>(
         &'a self,
         encoded: &'a [u8],
@@ -165,7 +165,7 @@ fn uses(json: &Value, names: &[String]) -> bool {
 pub(crate) struct TranslationSlot {
     /// Lets the common case skip the lock.
     translates_events: AtomicBool,
-    /// The translation, and the token that its users hold.
+    /// The installed translation, and a token that is alive while any node still uses it.
     current: RwLock<(Option<Arc<Translation>>, Weak<()>)>,
 }
 

@@ -1,4 +1,4 @@
-//! Lists, JSON and floats as [`Value`]s, which has no variant for them.
+//! Represents lists, JSON and floats as a [`Value`], which has no variants for them.
 //!
 //! Handlers see all three as text. Lists and JSON are also stored as text. Floats are stored as order-preserving
 //! integers, so that filters, indexes and cursors are exact and agree across stores.
@@ -25,7 +25,7 @@ impl Value {
     /// The value of a [JSON](super::Table::json) column.
     ///
     /// # Errors
-    /// JSON cannot hold the value, such as NaN or a map whose keys are not texts.
+    /// JSON cannot hold the value, such as NaN or a map whose keys are not strings.
     pub fn json(value: &(impl Serialize + ?Sized)) -> Result<Self, HandlerError> {
         match finite::check(value).and_then(|()| serde_json::to_string(value)) {
             Ok(text) => Ok(text.into()),
@@ -72,7 +72,7 @@ impl Row {
     pub fn json<T: DeserializeOwned>(&self, column: &str) -> Result<T, HandlerError> {
         serde_json::from_str(self.text(column)?).map_err(|error| {
             HandlerError::refused(format!(
-                "column `{column}` holds JSON of another type: {error}"
+                "column `{column}` holds JSON that does not match the requested type: {error}"
             ))
         })
     }
@@ -96,7 +96,7 @@ fn float(value: &Value) -> Option<f64> {
     }
 }
 
-/// Encodes a float as an order-preserving integer; `None` unless it is finite. Both zeros give 0.
+/// Encodes a float as an order-preserving integer; `None` unless it is finite. Both `0.0` and `-0.0` become 0.
 #[must_use]
 pub fn float_to_stored(number: f64) -> Option<i64> {
     let magnitude = number.abs().to_bits().cast_signed();

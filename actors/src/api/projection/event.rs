@@ -79,8 +79,8 @@ pub(crate) trait Body: Any + Debug + Send + Sync {
 
 /// Code that handles many events in one call.
 pub(crate) trait Batcher {
-    /// Applies as long a prefix of `events` as possible. It may apply none without halting, provided that the next
-    /// call will get further.
+    /// Applies as many of `events` as possible, in order. It may return with no event applied and no `Halt`, but only
+    /// if the next call will make progress.
     fn apply_many(&self, events: &[&DecodedEvent], workspace: &mut Workspace) -> Slice;
 }
 
@@ -192,8 +192,8 @@ impl DecodedEvent {
         self.body.as_ref().is_ok_and(|body| body.is_erasure())
     }
 
-    /// Whether the event is handled despite its aggregate's dead letter, which it replaces or resolves. True for
-    /// erasures and all events of state views.
+    /// Whether the event is handled even if its aggregate has a dead letter. Such an event replaces or resolves the
+    /// dead letter. This applies to erasures and to all events of state views.
     #[doc(hidden)]
     #[must_use]
     pub fn supersedes_letter(&self) -> bool {

@@ -54,7 +54,8 @@ pub struct Link<'a> {
 }
 
 impl Table {
-    /// Adds a column that holds a list of texts. Queries find rows by an item, with `[has]`.
+    /// Adds a column that holds a list of strings. Queries can use `[has]` to find the rows whose list contains an
+    /// item.
     #[must_use]
     pub fn list(self, name: &'static str) -> Self {
         self.text(name).index([LIST, name])
@@ -109,7 +110,8 @@ impl Table {
         self.declared(SEARCH).any(|name| name == column)
     }
 
-    /// Whether this is a terms table that also holds the variants of its words. Those of release 0.4.0 do not.
+    /// Whether this is a table of search terms that also holds each word's variants. Tables created by release 0.4.0 do
+    /// not.
     #[doc(hidden)]
     #[must_use]
     pub fn has_variants(&self) -> bool {
@@ -279,8 +281,8 @@ fn terms_tables(view: &Table) -> Vec<Table> {
     columns.map(marked).collect()
 }
 
-/// Whether the same handlers can fill both sets of tables: they differ at most in what is searchable
-/// and in links.
+/// Whether the same handlers can fill both sets of tables, because the sets differ only in their searchable columns and
+/// links, if at all.
 #[must_use]
 pub fn same_for_handlers(one: &[Table], other: &[Table]) -> bool {
     let markers = [Some(SEARCH), Some(LINK)];

@@ -200,7 +200,8 @@ impl ProjectionDefinition {
         }
     }
 
-    /// Whether rows of this type's erased aggregates stay until a purge, although the view has not opted into that.
+    /// Whether the view keeps the rows of this type's erased aggregates until a purge, without having declared that it
+    /// keeps them.
     #[doc(hidden)]
     #[must_use]
     pub fn ignores_erasures_of(&self, aggregate_type: &str) -> bool {
@@ -210,7 +211,8 @@ impl ProjectionDefinition {
             && handler.is_some_and(|it| !it.keeps_erased() && it.erasure(aggregate_type).is_none())
     }
 
-    /// A synthetic event that deletes an aggregate's rows from a scoped view that has not reached the erasure.
+    /// Creates a synthetic event that deletes an erased aggregate's rows. It is for scoped views that have not reached
+    /// the real erasure in the log yet.
     #[doc(hidden)]
     #[must_use]
     pub fn erasure_of(&self, stream: StreamName, position: Position) -> Option<DecodedEvent> {

@@ -139,14 +139,17 @@ impl<'a> Rows<'a> {
         let misfit = |why: &str| definition.misfit(column, why);
         if self.owner.is_some() {
             return Err(misfit(
-                "`delete_where` could find the rows of other aggregates",
+                "`delete_where` is not allowed in a per-aggregate view, because it could find \
+                 the rows of other aggregates",
             ));
         }
         let found = definition.column_at(column).zip(definition.find(column));
         let (column_at, declared) = found.ok_or_else(|| misfit("there is no such column"))?;
         let mut leading = definition.sql_indexes().filter_map(|index| index.first());
         if definition.key != column && !leading.any(|name| name == column) {
-            return Err(misfit("`delete_where` needs an index that starts with it"));
+            return Err(misfit(
+                "`delete_where` needs an index that starts with this column",
+            ));
         }
         let value = definition.encoded(column, value)?;
         if value == Value::Null || !declared.fits(&value) {
@@ -158,7 +161,9 @@ impl<'a> Rows<'a> {
             .matching(at, column_at, value, MAX_DELETED_ROWS);
         let keys = keys.ok_or_else(HandlerError::missing)?;
         if keys.len() > MAX_DELETED_ROWS {
-            let why = format!("`delete_where` finds more than {MAX_DELETED_ROWS} rows");
+            let why = format!(
+                "`delete_where` matches more than {MAX_DELETED_ROWS} rows, which is the limit"
+            );
             return Err(misfit(&why));
         }
         for key in keys {
@@ -210,7 +215,9 @@ impl<'a> Rows<'a> {
         let column = definition.and_then(|table| table.columns.get(table.key_at()));
         match column {
             Some(column) if column.fits(&key) => Ok(self.workspace.as_stored(key)),
-            _ => Err(HandlerError::refused(format!("{key:?} is not a key"))),
+            _ => Err(HandlerError::refused(format!(
+                "{key:?} is not a key of this table: it does not fit the key column"
+            ))),
         }
     }
 

@@ -9,7 +9,7 @@ use super::table::{ColumnType, Table};
 use super::{EventMeta, Handled};
 use crate::format::erasure::ERASED_EVENT;
 
-/// How a projection's rows belong to their aggregates.
+/// The settings of a scoped projection, in which each row belongs to one aggregate.
 #[derive(Debug, Clone)]
 pub(crate) struct Scope {
     pub(crate) is_on_demand: bool,
@@ -30,7 +30,7 @@ impl Scope {
             let reason = if key.is_none_or(|key| key.column_type != ColumnType::Text) {
                 "its key must be a text column, since keys start with an aggregate's id"
             } else if at > 0 && self.state.is_some() {
-                "a view of a state may have only one table"
+                "a state view may have only one table"
             } else {
                 continue;
             };

@@ -65,7 +65,8 @@ pub(crate) fn state_identity(version: u16, schema: &Json) -> String {
     format!("{version} {hash:016x}")
 }
 
-/// Finds a column with no matching field in the state's JSON Schema. `None` if the schema may omit fields.
+/// Finds a column with no matching field in the state's JSON Schema. Returns `None` if the schema might not list all
+/// fields.
 pub(crate) fn missing_field(table: &Table, schema: &Json) -> Option<String> {
     let fields = schema.get("properties")?.as_object()?;
     let is_open = ["oneOf", "anyOf", "allOf"].map(|union| schema.get(union).is_some());
@@ -111,7 +112,7 @@ impl Handler for StateHandler {
         if last < from.max(record.first_sequence) {
             return;
         }
-        // The fold reports a record that cannot be read.
+        // Ignore an unreadable record here: folding it reports the error later.
         let view = RecordView::open(&record.bytes).ok();
         let metadata = view.as_ref().and_then(|view| view.metadata().ok());
         let origin = metadata.map(|it| Origin::new(it.principal, it.occurred_at()));
@@ -151,7 +152,7 @@ pub(super) fn coalesce(events: &mut Vec<DecodedEvent>) {
     events.retain(|event| (event.body::<StateEvent>()).is_none_or(|it| !it.records.is_empty()));
 }
 
-/// Consecutive records of one aggregate. A refusal does not roll back their row changes.
+/// Consecutive records of one aggregate, handled as one event. Its row changes are kept even if it is refused.
 #[derive(Debug)]
 pub(super) struct StateEvent {
     handler: StateHandler,
@@ -207,7 +208,8 @@ struct Derived {
     row: Result<Option<Row>, HandlerError>,
 }
 
-/// The result compared between previous and current code. Omits error texts, which contain source line numbers.
+/// The result on which the previous and the current code must agree. It omits error texts, because they contain source
+/// line numbers.
 #[derive(PartialEq)]
 enum Outcome {
     FoldRefused,
@@ -271,7 +273,10 @@ impl StateEvent {
         let records = &self.records[known..];
         for record in records {
             if record.first_sequence != folded.sequence + 1 {
-                let gap = format!("the state lacks event {}", folded.sequence + 1);
+                let gap = format!(
+                    "event {} has not been applied to the view's stored state",
+                    folded.sequence + 1
+                );
                 let reason = stored.text("failure").unwrap_or(&gap);
                 return Err(Stop::Refused(reason.to_owned()).into());
             }
@@ -312,7 +317,7 @@ impl StateEvent {
                 _ if column.column_type == ColumnType::Time => table.misfit(name, TIME_FORMS),
                 _ => table.misfit(
                     name,
-                    "the state's field has another type, or is out of range",
+                    "the state's field has the wrong type, or is out of range",
                 ),
             };
             row.push(name.clone(), value.ok_or_else(misfit)?);

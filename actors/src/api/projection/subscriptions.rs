@@ -22,7 +22,7 @@ type HandlerFn<A> = fn(&<A as Aggregate>::Event, &EventMeta<'_>, &mut Rows<'_>) 
 /// Handles the erasure of an aggregate.
 pub(super) type ErasedFn = fn(&EventMeta<'_>, &mut Rows<'_>) -> Handled;
 
-/// Makes the row of a state.
+/// Builds a row from an aggregate's state.
 type RowFn<A> = fn(&<A as Aggregate>::State, &EventMeta<'_>) -> Option<Row>;
 
 /// The events that a projection subscribes to, with their handlers.

@@ -210,7 +210,7 @@ impl Table {
         encode(kind, value).map_err(|value| {
             let wanted = match kind {
                 ColumnKind::Float => "a finite number",
-                ColumnKind::List => "a list of texts",
+                ColumnKind::List => "a list of strings",
                 ColumnKind::Json | ColumnKind::Plain => "JSON",
             };
             // A handler's float arrives as its text.
@@ -262,7 +262,7 @@ impl Table {
         let mut names = BTreeSet::new();
         if !is_name(&self.name) {
             return Err(wrong(
-                "its name must be 1 to 48 of a-z, 0-9 and _".to_owned(),
+                "its name must be a letter, then up to 47 of a-z, 0-9 and _".to_owned(),
             ));
         }
         // A float is stored in two columns.
@@ -272,7 +272,9 @@ impl Table {
         for column in &self.columns {
             let name = &column.name;
             if !is_name(name) {
-                return Err(wrong(format!("`{name}` is not a column name")));
+                return Err(wrong(format!(
+                    "`{name}` is not a valid column name: use a letter, then up to 47 of a-z, 0-9 and _"
+                )));
             }
             if RESERVED.contains(&&**name) {
                 return Err(wrong(format!("the name `{name}` is reserved for queries")));
@@ -293,7 +295,9 @@ impl Table {
         }
         for index in self.sql_indexes() {
             if index.is_empty() || !index.iter().all(|name| names.contains(name)) {
-                return Err(wrong(format!("an index over {index:?} is invalid")));
+                return Err(wrong(format!(
+                    "an index over {index:?} is invalid: it must list one or more of the table's columns"
+                )));
             }
             let hidden = |name: &Cow<'_, str>| self.find(name).is_some_and(|c| c.hidden);
             if let Some(name) = index.iter().find(|name| hidden(name)) {

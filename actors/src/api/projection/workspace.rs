@@ -140,7 +140,8 @@ pub struct Workspace {
     matches: Matches,
     capacity: usize,
     stored_form: Option<StoredForm>,
-    /// For rows also changed by another shard: the index into `changed`, and that shard's last event.
+    /// Tracks rows that events from several shards changed. Each entry has the row's index in `changed`, and the
+    /// position of the last event from an earlier shard.
     earlier: Vec<(usize, Position)>,
     /// The event being handled.
     event: Position,
@@ -428,7 +429,7 @@ impl Workspace {
         blind
     }
 
-    /// The rows that may differ from their stored version, each once.
+    /// The rows that may differ from their stored version. Each row appears once.
     pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
         let changed = self.changed.iter();
         changed.filter_map(|row| row.change(row.position))

@@ -27,9 +27,11 @@ pub(crate) trait Members {
     /// A value of the aggregate's `State` type, with the events of earlier commands.
     fn state(&self, participant: usize) -> &dyn Any;
 
-    /// The state as JSON. Only modules need this, and the test kit runs none.
+    /// The state as JSON. Only modules need this, so the test kit, which runs no modules, does not implement it.
     fn state_json(&self, _participant: usize) -> Result<Box<RawValue>, Failure> {
-        Err(internal("these participants have no states in JSON"))
+        Err(internal(
+            "the states of these participants are not available as JSON",
+        ))
     }
 
     fn sequence_number(&self, participant: usize) -> u64;
@@ -106,7 +108,7 @@ pub enum InvalidTransaction {
 }
 
 impl InvalidTransaction {
-    /// The failure that an equally invalid command would get.
+    /// Converts this to the failure that a single command with the same problem would get.
     pub(crate) fn into_failure(self) -> Failure {
         match self {
             Self::Unknown(detail) => Failure::new(FailureKind::UnknownCommand, detail),

@@ -15,7 +15,8 @@ const PREFIX: &str = "transaction:";
 /// The placeholder target type of transactions in command lists. It has no streams.
 pub const TRANSACTION_TYPE: &str = "_transaction";
 
-/// The rejection code when the participants no longer share a partition with the idempotency key's aggregate.
+/// The rejection code for participants that no longer share a partition with the aggregate that stores the
+/// transaction's idempotency key.
 pub const CROSS_PARTITION_CODE: &str = "cross-partition";
 
 /// The `NAME` of a `transaction:NAME` command.
@@ -24,7 +25,7 @@ pub fn name_in(command: &str) -> Option<&str> {
     command.strip_prefix(PREFIX)
 }
 
-/// The inverse of [`name_in`]. No aggregate has such a command.
+/// Returns `transaction:NAME`, which cannot collide with an aggregate's command. The inverse of [`name_in`].
 #[must_use]
 pub fn command_name(transaction: &str) -> String {
     format!("{PREFIX}{transaction}")

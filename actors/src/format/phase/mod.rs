@@ -88,7 +88,7 @@ impl Phase {
             (Self::Sealed { seal: last, .. }, &PhaseChange::Unseal(seal)) => {
                 (*last <= seal).then_some(Self::Serving { seal, promotion })
             }
-            // The unseal may have overtaken its seal; record the number to ignore that seal.
+            // An `Unseal` may arrive before its `Seal`. Record the number, so that the late `Seal` is ignored.
             (Self::Serving { seal: last, .. }, &PhaseChange::Unseal(seal)) => {
                 (*last < seal).then_some(Self::Serving { seal, promotion })
             }
@@ -124,7 +124,7 @@ pub struct Promotion {
     pub origin: Origin,
     /// When the promotion began, in microseconds since the Unix epoch.
     pub time_us: i64,
-    /// Earlier clusters, oldest first, ending with the source. Empty exactly if the source was lost.
+    /// Earlier clusters, oldest first, ending with the source. Empty if and only if the source was lost.
     pub predecessors: Vec<Predecessor>,
     /// The position of each shard's final `Mark`.
     pub ends: Vec<u64>,
@@ -218,8 +218,9 @@ pub(crate) fn mark_of(record: &Record) -> Result<Mark, CodecError> {
     })
 }
 
-/// A standby's progress: the sum of a `Mark`'s source positions, or 0 for the standby's first record. Equal in all
-/// shards after a complete copy round. `None` for other or damaged records.
+/// Returns how far a standby had copied as of this record: the sum of the source positions in a `Mark`, or 0 for the
+/// standby's first record. After a complete round of copying, all shards have the same value. Returns `None` for other
+/// records and damaged ones.
 #[must_use]
 pub fn copy_progress(record: &Record) -> Option<u64> {
     if record.stream.aggregate_type() != PHASE_TYPE {
@@ -240,7 +241,7 @@ fn event_of(record: &Record) -> Result<PhaseEvent, CodecError> {
     codec::from_bytes(event.bytes)
 }
 
-/// The record of phase change number `sequence`, at position 0.
+/// Builds the record for phase change number `sequence`. Its position is left at 0.
 ///
 /// # Errors
 /// When there is no such shard.

@@ -30,7 +30,7 @@ pub(crate) struct FieldDefault {
 }
 
 impl FieldDefault {
-    /// Whether an event may lack the field in a layout with these paths.
+    /// Whether this default is needed, because events may lack the field. `stored` lists the paths in their layout.
     pub(crate) fn is_needed(&self, stored: &BTreeSet<String>) -> bool {
         let has = |paths: &[String]| paths.iter().any(|path| stored.contains(path));
         has(&self.parents) && (self.is_omitted || !has(&self.paths))
@@ -65,7 +65,7 @@ impl fmt::Display for DefaultValue {
 }
 
 impl DefaultValue {
-    /// This default, if the same binary reproduces it after a restart.
+    /// Returns this default if it is stable, meaning that the same binary would produce it again after a restart.
     pub(crate) fn stable(&self) -> Option<Self> {
         match self {
             Self::Value(value) if is_recent_time(value) => None,
@@ -94,7 +94,7 @@ impl DefaultValue {
     }
 }
 
-/// Whether both are equal apart from aliases and new fields, which are added to `recorded`.
+/// Adds the new fields of `declared` to `recorded`. Returns whether the two are otherwise equal, allowing for aliases.
 fn merge(recorded: &mut Value, declared: &Value, shape: &Shape) -> bool {
     let shape = shape.unrestricted();
     let members = match shape {

@@ -47,7 +47,8 @@ pub(crate) fn sample<T: DeserializeOwned + Serialize>(
     guarded(|| Ok(read())).ok()?
 }
 
-/// The serialization schema of `E`; several if its defaults vary between calls.
+/// Generates the serialization schema of `E` repeatedly. Returns more than one schema if its defaults vary between
+/// calls.
 pub(crate) fn schemas<E: JsonSchema>() -> Vec<Value> {
     let generator = || SchemaSettings::default().for_serialize().into_generator();
     let schema = |_| generator().into_root_schema_for::<E>().to_value();
@@ -61,7 +62,8 @@ pub(crate) fn of_struct(shape: &mut Shape, sampler: Sampler) -> Vec<FieldDefault
     find(shape, &Place::root(), sampler, &Described::new())
 }
 
-/// The defaults of a current event. Marks in `shape` the fields that must always be stored.
+/// Finds the field defaults of an event type's current version. Also marks the fields of `shape` that must always be
+/// stored.
 pub(crate) fn of_variant(
     (index, name): (u32, &str),
     shape: &mut Shape,
@@ -132,7 +134,7 @@ fn find(
 struct Place {
     paths: Vec<String>,
     steps: Vec<Step>,
-    /// The possible keys at each level; none for the only item of a list or a map.
+    /// The possible JSON keys at each nesting level. An empty list stands for the single item of a sample list or map.
     keys: Vec<Vec<String>>,
 }
 

@@ -137,7 +137,7 @@ fn opaque_fields(shape: &Shape) -> impl Iterator<Item = (&String, &'static str)>
         .flat_map(|field| (field.names.iter()).filter_map(|name| Some((name, field.opaque_type?))))
 }
 
-/// The defaults within one variant, from its enum's serialization schema.
+/// Extracts one variant's field defaults from the serialization schema of its enum.
 pub(super) fn defaults(root: &Value, variant: &str) -> Described {
     let mut walk = Walk::new(root, Some(Described::new()));
     if let Some(schema) = items(&root["oneOf"]).find_map(|it| it["properties"].get(variant)) {
@@ -186,7 +186,7 @@ impl<'a> Walk<'a> {
             self.visit(field, &join(path, name));
             self.note_default(schema, path, name);
         }
-        // Visit numeric-key maps only for defaults, since recorded outlines omit their values.
+        // Recorded outlines omit the values of maps with numeric keys, so visit those only when collecting defaults.
         let patterns = self
             .defaults
             .as_ref()

@@ -53,7 +53,7 @@ pub(super) fn sample_count(shape: &Shape) -> usize {
 /// A step from a shape to a child.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
-    /// Into an option or a list.
+    /// Steps into the content of an option or a list.
     Inner,
     Key,
     Value,
@@ -87,7 +87,8 @@ pub(super) enum Query {
     Complete(Vec<&'static str>),
     /// Does the type accept the sample with this index?
     Accept(usize),
-    /// Build the whole value, giving the struct only these fields, and samples elsewhere along the path.
+    /// Build the whole value. The struct at the end of the path gets only these fields, and everything else gets
+    /// samples.
     Build(Vec<String>),
 }
 
@@ -286,7 +287,7 @@ impl<'a> Probe<'a> {
         self.with(Mode::Sample { choice, depth })
     }
 
-    /// After a rejected sample, advances the innermost type that has untried candidates.
+    /// After a sample is rejected, selects the next candidate for the innermost type that still has one.
     fn refused(self, name: &'static str) {
         let prober = &mut *self.prober.borrow_mut();
         if matches!(self.mode, Mode::Sample { .. }) && !prober.has_new_choice {
@@ -608,7 +609,7 @@ impl<'de> MapAccess<'de> for Items<'_> {
     }
 }
 
-/// The variant with this index, or a name to identify.
+/// Supplies an enum variant: `Ok` selects one by index, and `Err` holds a name whose variant is to be identified.
 struct Variant<'a>(Probe<'a>, Result<u32, &'static str>);
 
 impl<'de, 'a> EnumAccess<'de> for Variant<'a> {

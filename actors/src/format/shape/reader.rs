@@ -216,7 +216,7 @@ impl<'de> MapAccess<'de> for Parts<'_, 'de> {
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
         let value = self.next_element_seed(seed)?;
-        value.ok_or_else(|| Error::custom("a value without a key"))
+        value.ok_or_else(|| Error::custom("a map value was requested before its key"))
     }
 }
 

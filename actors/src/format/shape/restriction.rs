@@ -12,8 +12,8 @@ const SET: &str = "Set";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Restriction {
     pub(crate) shape: Shape,
-    /// The Rust type that parses the primitive, without its modules. `None` if the primitive is read as it is
-    /// and checked afterwards, as with `#[serde(try_from)]`.
+    /// The name of the Rust type that parses the primitive, without its module path. `None` if the primitive is read
+    /// unchanged and validated afterwards, as with `#[serde(try_from)]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
     /// One bit for each of the [samples](super::probe::sample_count) that it refuses.
@@ -49,7 +49,7 @@ impl Restriction {
     }
 }
 
-/// `NonZero<u32>` for `core::num::NonZero<u32>`, so that a library may move its types.
+/// Strips module paths, so that a library can move its types: `core::num::NonZero<u32>` becomes `NonZero<u32>`.
 fn without_modules(rust_type: &str) -> String {
     let paths = rust_type.split_inclusive(['<', ',']);
     paths.filter_map(|path| path.rsplit("::").next()).collect()

@@ -65,8 +65,8 @@ fn write(
                 let (field, mut bytes) = fields.swap_remove(found.ok_or_else(does_not_fit)?);
                 part(&field.shape, &target.shape, &mut bytes, out)?;
             }
-            // Only all-zero fields, such as `None`, may be dropped. The caller checks that this is the default,
-            // which the catalog pins.
+            // A field may be dropped only if it encodes as all zeros, as `None` does. The caller checks that this value
+            // is the field's default, and the catalog keeps that default from changing.
             if fields
                 .iter()
                 .any(|(field, bytes)| field.must_be_stored || bytes.iter().any(|byte| *byte != 0))

@@ -16,7 +16,7 @@ pub(crate) fn names_by_variant<T: DeserializeOwned>() -> Vec<&'static [&'static 
     let count = indexes.filter_map(identify::<T, _>).count();
     let is_same = |a: &&str, b: &&str| identify::<T, _>(*a) == identify::<T, _>(*b);
     let groups: Vec<_> = names.chunk_by(is_same).collect();
-    // A hand-written `Deserialize` may not tell its variants apart in this way.
+    // Grouping may fail with a hand-written `Deserialize`. In that case, treat each name as a separate variant.
     if groups.len() == count {
         groups
     } else {

@@ -84,7 +84,7 @@ pub(crate) fn parse_event(
     pointer: &str,
 ) -> Result<DynEvent, Failure> {
     if !data.get().starts_with('{') {
-        let detail = "an event's data must be a JSON object; `{}` for one without fields";
+        let detail = "an event's data must be a JSON object; use `{}` if it has no fields";
         return Err(malformed(pointer.to_owned(), detail));
     }
     rules.parse_event(name, data, pointer)

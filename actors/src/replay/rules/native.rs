@@ -72,7 +72,8 @@ impl<A: Aggregate> Rules for Native<A> {
         A::TYPE
     }
 
-    /// `STATE_SCHEMA_VERSION`, unless another state shape has used that number.
+    /// Returns `STATE_SCHEMA_VERSION`, or the catalog's substitute if a state of another shape already used that
+    /// number.
     fn state_version(&self) -> u16 {
         let translated = self.schema.translation().state_version();
         translated.unwrap_or(A::STATE_SCHEMA_VERSION)

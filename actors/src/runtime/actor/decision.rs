@@ -168,7 +168,8 @@ impl<'a> Decision<'a> {
             };
             let mut rivals = gains.iter().filter(is_rival).peekable();
             if rivals.peek().is_some() {
-                // A participant with unreadable values is treated as a non-participant, so it keeps its claims.
+                // If a participant's unique values cannot be computed, treat it as a non-participant, so that it keeps
+                // its claims.
                 let Some(values) = loan.unique_values().map_err(failed)? else {
                     continue;
                 };
@@ -195,7 +196,7 @@ impl<'a> Decision<'a> {
         Ok(())
     }
 
-    /// A `value-taken` rejection, attributed to the claimant's last command with events.
+    /// Builds a `value-taken` rejection, and attributes it to the last command that changed the claiming aggregate.
     fn taken(&self, gain: &Gain) -> Box<Aborted> {
         let is_cause = |it: &Accepted| it.stream == gain.holder && !it.events.is_empty();
         let index = self.results.iter().rposition(is_cause);

@@ -100,7 +100,8 @@ impl Erased {
         }
     }
 
-    /// Refuses a client's command, but reports if its idempotency key was accepted before.
+    /// Refuses a client's command, and tells the client if a command with the same idempotency key was accepted
+    /// earlier.
     ///
     /// If the key never expires, the acceptance is replayed instead, because the sender is a queue that blocks on an
     /// unknown outcome.
@@ -153,7 +154,7 @@ impl Erased {
             };
             return (term.sequencer()).answer_after(self.ticket, answer, message.reply);
         }
-        // The purge may have finished, so store nothing that it would redact.
+        // The aggregate may already have been purged, so store nothing that a purge would have to redact.
         let request = Request {
             name: "",
             key: &message.key,
@@ -188,7 +189,8 @@ impl Erased {
     }
 }
 
-/// Adds that the idempotency key was used. Skipped below format 4: a forwarding 0.3.0 node would answer 500.
+/// Extends the failure to say that the idempotency key was already used. Does nothing below format 4, because a 0.3.0
+/// node that forwarded the request would turn it into a 500.
 pub(super) fn of_used_key(term: &ShardTerm, erased: Failure) -> Failure {
     match term.services().journal.accepts_format_4() {
         true => erased.with_used_key(),

@@ -46,7 +46,7 @@ pub(crate) struct PendingKey {
     pub(crate) request_id: Option<u64>,
     pub(crate) ticket: u64,
     pub(crate) accepted: Accepted,
-    /// Set for a transaction, whose `accepted` has only its position.
+    /// A transaction's results; `None` for a single command. For a transaction, `accepted` only supplies the position.
     pub(crate) results: Option<Arc<[Accepted]>>,
 }
 
@@ -252,7 +252,8 @@ fn is_retry(
 /// Whether the reply that was stored for `principal` is withheld from this sender.
 fn is_foreign(term: &ShardTerm, key: &Key, origin: Option<&Origin>, principal: u128) -> bool {
     let sender = origin.and_then(|origin| origin.principal.as_deref());
-    // With a request digest, the embedding application may do its own authentication.
+    // A request digest also restricts replays, because the application that embeds the node may authenticate senders
+    // itself.
     let is_restricted = term.services().restricts_replays() || key.request_digest.is_some();
     // Commands from before authentication was enabled have no principal, and must stay retryable.
     is_restricted && principal != 0 && principal != principal_hash(sender.unwrap_or_default())
@@ -284,7 +285,9 @@ fn replay_answer(
     };
     if record.stream != *stream {
         let section = view.effects().map_err(|error| error.to_string())?;
-        let receipt = section.receipt.ok_or("a key points to another aggregate")?;
+        let receipt = section
+            .receipt
+            .ok_or("the idempotency key points to a record of another aggregate")?;
         return Ok(Some(Answer::Accepted(Accepted {
             replayed: message.key.replays(stored_by),
             ..receipt.reply(position)
@@ -337,7 +340,7 @@ pub(crate) fn stored_views(
                 (event_type, Some(data))
             } else {
                 let known = rules.identify(&stored);
-                (known.ok_or("an event of an unknown type")?.0, None)
+                (known.ok_or("an event has an unknown type")?.0, None)
             };
             Ok(EventView {
                 event_type: event_type.into(),

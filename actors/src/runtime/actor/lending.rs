@@ -42,7 +42,8 @@ pub(crate) struct TransactionRequest {
     /// The module revision that prepared the transaction, if any.
     pub(crate) revision: Option<u64>,
     pub(crate) key: Key,
-    /// The index of the participant that stores the idempotency key: 0, unless there is a `Home`.
+    /// The index of the participant that stores the idempotency key. It is 0 unless an effect, timer or inbox sent the
+    /// transaction.
     pub(crate) key_place: usize,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) representation: bool,
@@ -82,7 +83,7 @@ enum Arrival {
     Lent(Box<Loan>),
     /// The participant has no state to lend. The failure is reported once this ticket commits.
     Declined(u64, Failure),
-    /// The participant has the stored reply, or a conflicting use of the key.
+    /// The participant has seen the idempotency key before, with either this request or a conflicting one.
     Answered(Earlier),
 }
 
@@ -117,8 +118,8 @@ impl Lend {
         (self.place == request.key_place || may_have_moved).then_some(request)
     }
 
-    /// For a non-expiring idempotency key stored here: whether it already has an outcome, or its timer is replaced or
-    /// not due.
+    /// Whether a transaction with a non-expiring idempotency key must be skipped, because it already has an outcome, or
+    /// its timer was replaced or is not due. Only the participant that stores the key checks this.
     pub(super) fn must_not_run(&self, keys: &Keys, stored: &Stored) -> bool {
         let key = &self.barrier.request.key;
         key.lasting.is_some()
@@ -130,13 +131,15 @@ impl Lend {
                 }))
     }
 
-    /// Whether an earlier use of the idempotency key determines the reply. A different request conflicts only at the
-    /// first participant, which stores the key, or if it merely reordered the items.
+    /// Whether an earlier use of the idempotency key determines the reply. A retry of the same request always gets the
+    /// stored reply. A different request is a conflict only if this is the first participant, which stores the key, or
+    /// if the two requests differ only in the order of their items.
     pub(super) fn is_answered_by(&self, earlier: &Earlier) -> bool {
         self.place == 0 || earlier.reply.is_some() || earlier.is_reordered
     }
 
-    /// `stored` holds this participant's journal records under the idempotency key.
+    /// Records whether this participant may have the idempotency key. `stored` holds its journal records under that
+    /// key.
     pub(super) fn check_key(&mut self, keys: &Keys, stored: &[Record]) {
         self.may_have_key = self.may_have_key && keys.contains(&self.barrier.request.key, stored);
     }
@@ -171,7 +174,7 @@ impl Lend {
 
 impl Drop for Lend {
     fn drop(&mut self) {
-        // Its actor has stopped.
+        // The participant's actor stopped before it handled this message.
         if !self.has_arrived {
             self.arrive(Arrival::Declined(0, closed()));
         }
@@ -179,7 +182,8 @@ impl Drop for Lend {
 }
 
 impl Barrier {
-    /// Returns loans with outdated code to their actors, to be lent again. Yields `waiting` only if there are none.
+    /// Hands states with outdated code back to their actors, which reload and lend them again. Returns `waiting` if no
+    /// state was outdated.
     fn recall_outdated(self: &Arc<Self>, mut waiting: Waiting) -> Option<Waiting> {
         let types = LazyCell::new(|| self.term.services().types());
         let current = |loan: &Loan| {
@@ -242,7 +246,8 @@ impl Barrier {
                     declined = declined.or(Some((ticket, failure)));
                 }
                 Arrival::Answered(answer) => {
-                    // A stored reply at any participant overrides a key conflict at the first.
+                    // If any participant has the stored reply, it overrides a key conflict reported by the first
+                    // participant.
                     earlier = earlier.filter(|it| it.reply.is_some()).or(Some(answer));
                 }
             }
@@ -288,7 +293,7 @@ impl Barrier {
             .poll(&mut Context::from_waker(Waker::noop()))
             .is_pending()
         {
-            // A panic drops the loans, which restarts the shard.
+            // If the task panics, it drops the lent states, which restarts the shard.
             tokio::spawn(deciding);
         }
     }

@@ -73,7 +73,7 @@ pub(crate) struct Live {
 pub(super) enum Plan {
     /// There are no events to store.
     Answer(Answer),
-    /// The events are folded; their record, with these effects, is to be appended.
+    /// The events have been applied to the state. Their record, which includes these effects, must now be appended.
     Store(NewRecord, Accepted, Vec<StoredEffect>),
 }
 
@@ -129,8 +129,8 @@ impl Live {
                 term: shard_term.term(),
                 charge,
             };
-            // Cache the JSON unless the state is large (charged), which would double its memory, or may change without
-            // a command: through a module deployment or a verifying replay.
+            // Cache the JSON, with two exceptions. Caching a large state would double its memory use. And a module's
+            // state or an unverified one can change without a command, through a deployment or a replay.
             if view.charge.is_none()
                 && !self.rules.is_module()
                 && !self.folded.is_unverified
@@ -325,7 +325,7 @@ impl Live {
                 is_lasting,
             )
         {
-            // Answer through the leadership check: a newer leader may have stored the command.
+            // Confirm leadership before reporting the failure, because a newer leader may have stored the command.
             return Ok(Plan::Answer(Answer::Failed(failure)));
         }
         if store && let Err(failure) = services.revisions.fences.check(&*self.rules, events) {

@@ -142,7 +142,8 @@ impl Key {
 }
 
 impl AggregateMessage {
-    /// The idempotency key, if this is a command, or a transaction whose key this aggregate may have.
+    /// The idempotency key to look up for this message. A transaction has one only if this aggregate may have stored
+    /// it.
     pub(crate) fn key(&self) -> Option<&Key> {
         match self {
             Self::Command(command) => Some(&command.key),

@@ -28,7 +28,7 @@ pub(super) fn store_or_fail(
         _ => None,
     };
     let Some(receipt) = receipt else {
-        // A newer leader may have stored the command, or have a usable state.
+        // Confirm leadership before failing: a newer leader may have stored the command, or have a usable state.
         return sequencer.answer_after(*ticket, quarantined(reason), message.reply);
     };
     let origin = message.origin.as_deref();

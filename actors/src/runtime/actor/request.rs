@@ -231,7 +231,7 @@ impl Request<'_> {
     }
 }
 
-/// The record of a receipt, if it may be stored now.
+/// Builds the record for a receipt. Fails if it is too large or cannot be stored right now.
 pub(super) fn receipt_record(
     term: &ShardTerm,
     request: &Request<'_>,

@@ -15,7 +15,7 @@ use crate::runtime::shard_term::ShardTerm;
 /// The one hidden type that format 1 has.
 pub(crate) const MEMBERS_TYPE: &str = "_members";
 
-/// [`Space::Reserve`] leaves a quarter of the disk reserve free, capped at this.
+/// [`Space::Reserve`] must leave a quarter of the disk reserve free, or this many bytes if that is less.
 const MAX_FLOOR_BYTES: u64 = 64 << 20;
 
 /// The disk space that a record may use.
@@ -23,7 +23,7 @@ const MAX_FLOOR_BYTES: u64 = 64 << 20;
 pub(crate) enum Space {
     /// Only space above the reserve.
     Ordinary,
-    /// Most of the reserve too. For records that complete pending work or remove data.
+    /// Also most of the disk reserve. This is for records that complete pending work or remove data.
     Reserve,
     /// All space. For the few operator records that add capacity or pause effects.
     All,
@@ -59,7 +59,8 @@ fn check_space(term: &ShardTerm, space: Space) -> Result<(), Failure> {
     Err(Failure::new(FailureKind::StorageFull, reason))
 }
 
-/// `needs_format_2` is true for records with effects or a non-expiring idempotency key.
+/// Checks that a record may be stored now. `needs_format_2` is true for records with effects or a non-expiring
+/// idempotency key.
 pub(crate) fn check_room(
     term: &ShardTerm,
     stream: &StreamName,

@@ -25,7 +25,7 @@ impl StateSize {
         Self::new(encoded_len(rules, state))
     }
 
-    /// Measures again once new records could have grown the state by a quarter.
+    /// Counts an appended record, and measures the state again once it could have grown by a quarter.
     pub(super) fn note_record(&mut self, record_bytes: usize, rules: &dyn Rules, state: &DynState) {
         self.appended += record_bytes;
         if self.appended >= LARGE_STATE_BYTES.max(self.measured / 4) {

@@ -31,8 +31,8 @@ impl Leadership {
         self.term.phase.require_serving()
     }
 
-    /// The last acknowledged position, after a read barrier that skips waiting for the index. Success also shows that
-    /// [`Self::phase`] was current when the call began.
+    /// Runs a read barrier without waiting for the index, and returns the last acknowledged position. Success also
+    /// proves that [`Self::phase`] was current when the call began.
     ///
     /// # Errors
     /// When the term is ending or the node is overloaded.
@@ -127,7 +127,8 @@ impl Leadership {
         phase::mark_stream(self.shard(), shards).map_err(internal)
     }
 
-    /// Advances `known` to the newest `Mark` by exponential search; one read if already current.
+    /// Advances `known` to the newest `Mark` by exponential search. This takes one read if `known` is already the
+    /// newest.
     async fn find_newest_mark(
         &self,
         stream: &StreamName,
@@ -178,7 +179,7 @@ impl Leadership {
         let bytes: usize = records.iter().map(|it| it.bytes.len()).sum();
         let limit = self.term.services().limits.max_record_bytes;
         if bytes > limit {
-            // It could never be replicated, and would block the shard.
+            // Such a batch could never be replicated, and would block the shard.
             return Err(internal(format!(
                 "a batch has {bytes} bytes, and at most {limit} fit into one log entry; raise transport.max_message_bytes"
             )));

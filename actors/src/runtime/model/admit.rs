@@ -42,8 +42,8 @@ impl Admitted<'_> {
 }
 
 impl CommandModel {
-    /// Takes a permit for a forwarded request, which is in flight here too. The caller must check for shutdown,
-    /// since a stopping node finishes requests it has begun.
+    /// Takes a permit for a request that this node forwards, since it counts as in flight here too. Does not check for
+    /// shutdown, because a stopping node finishes the requests it has begun: the caller must check that.
     ///
     /// # Errors
     /// When no permit is free.
@@ -134,7 +134,8 @@ impl CommandModel {
                     return turn;
                 }
                 if services.resident() < services.hard_bound() {
-                    // The next waiter may fit too. It rechecks after this request has entered.
+                    // There may be room for the next waiter too. It checks again after this request has entered its
+                    // mailbox.
                     services.room.notify_one();
                     return turn;
                 }
@@ -209,7 +210,11 @@ impl CommandModel {
     }
 
     fn handle(&self, stream: &StreamName) -> Result<&ShardHandle, Failure> {
-        self.shard(self.layout().shard_of(stream))
-            .ok_or_else(|| Failure::new(FailureKind::Internal, "a shard without a handle"))
+        self.shard(self.layout().shard_of(stream)).ok_or_else(|| {
+            Failure::new(
+                FailureKind::Internal,
+                "this node has no handle for the aggregate's shard",
+            )
+        })
     }
 }

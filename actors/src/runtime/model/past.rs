@@ -224,7 +224,7 @@ impl CommandModel {
                 ));
             }
         }
-        // The first permit is already released, so a limit of one request suffices.
+        // The barrier's permit has been released by now, so this works even if only one request may be in flight.
         let permit = admit(bytes)?;
         let released = shard_term.sequencer().released_position();
         services

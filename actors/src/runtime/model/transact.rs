@@ -104,7 +104,7 @@ impl CommandModel {
     ) -> Result<TransactionAnswer, Failure> {
         let lacks_name = match &invalid {
             InvalidTransaction::Failed { failure, .. } => match failure.kind {
-                // No engine has validated the request.
+                // The request may be valid: no JavaScript engine was free to check it.
                 FailureKind::Overloaded => return Err(failure.clone()),
                 FailureKind::UnknownAggregateType | FailureKind::UnknownCommand => true,
                 _ => false,

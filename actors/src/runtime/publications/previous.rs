@@ -12,10 +12,10 @@ use crate::replay::ports::{Journal, JournalError};
 
 /// The maximum distance to the previous public event, in sequence numbers.
 const MAX_LOOK_BACK: u64 = 1000;
-/// The growth factor of successive search ranges, since each may cost a replay.
+/// Each search range is this many times longer than the last. That keeps the ranges few, since each may cost a replay.
 const RANGE_GROWTH: u64 = 8;
 
-/// The last public event of a stream before the event `before`; 0 if there is none.
+/// Caches that `sequence` is a stream's last public event before sequence number `before`. It is 0 if there is none.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LastPublic {
     sequence: u64,
@@ -68,7 +68,8 @@ impl LookBack<'_> {
         Ok((floor == 1).then_some(0))
     }
 
-    /// The last public event of the records that cover `next..end`: 0 if they have none, `None` if that is unknown.
+    /// Returns the sequence number of the last public event in the records that cover `next..end`. Returns 0 if they
+    /// have none, and `None` if that cannot be determined.
     async fn last_between(&self, mut next: u64, end: u64) -> Result<Option<u64>, JournalError> {
         let (mut last, mut state) = (Some(0), None);
         while next < end {
@@ -98,7 +99,8 @@ impl LookBack<'_> {
         if !records.is_empty() {
             return Ok(records);
         }
-        // The index lags behind the feed. Waiting forces an index write, so it is only a fallback.
+        // The index has not caught up with the feed yet. We did not wait up front, because waiting forces an index
+        // write.
         journal
             .wait_indexed(shard, self.record.first_position)
             .await?;

@@ -32,7 +32,8 @@ impl SpareActors {
             let less = |room: usize| room.checked_sub(1);
             (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
         };
-        // Under the lock: a term that ends closes its sequencer first, and then stops the spares.
+        // Check while holding the lock. An ending term closes its sequencer before it stops the spares, so it cannot
+        // miss this actor.
         if !sequencer.is_closed() && take_room().is_ok() {
             actors.push(actor);
         } else {

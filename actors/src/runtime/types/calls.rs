@@ -40,7 +40,7 @@ impl CallHandler {
         }
     }
 
-    /// `None` for a handler in Rust.
+    /// The module's handler; `None` if the handler is written in Rust.
     #[doc(hidden)]
     #[must_use]
     pub fn of_module(&self) -> Option<&ModuleCall> {
@@ -63,13 +63,13 @@ impl CallHandler {
 #[non_exhaustive]
 pub enum CallSetupError {
     /// Not a usable name.
-    #[error("`{0}` is not the name of a call: use 1 to 64 of a-z, 0-9, _ and -")]
+    #[error("`{0}` is not a valid call name: use 1 to 64 characters from a-z, 0-9, _ and -")]
     Name(&'static str),
     /// Two handlers for one name.
     #[error("there are two handlers for the call `{0}`")]
     Taken(&'static str),
     /// Settings for a call that is not registered.
-    #[error("[calls.{0}] names a call that this program has no handler for")]
+    #[error("[calls.{0}] names a call that has no handler; register one, or remove the section")]
     Unknown(String),
 }
 
@@ -146,7 +146,7 @@ impl TypeRegistry {
     /// Checks that the sender accepts an effect's reply command, using a placeholder outcome.
     ///
     /// # Errors
-    /// The failure that sending it would give.
+    /// The failure that would result from sending it.
     #[doc(hidden)]
     pub fn check_reply(
         &self,
@@ -155,7 +155,8 @@ impl TypeRegistry {
         reply: &Reply,
     ) -> Result<(), Failure> {
         let is_module = self.activated_by(source_type).is_some();
-        // Only Rust replies already hold a placeholder of the output's type.
+        // A reply declared in Rust already holds a placeholder of the call's output type. Other replies need one filled
+        // in.
         let sample = match delivery.fills_output(reply) && !is_module {
             true => reply.command.clone(),
             false => reply.filled("rejected"),
@@ -166,7 +167,8 @@ impl TypeRegistry {
             .err()
             .and_then(|it| it.pointer.as_deref()?.get(1..));
         match &reply.fill {
-            // The schema may reject the placeholder: it may allow only some codes, or non-string output.
+            // Ignore an error in the placeholder itself: the schema may allow only certain codes, or expect an output
+            // that is not a string.
             Fill::Code(field) | Fill::Outcome(field) if is_module && pointer == Some(field) => {
                 Ok(())
             }

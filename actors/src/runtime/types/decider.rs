@@ -30,7 +30,7 @@ use crate::runtime::unique::Change;
 /// A hook's effects, or the first error with its event's index.
 pub(crate) type Declared = Result<Vec<StoredEffect>, (u32, EffectError)>;
 
-/// Why a command has no events.
+/// Why a command was not accepted.
 pub(crate) enum Refused {
     /// A rejection, or a failure that leaves the state intact.
     Answer(Box<Answer>),
@@ -49,7 +49,11 @@ pub(crate) struct Decision {
 
 /// Downcasts a command. Fails if a transaction used a different Rust type with the same `TYPE`.
 pub(crate) fn typed_command<C: Any>(command: AnyCommand) -> Result<C, Refused> {
-    let other_type = |_| Refused::Broken(RuleError::new("the command is of another type"));
+    let other_type = |_| {
+        Refused::Broken(RuleError::new(
+            "the command's Rust type does not match the registered aggregate",
+        ))
+    };
     Ok(*command.downcast().map_err(other_type)?)
 }
 
@@ -65,8 +69,7 @@ pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
         tracing::error!(%stream, reason = %failure.detail, "a command failed; `present` hides the reason from the client");
         "the log of the shard's leader"
     };
-    failure.detail =
-        format!("nothing was stored: the application's code has failed; {log} says why");
+    failure.detail = format!("nothing was stored: the application's code failed; see {log}");
 }
 
 /// The commands of one aggregate type.
@@ -87,17 +90,18 @@ pub(crate) trait Decider: Rules {
         }
     }
 
-    /// The error text for a client. The code's own text may quote what `present` hides.
+    /// Returns the error text that a client may see. If the type has `present`, `reason` is withheld, because it may
+    /// quote hidden parts of the state.
     fn disclosable<'a>(&self, reason: &'a str) -> &'a str {
         match self.presents() {
             // Keep this phrase: resuming parked effects depends on it.
             true if needs_newer_build(reason) => NEWER_BUILD,
-            true => "its code has failed; the leader's or the module's log says why",
+            true => "its code failed; see the leader's or the module's log",
             false => reason,
         }
     }
 
-    /// Like [`Self::disclosable`], for a command or an erasure that has failed without a quarantine.
+    /// Like [`Self::disclosable`], for a failed command or erasure that did not quarantine the aggregate.
     fn disclosable_failure(&self, stream: &StreamName, mut failure: Failure) -> Failure {
         if self.presents() {
             mask(stream, &mut failure);
@@ -129,8 +133,9 @@ pub(crate) trait Decider: Rules {
     /// Compiles the schemas that the commands of clients must fit.
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError>;
 
-    /// The async part of a module's [`Self::decide`], which must get the same state and context. It may store an
-    /// engine's reply in the command, and returns an engine permit if one may still be needed.
+    /// Runs the async part of a module's decision. [`Self::decide`] must then be called with the same state and
+    /// context. This may store the JavaScript engine's reply in the command. Returns an engine permit if `decide` may
+    /// still need one.
     fn prepare<'a, 'r: 'a>(
         &'a self,
         _state: &'a DynState,
@@ -148,14 +153,15 @@ pub(crate) trait Decider: Rules {
         context: &Context<'_>,
     ) -> Result<Decision, Refused>;
 
-    /// Folds a decision's events and collects their effects. The events are in the state even on an error.
+    /// Folds a decision's events into the state and collects their effects. The events stay applied even on an error.
     fn apply(&self, state: &mut DynState, decision: Decision, context: &Context<'_>) -> Declared;
 
     /// The erasure's effects, or the reason for refusing.
     fn erase(&self, state: &DynState, context: &Context<'_>)
     -> Result<Declared, Cow<'static, str>>;
 
-    /// Whether the type has an `erase` function. Rust types are probed for the default's `NOT_ERASABLE`.
+    /// Whether the type has an `erase` function. For a Rust type, this calls `erase` and checks for `NOT_ERASABLE`,
+    /// which the default implementation returns.
     fn is_erasable(&self, context: &Context<'_>) -> bool {
         let refusal = fold::guarded(|| Ok(self.erase(&self.initial(), context).err()));
         !matches!(refusal, Ok(Some(reason)) if reason == NOT_ERASABLE)
@@ -289,8 +295,7 @@ impl<A: Aggregate> Decider for Native<A> {
         fold::guarded(render).map(Some).map_err(|reason| {
             let (kind, id) = (A::TYPE, viewer.id);
             tracing::error!(kind, id, %reason, "failed to present a state");
-            let detail =
-                format!("`present` of {kind} has failed; the log of the shard's leader says why");
+            let detail = format!("`present` failed for {kind}; see the log of the shard's leader");
             Failure::new(FailureKind::Internal, detail)
         })
     }

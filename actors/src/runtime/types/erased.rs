@@ -66,7 +66,7 @@ impl ErasedType {
         }
     }
 
-    /// Commands without a schema are for effects and the in-process client only.
+    /// Parses a command. Only effects and the in-process client may send commands that have no schema.
     fn parse(&self, name: &str, body: &[u8], is_effect: bool) -> Result<AnyCommand, Failure> {
         if !(self.commands.iter().any(|known| known == name)
             || (is_effect && self.rules.has_command(name)))
@@ -233,7 +233,7 @@ impl ErasedType {
         });
     }
 
-    /// Finds or starts a transaction participant's actor, adding it to `reply`'s permit.
+    /// Finds or starts the actor of a transaction's participant, and counts the request against that aggregate's limit.
     pub(crate) fn lender(
         &self,
         shard_term: &Arc<ShardTerm>,
@@ -301,7 +301,7 @@ impl ErasedType {
         Box::new(Refresh::new(self.rules.clone(), target))
     }
 
-    /// An aggregate without events, to import its history into.
+    /// Starts importing the history of one aggregate, from the initial state.
     pub(crate) fn import(&self) -> Box<dyn StreamImport> {
         Box::new(Importing::new(self.rules.clone()))
     }

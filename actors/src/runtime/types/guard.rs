@@ -9,8 +9,9 @@ use crate::api::request::{Failure, FailureKind, Precondition};
 use crate::format::effects::{Delivery, JsonCommand};
 
 impl TypeRegistry {
-    /// What to send to the target of a delivery: its command, or the rejection by its source's guard. `read`
-    /// gives an aggregate's current state, or `None` if it has no events.
+    /// Runs the sender's guard, and returns the command to deliver. If the guard rejects the delivery, returns a
+    /// command that stores the rejection instead. `read` returns an aggregate's current state, or `None` if it has no
+    /// events.
     ///
     /// # Errors
     /// When a state cannot be read, or the guard fails.
@@ -42,7 +43,7 @@ impl TypeRegistry {
                 }
             };
         }
-        // If the guard saw that the target does not exist, require that on delivery.
+        // If the guard saw that the target does not exist, the target must still not exist on delivery.
         let precondition = match states.get(&delivery.target) {
             Some(None) => Precondition::Absent,
             _ => delivery.precondition,

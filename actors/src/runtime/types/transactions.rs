@@ -37,7 +37,7 @@ pub struct TransactionDescription {
     pub description: String,
     /// JSON Schema of its body: always an object.
     pub schema: Value,
-    /// Why its own rules may refuse it.
+    /// The rejections that the transaction itself may return.
     pub rejections: Vec<VariantDescription>,
 }
 
@@ -47,16 +47,17 @@ pub struct TransactionDescription {
 pub enum TransactionSetupError {
     /// Not a usable name.
     #[error(
-        "`{0}` is not the name of a transaction: use 1 to 64 of A-Z, a-z, 0-9 and _, starting with a letter"
+        "`{0}` is not a valid transaction name: use 1 to 64 characters from A-Z, a-z, \
+         0-9 and _, starting with a letter"
     )]
     Name(&'static str),
-    /// Two transactions of one name.
+    /// Two transactions have the same name.
     #[error("there are two transactions called `{0}`")]
     Taken(&'static str),
-    /// Its body would not be a JSON object.
+    /// The transaction is not a struct with named fields, so its body would not be a JSON object.
     #[error("the transaction `{0}` must be a struct with named fields")]
     NotAStruct(&'static str),
-    /// Its rejections would have no codes.
+    /// The rejection type is not an enum, so its rejections would have no codes.
     #[error("the rejections of the transaction `{0}` must be an externally tagged enum")]
     NotAnEnum(&'static str),
     /// A rejection's field has a reserved name.
@@ -97,7 +98,8 @@ impl Named {
         }
     }
 
-    /// A module's pending transactions are checked at its deployment instead.
+    /// Finds a field that was renamed after `body` was stored. Returns `None` for modules, whose pending transactions
+    /// are checked at deployment instead.
     pub(super) fn renamed_field(&self, body: &[u8]) -> Option<String> {
         match self {
             Self::Rust(known) => guarded(|| Ok((known.renamed_field)(body))).ok()?,
@@ -301,14 +303,14 @@ impl TypeRegistry {
     /// Checks that a transaction exists, and accepts this stored body.
     ///
     /// # Errors
-    /// The failure that sending it would give.
+    /// The failure that would result from sending it.
     #[doc(hidden)]
     pub fn check_transaction(&self, name: &str, body: &str) -> Result<(), Failure> {
         let home = self.transaction_home(name, body, None, &Layout::new(1));
         home.map(drop).map_err(InvalidTransaction::into_failure)
     }
 
-    /// Makes the checks of [`Self::participants`], and parses all that the decision needs.
+    /// Runs the same checks as [`Self::participants`], and parses everything needed to decide the transaction.
     pub(crate) fn prepare_transaction(
         &self,
         name: Option<&str>,

@@ -60,7 +60,8 @@ impl TypeRegistry {
 
 impl CommandSchemas {
     pub(crate) fn of<A: Aggregate>() -> Result<Self, SchemaError> {
-        // Each command becomes a definition in the enum's schema, to which a recursive command refers.
+        // Add each command as a definition inside the enum's schema, because a recursive command refers back to that
+        // schema.
         let mut root = schemars::schema_for!(A::Command).to_value();
         let mut names = Vec::new();
         for mut command in variants::<A::Command>().unwrap_or_default() {

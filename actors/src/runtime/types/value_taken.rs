@@ -1,4 +1,4 @@
-//! Describes the rejection that a type gets by having unique values.
+//! Describes `value-taken`, the rejection that is added to every type with unique values.
 
 use std::collections::BTreeSet;
 

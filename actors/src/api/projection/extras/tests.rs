@@ -154,8 +154,8 @@ fn handlers_read_back_lists_json_and_floats() {
 #[test]
 fn a_value_that_is_not_of_its_columns_kind_is_refused() {
     for (column, text, wanted) in [
-        ("tags", "a,b", "a list of texts"),
-        ("tags", "[1]", "a list of texts"),
+        ("tags", "a,b", "a list of strings"),
+        ("tags", "[1]", "a list of strings"),
         ("meta", "1,\"admin\":true", "JSON"),
         ("sum", "NaN", "a finite number, not NaN"),
         ("sum", "inf", "a finite number, not inf"),
@@ -281,8 +281,8 @@ fn delete_where_is_bounded() {
 #[test]
 fn delete_where_needs_an_indexed_column_and_a_value_of_its_type() {
     for (column, reason) in [
-        ("title", "needs an index that starts with it"),
-        ("sum", "needs an index that starts with it"),
+        ("title", "needs an index that starts with this column"),
+        ("sum", "needs an index that starts with this column"),
         ("folder", "cannot look for Text"),
         ("none", "no such column"),
     ] {

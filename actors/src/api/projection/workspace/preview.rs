@@ -128,7 +128,7 @@ impl Preview {
         }
     }
 
-    /// Resolves cache misses. A column's first scan indexes it.
+    /// Resolves cache misses. The first scan of a column builds an index for it.
     fn load(&mut self, keys: Vec<(usize, Key)>) {
         let workspace = &mut self.workspace;
         workspace.insert(keys.into_iter().map(|(table, key)| Loaded {
@@ -161,7 +161,7 @@ impl Preview {
                 self.row_bytes += row_bytes(new);
             }
         }
-        // The indexes stay valid, since nothing is evicted.
+        // Keep the column indexes, which `stored` would clear. They stay valid because a preview evicts no rows.
         let matches = std::mem::take(&mut self.workspace.matches);
         self.workspace.stored();
         self.workspace.matches = matches;

@@ -13,7 +13,7 @@ use crate::runtime::shard_term::ShardTerm;
 const PAGE_KEYS: usize = 512;
 /// The number of commands with idempotency keys between page reads.
 const PAGE_INTERVAL: u32 = 4;
-/// The interval after a failed page read or a lack of memory.
+/// The number of commands to wait before trying again, after a page read failed or memory was short.
 const RETRY_INTERVAL: u32 = 256;
 /// A new filter's capacity, as a multiple of the key count.
 const GROWTH: usize = 3;
@@ -61,7 +61,7 @@ impl KeyFilter {
         }
     }
 
-    /// Counts a keyed command, and returns whether [`KeyFilter::read_page`] is due.
+    /// Counts a command that has an idempotency key, and returns whether [`KeyFilter::read_page`] is due.
     pub(super) fn is_page_due(&mut self) -> bool {
         if self.inserted > self.words.len() * KEYS_PER_WORD {
             *self = Self::default();
@@ -71,7 +71,8 @@ impl KeyFilter {
         has_waited && self.unscanned.is_some()
     }
 
-    /// `pending` are the hashes of all keys that the index may lack.
+    /// Adds the next page of indexed keys to the filter. `pending` holds the hashes of all keys that the index may
+    /// lack.
     pub(super) async fn read_page(
         &mut self,
         term: &ShardTerm,

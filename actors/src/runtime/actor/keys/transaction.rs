@@ -29,7 +29,7 @@ pub(in crate::runtime::actor) struct Earlier {
 }
 
 impl Keys {
-    /// `stored` holds the journal's records under the idempotency key.
+    /// Finds an earlier use of the transaction's idempotency key. `stored` holds the journal's records under that key.
     pub(in crate::runtime::actor) async fn earlier_transaction(
         &self,
         home: &StreamName,
@@ -152,11 +152,12 @@ async fn stored_reply(
     request: &TransactionRequest,
     header: &RecordView<'_>,
 ) -> Result<Option<StoredReply>, Failure> {
-    // A purge removed the fingerprint. Only a retry identified by a digest can omit the erased participant and get
-    // here.
+    // A purge has removed the header's fingerprint. A retry normally names the erased participant and fails earlier,
+    // but one that is identified by a digest may omit it.
     if header.head.command.is_empty() && request.key.request_digest.is_some() {
         return Err(Failure {
-            detail: "a participant of the transaction under this key is erased".to_owned(),
+            detail: "this idempotency key belongs to a transaction with an erased participant"
+                .to_owned(),
             ..Failure::erased(home)
         });
     }
@@ -174,7 +175,7 @@ async fn stored_reply(
     for item in &items {
         let Some(stream) = participants.get(item.participant) else {
             return Err(unreadable(CodecError::decoding(
-                "an item names no participant",
+                "an item of the stored transaction refers to an unknown participant",
             )));
         };
         let mut result = without_events(stream, item.sequence_number, position);

@@ -23,7 +23,7 @@ pub(in crate::runtime::actor) struct Held {
 }
 
 impl Live {
-    /// Folds a decision's events. They are in the state even on an error.
+    /// Folds a decision's events into the state. They stay applied even if this returns an error.
     pub(super) fn apply(
         &mut self,
         decision: Decision,
@@ -92,7 +92,8 @@ impl Live {
             (Ok(Verdict::Taken(index)), _) => Plan::Answer(value_taken(&gains[index].value.name)),
             (Err(failure), _) => Plan::Answer(Answer::Failed(failure)),
         };
-        // Loading again after a refusal is cheaper than copying the state before every command.
+        // The refused events are already in the state, so it must be reloaded. That is cheaper than copying the state
+        // before every command.
         if let (Plan::Answer(_), Some(sequence)) = (&plan, sequence_before) {
             self.is_stale = true;
             self.folded.sequence = sequence;

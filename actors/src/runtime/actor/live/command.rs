@@ -59,7 +59,8 @@ impl Live {
         self.decide_and_store(stream, shard_term, metrics, *message, stored, now_us)
     }
 
-    /// Answers retries, and timers that are replaced or not yet due. Returns any other command.
+    /// Answers the command if it is a retry, or comes from a timer that was replaced or is not yet due. Otherwise
+    /// returns it, to be decided.
     fn unanswered(
         &self,
         stream: &StreamName,
@@ -78,9 +79,10 @@ impl Live {
         )?;
         let timer = message.key.timer();
         let answer = match timer.map(|(_, id)| stored.timer == Some((id.sequence, id.number))) {
-            // A deposed leader whose clock is ahead may have sent it, or the clock was set back since.
+            // A timer arrives early if a deposed leader with a fast clock sent it, or if the clock has since been set
+            // back.
             Some(true) if is_early(shard_term, &message.key) => {
-                let reason = "the timer is not due by the clock of the shard's leader";
+                let reason = "the timer is not due yet according to the shard leader's clock";
                 Answer::Failed(Failure::new(FailureKind::NotReady, reason))
             }
             None | Some(true) => return Some(message),

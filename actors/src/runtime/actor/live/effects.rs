@@ -32,7 +32,8 @@ pub(super) fn checked_effects(
             }
             Ok(checked?)
         }
-        // The node that accepted a scheduled command knew the target's type; this one may not yet.
+        // Skip the check for scheduled commands. The node that accepted the command knew the target's type, but this
+        // node may not know it yet.
         Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list, limit),
         effects => effects,
     };
@@ -87,8 +88,8 @@ fn deliverable(
     Ok(effects)
 }
 
-/// Retargets a transaction from its sender to the aggregate that stores its idempotency key. Timers stay at the sender,
-/// to be ordered with their cancellation.
+/// Changes a transaction's target from its sender to the aggregate that will store its idempotency key. A timer keeps
+/// the sender as its target, so that firing and cancelling it are ordered.
 fn choose_home(term: &ShardTerm, delivery: &mut Delivery) -> Result<(), EffectError> {
     if let Some(name) = delivery.command.transaction()
         && let Some(types) = term.services().types()

@@ -39,7 +39,8 @@ impl Live {
             Ok(effects) => effects,
             Err(reason) => return Plan::Answer(refused(&*self.rules, stream, request, &reason)),
         };
-        // Unlike a command, an erasure cannot be split, so only its record's size bounds it.
+        // Do not limit the number of effects: unlike a command, an erasure cannot be split into smaller ones. The
+        // record size limit still applies.
         let effects = checked_effects(&*self.rules, term, stream, effects, usize::MAX);
         let planned = effects.and_then(|effects| {
             let sequence = self.folded.sequence + 1;

@@ -212,6 +212,6 @@ impl Loan {
 }
 
 fn failed(stream: &StreamName, reason: &str) -> Plan {
-    tracing::error!(%stream, %reason, "a command of a transaction failed");
+    tracing::error!(%stream, %reason, "a command in a transaction failed");
     Plan::Answer(Answer::Failed(internal(format!("{stream}: {reason}"))))
 }

@@ -106,8 +106,8 @@ impl Live {
         self.size.large_bytes()
     }
 
-    /// The hash for the record that takes the state to `sequence`. It is forced wherever this node or a follower
-    /// snapshots, since later binaries need it to trust the snapshot.
+    /// Returns the state hash, if one is due, for the record that ends at `sequence`. A hash is always due where this
+    /// node or a follower takes a snapshot, because later binaries check the snapshot against it.
     pub(super) fn state_hash(&mut self, term: &ShardTerm, sequence: u64) -> Option<StateHash> {
         let every = term.services().limits.snapshot_every_events;
         let passes_multiple = sequence.checked_div(every) > self.folded.sequence.checked_div(every);
@@ -152,8 +152,8 @@ impl Live {
         }
     }
 
-    /// Saves a snapshot, unless replaying the events since the last one is as cheap. Returns the state to cache, if
-    /// any.
+    /// Saves a snapshot, unless the events since the last one are few enough to replay cheaply. Returns the state to
+    /// cache, if any.
     pub(crate) fn passivate(
         mut self,
         stream: &StreamName,
@@ -184,7 +184,8 @@ impl Live {
         Some(CachedState {
             snapshot: snapshot?,
             saved_sequence: self.snapshot_sequence,
-            // Timers count separately: a transaction stores its idempotency key at only one participant.
+            // The newest idempotency key may be older than the last timer change, because a transaction stores its key
+            // at only one participant.
             needs_indexed: (self.keys.newest_position()).max(self.timers_position),
         })
     }

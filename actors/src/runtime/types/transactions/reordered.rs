@@ -8,14 +8,15 @@ use crate::api::names::StreamName;
 use crate::format::idempotency::Fingerprint;
 use crate::format::variant::{self, json_text};
 
-/// Limits the permutations of items that share an aggregate. Beyond it, only the aggregates are compared.
+/// The most orderings to try for items that target the same aggregate. Past this limit, two lists count as equal if
+/// they target the same aggregates.
 const MAX_ORDERS: u32 = 120;
 
 /// An item's aggregate, and its canonical JSON.
 type Item = (StreamName, Vec<u8>);
 
-/// Whether `body` has the same items as the stored list with this fingerprint and these `streams`. `name` is the
-/// header's command name.
+/// Whether `body` has the same items, in any order, as a stored command list. `name`, `streams` and `fingerprint` come
+/// from the stored transaction's header.
 pub(crate) fn is_reordered(
     name: &str,
     body: &[u8],
