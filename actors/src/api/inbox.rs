@@ -131,12 +131,12 @@ impl Attributes {
 pub struct Commands {
     /// Target, command and retryable rejection codes.
     pub(crate) list: Vec<(StreamName, JsonCommand, Vec<String>)>,
-    pub(crate) mistake: Option<Mistake>,
+    pub(crate) mistake: Option<CommandsError>,
 }
 
 /// Why mapping an event failed.
 #[derive(Debug)]
-pub(crate) enum Mistake {
+pub(crate) enum CommandsError {
     Refused(String),
     Command(EffectError),
     Rejection(serde_json::Error),
@@ -178,8 +178,8 @@ impl Commands {
         let codes: Result<Vec<String>, _> = rejections.iter().map(code).collect();
         match (delivery::<T>(id, &command), codes) {
             (Ok(sent), Ok(codes)) => self.list.push((sent.target, sent.command, codes)),
-            (Err(error), _) => _ = self.mistake.get_or_insert(Mistake::Command(error)),
-            (_, Err(error)) => _ = self.mistake.get_or_insert(Mistake::Rejection(error)),
+            (Err(error), _) => _ = self.mistake.get_or_insert(CommandsError::Command(error)),
+            (_, Err(error)) => _ = self.mistake.get_or_insert(CommandsError::Rejection(error)),
         }
     }
 
@@ -202,12 +202,13 @@ impl Commands {
         let codes: Vec<String> = codes.iter().map(|code| (*code).to_owned()).collect();
         match json_transaction(&transaction) {
             Ok(command) => self.list.push((unknown_home(), command, codes)),
-            Err(error) => _ = self.mistake.get_or_insert(Mistake::Command(error)),
+            Err(error) => _ = self.mistake.get_or_insert(CommandsError::Command(error)),
         }
     }
 
     /// Refuses the event as invalid: nothing is sent, and the sender gets 400 with this reason.
     pub fn refuse(&mut self, reason: impl Into<String>) {
-        self.mistake.get_or_insert(Mistake::Refused(reason.into()));
+        self.mistake
+            .get_or_insert(CommandsError::Refused(reason.into()));
     }
 }

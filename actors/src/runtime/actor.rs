@@ -133,7 +133,7 @@ impl Actor for AggregateActor {
             }
             request => request,
         };
-        if state.has_been_quarantined_for_long() {
+        if state.has_quarantine_expired() {
             state.phase = Phase::Cold;
             let clock = &state.shard_term.services().clock;
             state.occupancy.count_uses(clock.monotonic_ns());
@@ -163,7 +163,7 @@ impl Actor for AggregateActor {
         };
         match (stored, message) {
             (Ok(stored), AggregateMessage::Lend(lend)) => {
-                Box::pin(state.take_part(lend, stored)).await?;
+                Box::pin(state.join_transaction(lend, stored)).await?;
             }
             (Ok(stored), message) if state.rules.is_module() || state.rules.has_unique() => {
                 Box::pin(state.handle_with_waits(message, &stored)).await;
@@ -182,7 +182,7 @@ impl AggregateState {
     /// If this message requires a reload, returns the sequencer ticket that must commit first.
     fn reloads_after(&self, message: &AggregateMessage) -> Option<u64> {
         let is_newer = |current: Arc<dyn Decider>| current.revision() != self.rules.revision();
-        let is_outdated = (self.rules.is_module() || self.is_stand_in())
+        let is_outdated = (self.rules.is_module() || self.is_placeholder())
             && self.current_rules().is_some_and(is_newer);
         match &self.phase {
             Phase::Live(live) if live.is_stale || is_outdated => Some(live.ticket),
@@ -217,7 +217,7 @@ impl AggregateState {
         ))
     }
 
-    fn is_stand_in(&self) -> bool {
+    fn is_placeholder(&self) -> bool {
         self.rules.name() != self.stream.aggregate_type()
     }
 
@@ -226,8 +226,8 @@ impl AggregateState {
             self.rules = rules.with_reactors(&types).unwrap_or(rules);
             self.report_revision();
         }
-        if self.is_stand_in() {
-            return self.stand_in().await;
+        if self.is_placeholder() {
+            return self.activate_placeholder().await;
         }
         match Live::activate(
             Arc::clone(&self.rules),
@@ -252,7 +252,7 @@ impl AggregateState {
 
     /// For an unregistered type, serves idempotency key lookups without loading the stream. Such an actor receives only
     /// requests to store a refusal.
-    async fn stand_in(&mut self) -> Result<(), Failure> {
+    async fn activate_placeholder(&mut self) -> Result<(), Failure> {
         let term = &self.shard_term;
         let released = term.sequencer().released_position();
         let indexed = (term.services().journal).wait_indexed(term.shard(), released);
@@ -291,7 +291,7 @@ impl AggregateState {
             Phase::Quarantined(reason, keys, ticket) => {
                 let (stream, term) = (&self.stream, &self.shard_term);
                 if let AggregateMessage::Command(command) = message {
-                    let again = keys.answer_again(
+                    let again = keys.answer_duplicate(
                         &*self.rules,
                         stream,
                         term,
@@ -410,7 +410,11 @@ impl AggregateState {
     /// # Errors
     /// When the state is not returned, which only a runtime panic causes. It may have had uncommitted events, so
     /// the shard must restart from its log.
-    async fn take_part(&mut self, lend: Lend, stored: Stored) -> Result<(), ActorProcessingErr> {
+    async fn join_transaction(
+        &mut self,
+        lend: Lend,
+        stored: Stored,
+    ) -> Result<(), ActorProcessingErr> {
         let mut again = self.lend(lend, stored).await?;
         while let Some((lend, ticket)) = again {
             self.unload(ticket).await;
@@ -452,7 +456,7 @@ impl AggregateState {
                 .await;
             match earlier {
                 Ok(Some(earlier)) if lend.is_answered_by(&earlier) => {
-                    lend.answer_again(earlier);
+                    lend.answer_duplicate(earlier);
                     return Ok(None);
                 }
                 Ok(_) => {}
@@ -499,7 +503,7 @@ impl AggregateState {
     }
 
     /// Whether the quarantine has outlasted the idle timeout, and the failed state's records are committed.
-    fn has_been_quarantined_for_long(&self) -> bool {
+    fn has_quarantine_expired(&self) -> bool {
         let Phase::Quarantined(_, _, ticket) = &self.phase else {
             return false;
         };

@@ -10,7 +10,7 @@ use super::types::{TypeRegistry, VariantDescription, variants};
 use crate::api::aggregate::Aggregate as _;
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
 use crate::api::effects::{EffectError, delivery};
-use crate::api::inbox::{Attributes, Commands, Headers, Inbox, JsonInbox, Mistake};
+use crate::api::inbox::{Attributes, Commands, CommandsError, Headers, Inbox, JsonInbox};
 use crate::api::names::{InvalidId, StreamName};
 use crate::format::effects::JsonCommand;
 use crate::format::variant::{self, Mismatch};
@@ -275,11 +275,11 @@ impl InboxDefinition {
     /// Assigns idempotency keys. `event` is the digest of the event's source and id.
     fn keyed(&self, event: &str, commands: Commands) -> Result<Vec<InboxCommand>, MappingError> {
         match commands.mistake {
-            Some(Mistake::Refused(reason)) => {
+            Some(CommandsError::Refused(reason)) => {
                 return Err(MappingError::Refused(variant::brief(reason)));
             }
-            Some(Mistake::Command(error)) => return Err(error.into()),
-            Some(Mistake::Rejection(error)) => {
+            Some(CommandsError::Command(error)) => return Err(error.into()),
+            Some(CommandsError::Rejection(error)) => {
                 let reason = format!("a retryable rejection has no code: {error}");
                 return Err(MappingError::Failed(reason));
             }

@@ -20,7 +20,7 @@ use crate::api::names::StreamName;
 const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The sweep interval while the node is over a limit. It is short, because busy aggregates may soon become idle.
-const CROWDED_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
+const OVER_LIMIT_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Passivation is late by at most the idle timeout divided by this.
 const IDLE_SHARE: u64 = 8;
@@ -77,7 +77,7 @@ async fn enforce_limits(services: &Services, shards: &[ShardHandle]) {
     let mut pause = IDLE_SWEEP_INTERVAL;
     loop {
         let is_quiet = tokio::select! {
-            () = services.crowded.notified() => false,
+            () = services.over_limit.notified() => false,
             () = tokio::time::sleep(pause) => pause == IDLE_SWEEP_INTERVAL,
         };
         if is_quiet {
@@ -88,12 +88,12 @@ async fn enforce_limits(services: &Services, shards: &[ShardHandle]) {
         pause = IDLE_SWEEP_INTERVAL;
         if services.is_over_resident_bytes() {
             shed_bytes(services, &serving(shards));
-            pause = CROWDED_SWEEP_INTERVAL;
+            pause = OVER_LIMIT_SWEEP_INTERVAL;
         }
         let excess = excess(services);
         if excess > 0 {
             sweep(services, &serving(shards), excess);
-            pause = CROWDED_SWEEP_INTERVAL;
+            pause = OVER_LIMIT_SWEEP_INTERVAL;
         } else {
             sweep(services, &serving(turns.next().unwrap_or_default()), 0);
         }

@@ -79,7 +79,7 @@ pub struct Services {
     pub(crate) max_resident_bytes: usize,
     spare_room: Arc<AtomicUsize>,
     /// Wakes the passivation task when a memory limit is exceeded.
-    pub(crate) crowded: Notify,
+    pub(crate) over_limit: Notify,
     /// Wakes requests that wait for passivation.
     pub(crate) room: Notify,
     /// Orders requests that wait for passivation.
@@ -137,7 +137,7 @@ impl Services {
             max_resident_bytes: usize::MAX,
             // Twice the number of actors that one round of passivation frees.
             spare_room: Arc::new(AtomicUsize::new(limits.max_resident / 16 + 1)),
-            crowded: Notify::new(),
+            over_limit: Notify::new(),
             room: Notify::new(),
             turns: Arc::default(),
             types: OnceLock::new(),
@@ -207,7 +207,7 @@ impl Services {
         let gauge = &self.cache.metrics.resident_bytes;
         gauge.increment(bytes as f64 - before as f64);
         if bytes > before && self.is_over_resident_bytes() {
-            self.crowded.notify_one();
+            self.over_limit.notify_one();
         }
     }
 
@@ -245,7 +245,7 @@ impl Services {
         let resident = self.resident.fetch_add(1, Ordering::AcqRel) + 1;
         self.metrics.resident.increment(1);
         if resident > self.limits.max_resident {
-            self.crowded.notify_one();
+            self.over_limit.notify_one();
         }
     }
 

@@ -136,24 +136,26 @@ impl<'a> Rows<'a> {
         let at = self.table(table)?;
         let tables = Arc::clone(&self.workspace.tables);
         let definition = tables.get(at).ok_or_else(|| no_table(table))?;
-        let misfit = |why: &str| definition.misfit(column, why);
+        let column_error = |why: &str| definition.column_error(column, why);
         if self.owner.is_some() {
-            return Err(misfit(
+            return Err(column_error(
                 "`delete_where` is not allowed in a per-aggregate view, because it could find \
                  the rows of other aggregates",
             ));
         }
         let found = definition.column_at(column).zip(definition.find(column));
-        let (column_at, declared) = found.ok_or_else(|| misfit("there is no such column"))?;
+        let (column_at, declared) = found.ok_or_else(|| column_error("there is no such column"))?;
         let mut leading = definition.sql_indexes().filter_map(|index| index.first());
         if definition.key != column && !leading.any(|name| name == column) {
-            return Err(misfit(
+            return Err(column_error(
                 "`delete_where` needs an index that starts with this column",
             ));
         }
         let value = definition.encoded(column, value)?;
         if value == Value::Null || !declared.fits(&value) {
-            return Err(misfit(&format!("`delete_where` cannot look for {value:?}")));
+            return Err(column_error(&format!(
+                "`delete_where` cannot look for {value:?}"
+            )));
         }
         let value = self.workspace.as_stored(value);
         let keys = self
@@ -164,7 +166,7 @@ impl<'a> Rows<'a> {
             let why = format!(
                 "`delete_where` matches more than {MAX_DELETED_ROWS} rows, which is the limit"
             );
-            return Err(misfit(&why));
+            return Err(column_error(&why));
         }
         for key in keys {
             self.workspace.change(at, key, None);

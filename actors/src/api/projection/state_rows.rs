@@ -309,18 +309,18 @@ impl StateEvent {
             let field = fields.get(&**name).map_or("null", |it| it.get());
             let value = value_of(table, column, field, self.handler.keeps_key_order)
                 .filter(|it| column.nullable || *it != Value::Null);
-            let misfit = || match field {
-                "null" => table.misfit(
+            let column_error = || match field {
+                "null" => table.column_error(
                     name,
                     "the state has no value for it, and it is not nullable",
                 ),
-                _ if column.column_type == ColumnType::Time => table.misfit(name, TIME_FORMS),
-                _ => table.misfit(
+                _ if column.column_type == ColumnType::Time => table.column_error(name, TIME_FORMS),
+                _ => table.column_error(
                     name,
                     "the state's field has the wrong type, or is out of range",
                 ),
             };
-            row.push(name.clone(), value.ok_or_else(misfit)?);
+            row.push(name.clone(), value.ok_or_else(column_error)?);
         }
         Ok(row)
     }
@@ -343,7 +343,7 @@ fn keyed(mut row: Row, table: &Table, id: &str) -> Result<Row, HandlerError> {
     match row.get(&table.key) {
         None => row.push(table.key.clone(), id.into()),
         Some(Value::Text(key)) if **key == *id => {}
-        Some(_) => return Err(table.misfit(&table.key, "it must be the aggregate's id")),
+        Some(_) => return Err(table.column_error(&table.key, "it must be the aggregate's id")),
     }
     Ok(row)
 }

@@ -176,7 +176,7 @@ impl Table {
         if row.len() != declared.count() {
             let unknown = row.columns().find(|name| self.find(name).is_none());
             if let Some(unknown) = unknown {
-                return Err(self.misfit(unknown, "there is no such column"));
+                return Err(self.column_error(unknown, "there is no such column"));
             }
         }
         let mut values: Vec<Value> = Vec::with_capacity(self.columns.len());
@@ -189,7 +189,7 @@ impl Table {
             }
             let value = row
                 .take(&column.name)
-                .ok_or_else(|| self.misfit(&column.name, "it is missing"))?;
+                .ok_or_else(|| self.column_error(&column.name, "it is missing"))?;
             values.push(self.checked(column, value)?);
         }
         Ok(values.into())
@@ -199,7 +199,7 @@ impl Table {
     fn checked(&self, column: &Column, value: Value) -> Result<Value, HandlerError> {
         let value = self.encoded(&column.name, value)?;
         if !column.fits(&value) {
-            return Err(self.misfit(&column.name, &format!("it cannot hold {value:?}")));
+            return Err(self.column_error(&column.name, &format!("it cannot hold {value:?}")));
         }
         Ok(value)
     }
@@ -220,7 +220,7 @@ impl Table {
                 }
                 _ => format!("{value:?}"),
             };
-            self.misfit(column, &format!("it holds {wanted}, not {given}"))
+            self.column_error(column, &format!("it holds {wanted}, not {given}"))
         })
     }
 
@@ -247,7 +247,7 @@ impl Table {
         self.columns.iter().position(|column| column.name == name)
     }
 
-    pub(super) fn misfit(&self, column: &str, why: &str) -> HandlerError {
+    pub(super) fn column_error(&self, column: &str, why: &str) -> HandlerError {
         let name = &self.name;
         HandlerError::refused(format!("column `{column}` of table `{name}`: {why}"))
     }

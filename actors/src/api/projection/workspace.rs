@@ -358,7 +358,7 @@ impl Workspace {
             Some(slot) => {
                 slot.used = used;
                 let stored = match &mut slot.row {
-                    &mut RowState::Changed(at) => return self.change_further(at, values),
+                    &mut RowState::Changed(at) => return self.update_changed_row(at, values),
                     RowState::AsStored(stored) => stored.take(),
                 };
                 slot.row = row;
@@ -381,7 +381,7 @@ impl Workspace {
         self.undo.push(Undo::First);
     }
 
-    fn change_further(&mut self, at: usize, values: CachedRow) {
+    fn update_changed_row(&mut self, at: usize, values: CachedRow) {
         let Some(row) = self.changed.get_mut(at) else {
             return;
         };

@@ -40,7 +40,7 @@ pub(super) fn redact(
         let OutboxEvent::Written { changes, .. } = &mut event;
         for (key, value) in changes {
             if let Some(letters) = value.as_mut().filter(|_| key.starts_with(PARKED)) {
-                is_changed |= cut_reasons(letters, is_erased).map_err(CodecError::decoding)?;
+                is_changed |= redact_reasons(letters, is_erased).map_err(CodecError::decoding)?;
             }
         }
         events.push(event);
@@ -54,7 +54,7 @@ pub(super) fn redact(
 }
 
 /// Returns whether it has changed `json`.
-fn cut_reasons(
+fn redact_reasons(
     json: &mut String,
     is_erased: &dyn Fn(&StreamName) -> bool,
 ) -> serde_json::Result<bool> {

@@ -16,17 +16,17 @@ pub(crate) fn renamed_field<T: DeserializeOwned>(name: &str, body: &[u8]) -> Opt
         name,
         &mut declared,
     )));
-    lost_field(declared, body)
+    find_renamed(declared, body)
 }
 
 /// Like [`renamed_field`], for a struct.
 pub(crate) fn renamed_struct_field<T: DeserializeOwned>(body: &[u8]) -> Option<String> {
     let mut declared = None;
     let _failed = T::deserialize(FieldsFinder("", &mut declared));
-    lost_field(declared, body)
+    find_renamed(declared, body)
 }
 
-fn lost_field(declared: Option<&[&str]>, body: &[u8]) -> Option<String> {
+fn find_renamed(declared: Option<&[&str]>, body: &[u8]) -> Option<String> {
     let declared = declared.filter(|it| !it.is_empty())?;
     let Members(sent) = serde_json::from_slice(body).ok()?;
     declared

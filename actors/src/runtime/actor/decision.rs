@@ -40,7 +40,7 @@ struct Decision<'a> {
     /// In the order of the participants; never empty.
     loans: &'a mut [Box<Loan>],
     /// The index of the participant that stores the idempotency key.
-    key_place: usize,
+    key_participant: usize,
     home: StreamName,
     /// The first participant's sequence number before the transaction.
     home_sequence: u64,
@@ -53,7 +53,7 @@ struct Decision<'a> {
     /// The results as stored in the header.
     items: Vec<Item>,
     /// The participant of each accepted command.
-    commanded: Vec<usize>,
+    command_targets: Vec<usize>,
     members: Vec<Member>,
     records: Vec<NewRecord>,
 }
@@ -122,7 +122,7 @@ impl<'a> Decision<'a> {
                 lasting: request.key.lasting.clone().filter(|it| it.cause.is_some()),
                 ..request.key.unindexed()
             },
-            key_place: request.key_place,
+            key_participant: request.key_participant,
             home: loans[0].stream().clone(),
             home_sequence: loans[0].progress().sequence,
             loans,
@@ -134,7 +134,7 @@ impl<'a> Decision<'a> {
             },
             results: Vec::new(),
             items: Vec::new(),
-            commanded: Vec::new(),
+            command_targets: Vec::new(),
             members: Vec::new(),
             records: Vec::new(),
         }
@@ -228,7 +228,7 @@ impl<'a> Decision<'a> {
         }
         let failed = |failure| Box::new(TransactionAnswer::Failed(failure));
         if self.request.key.lasting.is_some() {
-            let home = self.loans[self.key_place].stream();
+            let home = self.loans[self.key_participant].stream();
             let receipt = self
                 .request
                 .group_receipt(home, &self.records, self.time_us);
@@ -304,7 +304,7 @@ impl<'a> Decision<'a> {
             accepted,
             results: Some(results),
         };
-        let home = &mut self.loans[self.key_place];
+        let home = &mut self.loans[self.key_participant];
         if has_receipt {
             key.fingerprint = receipt_fingerprint(self.request.name);
             key.accepted = Receipt::of_group(home.stream()).reply(key.accepted.position);
@@ -315,7 +315,7 @@ impl<'a> Decision<'a> {
     fn count_accepted(&self) {
         let metrics = &self.term.services().transaction_metrics;
         metrics.accepted.increment(1);
-        for &participant in &self.commanded {
+        for &participant in &self.command_targets {
             self.loans[participant].metrics().accepted.increment(1);
         }
     }
@@ -390,7 +390,7 @@ impl Members for Decision<'_> {
             }
         };
         self.push_result(participant, result);
-        self.commanded.push(participant);
+        self.command_targets.push(participant);
         Ok(())
     }
 

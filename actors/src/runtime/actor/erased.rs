@@ -71,7 +71,7 @@ impl Erased {
             AggregateMessage::Command(command) if command.key.is_of_effect() => {
                 let new = self
                     .keys
-                    .answer_again(rules, stream, term, metrics, command, stored);
+                    .answer_duplicate(rules, stream, term, metrics, command, stored);
                 if let Some(command) = new {
                     self.answer_effect(stream, term, *command);
                 }
@@ -86,7 +86,7 @@ impl Erased {
                 (term.sequencer()).answer_after(self.ticket, answer, command.reply);
             }
             AggregateMessage::Command(mut command) => {
-                command.key.is_of_erased = true;
+                command.key.is_target_erased = true;
                 let answer = self.answer_client(rules, stream, term, &command, stored);
                 let answer = answer.map_or_else(Answer::Failed, Answer::Accepted);
                 (term.sequencer()).answer_after(self.ticket, answer, command.reply);
@@ -125,14 +125,14 @@ impl Erased {
             && matches!(**answer, Answer::Rejected { .. })
             && transactions::name_in(&message.name).is_none()
         {
-            return Err(of_used_key(term, erased));
+            return Err(report_used_key(term, erased));
         }
         let outcome = Outcome::of(&reply)?;
         if outcome.refusal.is_some() {
             return Err(erased);
         }
         if message.key.lasting.is_none() {
-            return Err(of_used_key(term, erased));
+            return Err(report_used_key(term, erased));
         }
         if !outcome.events.is_empty() {
             let numbers = reply.events.iter().map(|event| event.sequence_number);
@@ -191,7 +191,7 @@ impl Erased {
 
 /// Extends the failure to say that the idempotency key was already used. Does nothing below format 4, because a 0.3.0
 /// node that forwarded the request would turn it into a 500.
-pub(super) fn of_used_key(term: &ShardTerm, erased: Failure) -> Failure {
+pub(super) fn report_used_key(term: &ShardTerm, erased: Failure) -> Failure {
     match term.services().journal.accepts_format_4() {
         true => erased.with_used_key(),
         false => erased,

@@ -82,7 +82,7 @@ impl Keys {
         newest.map_or(0, |key| key.accepted.position.number)
     }
 
-    /// The idempotency key hashes to look up in the journal. Call before each [`Keys::answer_again`].
+    /// The idempotency key hashes to look up in the journal. Call before each [`Keys::answer_duplicate`].
     pub(crate) fn hashes_to_look_up(
         &mut self,
         shard_term: &ShardTerm,
@@ -115,7 +115,7 @@ impl Keys {
 
     /// Answers a command whose key was used before; otherwise returns it. `stored` holds the journal's records
     /// under the key.
-    pub(crate) fn answer_again(
+    pub(crate) fn answer_duplicate(
         &self,
         rules: &dyn Decider,
         stream: &StreamName,
@@ -242,15 +242,20 @@ fn is_retry(
     fingerprint: &Fingerprint,
     principal: u128,
 ) -> bool {
-    if message.key.is_of_effect() || message.key.is_of_erased {
+    if message.key.is_of_effect() || message.key.is_target_erased {
         return true;
     }
-    !is_foreign(term, &message.key, message.origin.as_deref(), principal)
+    !is_reply_withheld(term, &message.key, message.origin.as_deref(), principal)
         && fingerprint.matches(&message.fingerprint)
 }
 
 /// Whether the reply that was stored for `principal` is withheld from this sender.
-fn is_foreign(term: &ShardTerm, key: &Key, origin: Option<&Origin>, principal: u128) -> bool {
+fn is_reply_withheld(
+    term: &ShardTerm,
+    key: &Key,
+    origin: Option<&Origin>,
+    principal: u128,
+) -> bool {
     let sender = origin.and_then(|origin| origin.principal.as_deref());
     // A request digest also restricts replays, because the application that embeds the node may authenticate senders
     // itself.

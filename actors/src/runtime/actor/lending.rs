@@ -18,7 +18,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::decision;
-use super::erased::of_used_key;
+use super::erased::report_used_key;
 use super::keys::{Earlier, Keys};
 use super::live::Loan;
 use super::lookup::Stored;
@@ -44,7 +44,7 @@ pub(crate) struct TransactionRequest {
     pub(crate) key: Key,
     /// The index of the participant that stores the idempotency key. It is 0 unless an effect, timer or inbox sent the
     /// transaction.
-    pub(crate) key_place: usize,
+    pub(crate) key_participant: usize,
     pub(crate) fingerprint: Fingerprint,
     pub(crate) representation: bool,
     pub(crate) dry_run: bool,
@@ -95,7 +95,7 @@ impl Lend {
         prepared: Prepared,
         reply: TransactionReply,
     ) -> Vec<Self> {
-        let count = prepared.streams().len().max(request.key_place + 1);
+        let count = prepared.streams().len().max(request.key_participant + 1);
         let barrier = Arc::new(Barrier {
             term,
             request,
@@ -115,7 +115,7 @@ impl Lend {
     pub(super) fn own_request(&self) -> Option<&TransactionRequest> {
         let request = &self.barrier.request;
         let may_have_moved = !request.key.is_new && request.key.lasting.is_none();
-        (self.place == request.key_place || may_have_moved).then_some(request)
+        (self.place == request.key_participant || may_have_moved).then_some(request)
     }
 
     /// Whether a transaction with a non-expiring idempotency key must be skipped, because it already has an outcome, or
@@ -153,7 +153,7 @@ impl Lend {
         self.arrive(Arrival::Declined(ticket, failure));
     }
 
-    pub(super) fn answer_again(mut self, earlier: Earlier) {
+    pub(super) fn answer_duplicate(mut self, earlier: Earlier) {
         self.arrive(Arrival::Answered(earlier));
     }
 
@@ -237,7 +237,7 @@ impl Barrier {
                 Arrival::Lent(loan) => loans.push(loan),
                 Arrival::Declined(ticket, failure) if failure.is_erased() => {
                     let failure = match may_have_key {
-                        true => of_used_key(&self.term, failure),
+                        true => report_used_key(&self.term, failure),
                         false => failure,
                     };
                     erased = erased.or(Some((ticket, failure)));
@@ -263,7 +263,7 @@ impl Barrier {
         // A stored reply takes precedence, since it stays valid whatever happened to the participants, unless it
         // would reveal erased events.
         if let Some(earlier) = earlier.filter(|_| erased.is_none()) {
-            self.answer_again(earlier, reply);
+            self.answer_duplicate(earlier, reply);
         } else if let Some((ticket, failure)) = erased.or(declined) {
             let answer = TransactionAnswer::Failed(failure);
             reply.refuse(self.term.sequencer(), ticket, answer);
@@ -298,7 +298,7 @@ impl Barrier {
         }
     }
 
-    fn answer_again(&self, earlier: Earlier, reply: TransactionReply) {
+    fn answer_duplicate(&self, earlier: Earlier, reply: TransactionReply) {
         let sequencer = self.term.sequencer();
         let Some((summary, results)) = earlier.reply else {
             return reply.refuse(sequencer, earlier.ticket, TransactionAnswer::KeyReused);

@@ -236,7 +236,7 @@ impl Live {
                 let answer = Answer::Failed(self.rules.disclosable_failure(stream, failure));
                 self.answer(stream, shard_term, answer, &request, reply);
             }
-            Ok(plan) => self.carry_out(stream, shard_term, plan, &request, reply),
+            Ok(plan) => self.execute_plan(stream, shard_term, plan, &request, reply),
             Err(reason) => {
                 let answer = quarantined(self.rules.disclosable(&reason));
                 shard_term
@@ -248,7 +248,7 @@ impl Live {
         Ok(None)
     }
 
-    fn carry_out(
+    fn execute_plan(
         &mut self,
         stream: &StreamName,
         term: &ShardTerm,
@@ -339,7 +339,9 @@ impl Live {
         )?;
         let mut accepted = self.accepted(stream, shard_term, views);
         if !store {
-            let answer = self.try_out(decision, &context).map(|()| accepted);
+            let answer = self
+                .compute_dry_run_values(decision, &context)
+                .map(|()| accepted);
             return Ok(Plan::Answer(
                 answer.map_or_else(Answer::Failed, Answer::Accepted),
             ));

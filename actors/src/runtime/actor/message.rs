@@ -68,7 +68,7 @@ pub(crate) struct Key {
     /// See `CommandEnvelope::request_digest`.
     pub(crate) request_digest: Option<[u8; 16]>,
     /// The aggregate is erased. Redacted records have no fingerprint, so any reuse of the key counts as a retry.
-    pub(super) is_of_erased: bool,
+    pub(super) is_target_erased: bool,
 }
 
 impl Key {
@@ -88,7 +88,7 @@ impl Key {
             lasting,
             is_internal: false,
             request_digest: None,
-            is_of_erased: false,
+            is_target_erased: false,
         }
     }
 

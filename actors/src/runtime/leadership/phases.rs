@@ -68,7 +68,7 @@ impl Leadership {
             &next,
         );
         let receiver = self.append(gap, record.map_err(internal)?, true)?;
-        answered(receiver).await.map_err(repeatable)
+        answered(receiver).await.map_err(into_retryable)
     }
 
     /// The standby's progress `Mark` with this number, or for `None` the newest after a read barrier. Works in every
@@ -116,7 +116,7 @@ impl Leadership {
                 .iter()
                 .any(|it| READ_ON_STANDBY.contains(&it.stream.aggregate_type()));
             let receiver = self.append(records, mark.map_err(internal)?, ends_term)?;
-            self.indexed_after(receiver).await.map_err(repeatable)?;
+            self.indexed_after(receiver).await.map_err(into_retryable)?;
             *newest = self.read_mark(&stream, after + 1).await?;
         }
         Ok(newest.clone())
@@ -220,7 +220,7 @@ fn check_batch(records: &[Record]) -> Result<(), Failure> {
 }
 
 /// Turns `OutcomeUnknown` into a retryable `NoLeader`, since phase changes and copied batches are idempotent.
-fn repeatable(failure: Failure) -> Failure {
+fn into_retryable(failure: Failure) -> Failure {
     match failure.kind {
         FailureKind::OutcomeUnknown => Failure::new(
             FailureKind::NoLeader,

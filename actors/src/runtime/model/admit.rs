@@ -139,7 +139,7 @@ impl CommandModel {
                     services.room.notify_one();
                     return turn;
                 }
-                services.crowded.notify_one();
+                services.over_limit.notify_one();
                 notified.await;
             }
         };

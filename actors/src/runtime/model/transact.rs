@@ -133,10 +133,10 @@ impl CommandModel {
         prepared: Prepared,
         revision: Option<u64>,
     ) -> Result<TransactionAnswer, Failure> {
-        let (mut streams, mut key_place) = (Cow::Borrowed(prepared.streams()), 0);
+        let (mut streams, mut key_participant) = (Cow::Borrowed(prepared.streams()), 0);
         if let Some(home) = &transaction.home {
             let known = streams.iter().position(|it| *it == home.stream);
-            key_place = known.unwrap_or(streams.len());
+            key_participant = known.unwrap_or(streams.len());
             if known.is_none() {
                 streams.to_mut().push(home.stream.clone());
             }
@@ -169,7 +169,7 @@ impl CommandModel {
         }
         drop(streams);
         let (reply, verdict) = TransactionReply::new(reply);
-        let request = self.transaction_request(transaction, revision, key_place);
+        let request = self.transaction_request(transaction, revision, key_participant);
         let messages = Lend::for_all(Arc::clone(&shard_term), request, prepared, reply);
         shard_term.request_loans(&lenders, messages);
         drop((turns, lenders));
@@ -196,7 +196,7 @@ impl CommandModel {
         &self,
         transaction: TransactionEnvelope,
         revision: Option<u64>,
-        key_place: usize,
+        key_participant: usize,
     ) -> TransactionRequest {
         let is_list = transaction.name().is_none();
         let mut request = transaction.request;
@@ -211,7 +211,7 @@ impl CommandModel {
             list: is_list.then_some(request.body),
             revision,
             key,
-            key_place,
+            key_participant,
             representation: request.representation,
             dry_run: request.dry_run,
             traceparent: request.traceparent,

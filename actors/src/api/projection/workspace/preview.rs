@@ -69,7 +69,7 @@ impl Preview {
                 None => {}
                 Some(Halt::Wants(keys)) => self.load(keys),
                 Some(Halt::Refused(_)) => {
-                    self.set_aside(&rest[0]);
+                    self.add_dead_letter(&rest[0]);
                     rest = &rest[1..];
                 }
                 Some(Halt::Unavailable(reason)) => {
@@ -116,7 +116,7 @@ impl Preview {
         self.row_bytes + ENTRY_BYTES * (self.workspace.known() + self.letters.len())
     }
 
-    fn set_aside(&mut self, event: &DecodedEvent) {
+    fn add_dead_letter(&mut self, event: &DecodedEvent) {
         self.remove_letter(&event.stream);
         self.digest += letter_hash(&event.stream, event.sequence_number);
         (self.letters).insert(event.stream.clone(), event.sequence_number);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Keys, is_foreign, nameless_views, principal_hash};
+use super::{Keys, is_reply_withheld, nameless_views, principal_hash};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Failure, FailureKind};
 use crate::format::codec::CodecError;
@@ -110,7 +110,7 @@ fn is_retry(
     fingerprint: &Fingerprint,
     principal: u128,
 ) -> bool {
-    !is_foreign(term, &request.key, request.origin.as_deref(), principal)
+    !is_reply_withheld(term, &request.key, request.origin.as_deref(), principal)
         && fingerprint.matches(&request.fingerprint)
 }
 
@@ -123,7 +123,7 @@ fn reorders(
     principal: u128,
 ) -> bool {
     let list = request.list.as_deref();
-    !is_foreign(term, &request.key, request.origin.as_deref(), principal)
+    !is_reply_withheld(term, &request.key, request.origin.as_deref(), principal)
         && list.is_some_and(|body| is_reordered(&request.name, body, streams, fingerprint))
 }
 

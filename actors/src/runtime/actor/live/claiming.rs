@@ -41,7 +41,7 @@ impl Live {
     }
 
     /// Computes a dry run's unique values without changing the state.
-    pub(super) fn try_out(
+    pub(super) fn compute_dry_run_values(
         &mut self,
         decision: Decision,
         context: &Context<'_>,
@@ -99,6 +99,6 @@ impl Live {
             self.folded.sequence = sequence;
         }
         plan.count(metrics);
-        self.carry_out(stream, term, plan, &request.borrowed(), reply);
+        self.execute_plan(stream, term, plan, &request.borrowed(), reply);
     }
 }

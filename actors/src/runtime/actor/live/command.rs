@@ -69,7 +69,7 @@ impl Live {
         message: Box<CommandMessage>,
         stored: &Stored,
     ) -> Option<Box<CommandMessage>> {
-        let message = self.keys.answer_again(
+        let message = self.keys.answer_duplicate(
             &*self.rules,
             stream,
             shard_term,
