@@ -87,7 +87,7 @@ impl<A: Aggregate> Given<A> {
         self
     }
 
-    /// Moves the time that `decide` sees forward. It fires no timer; [`World::advance`] does.
+    /// Advances the time that `decide` sees. Unlike [`World::advance`], this does not fire timers.
     ///
     /// ```
     /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }

@@ -1,7 +1,7 @@
 // The sample account of `crates/domain/src/account.rs` and its two views, for a node with `[modules] samples = false`.
 //
-// It answers as the Rust one does, with two differences. Amounts end at 2^53 - 1 cents. And `account_totals` also
-// lists a row for each account, because this view uses no private table; `?accounts[gt]=0` leaves those out.
+// It behaves like the Rust version, with two differences. Amounts are limited to 2^53 - 1 cents. `account_totals` has
+// no private table, so it also lists a row for each account; `?accounts[gt]=0` leaves those out.
 
 /** @typedef {{owner: string, currency: string, balance_cents: number, status: "open" | "closed"}} Account */
 /** @typedef {{type: string, data?: object}[] | {rejection: string, detail: string}} Decision */
@@ -66,7 +66,7 @@ function checkDebit({ balance_cents }, amount_cents) {
 }
 
 /**
- * Interest, computed exactly. Half a cent goes towards positive infinity.
+ * Computes interest exactly. Half a cent is rounded towards positive infinity.
  * @param {number} balance_cents It may be negative in a what-if history.
  * @param {string} rate_percent
  */

@@ -13,7 +13,7 @@ use super::request::{Script, ScriptError};
 use super::revision::Revisions;
 
 const MAX_COMMANDS: usize = 32;
-/// A larger request goes alone, so that a batch fits the socket's buffer.
+/// A larger request is not batched, so that a batch fits in the socket's buffer.
 const MAX_INPUT_BYTES: usize = 4 << 10;
 
 /// A reply's JSON, and the engine that made it.
@@ -23,12 +23,12 @@ type Batch = Mutex<Vec<(String, oneshot::Sender<Output>)>>;
 
 pub(super) enum Batched<'a> {
     Replied(Output),
-    /// The command needs its own call, under this engine permit.
+    /// The command was not batched. The caller must make its own call, holding this engine permit.
     Alone(Option<SemaphorePermit<'a>>),
 }
 
-/// A module's open batches, by the engine that caches their states. The first actor owns the batch, so stopping it
-/// releases the others.
+/// A module's open batches, keyed by the engine that caches their states. The actor that opened a batch owns it. If
+/// that actor stops, the batch is dropped and the other actors stop waiting.
 #[derive(Debug, Default)]
 pub(super) struct Batches(Mutex<BTreeMap<Option<usize>, Weak<Batch>>>);
 

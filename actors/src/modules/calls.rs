@@ -24,7 +24,7 @@ use crate::runtime::types::{SchemaError, malformed};
 /// The maximum body size of an endpoint's reply.
 pub const MAX_REPLY_BYTES: usize = 1 << 20;
 
-/// A node's `[endpoints.NAME]`, by name.
+/// The endpoints configured in a node's `[endpoints.NAME]` sections, by name.
 pub type Endpoints = BTreeMap<String, Arc<dyn Endpoint>>;
 
 /// An HTTP service whose address and credentials only the node knows.
@@ -81,7 +81,7 @@ pub enum ExchangeError {
     /// The connection has failed.
     #[error("has not answered: {0}")]
     Connection(String),
-    /// A status that says nothing of the call's outcome.
+    /// An HTTP status that leaves the call's outcome unknown.
     #[error("answered {0}")]
     Status(u16),
     /// See [`MAX_REPLY_BYTES`].
@@ -199,7 +199,7 @@ impl ModuleCall {
         let name = self.endpoint_name;
         let Some(endpoint) = &self.endpoint else {
             return Ok(Verdict::Retry(format!(
-                "the settings of the shard's leader lack [endpoints.{name}]"
+                "the shard's leader has no [endpoints.{name}] in its settings"
             )));
         };
         let (_, request) = self.request(input, attempt)?;

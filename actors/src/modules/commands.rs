@@ -144,8 +144,10 @@ impl Scripted {
         }
     }
 
-    /// Updates the cache tracking from a reply. `None` means retry, first without the cache token, then with the
-    /// events folded beforehand.
+    /// Processes the engine's reply, and records where the state is now cached.
+    ///
+    /// Returns `None` if the engine did not have the state and the caller must retry. The first retry sends the state
+    /// instead of its cache token. If that fails too, the events are folded in a separate call.
     fn conclude(
         &self,
         state: &State,
@@ -166,7 +168,7 @@ impl Scripted {
             return Ok(None);
         }
         if lacks_state && folds > 0 {
-            // A separate fold call has higher limits.
+            // Fold the events in a separate call, which has higher limits, and then retry.
             return self.json(state).map(|_| None);
         }
         let (mut decided, engine) = replied?;
@@ -205,7 +207,8 @@ impl Scripted {
         }
     }
 
-    /// The request to batch; `None` if the command is invalid, or its state is large and uncached.
+    /// Returns the request to add to a batch. Returns `None` if the command is invalid, or if its state
+    /// is large and not cached.
     fn batch_input(
         &self,
         attempt: &Attempt,

@@ -260,7 +260,7 @@ fn timer_name(name: String) -> Result<String, EffectError> {
     is_valid.then_some(name).ok_or(EffectError::TimerName)
 }
 
-/// The client's failure for an invalid effect.
+/// Converts an effect's error into the failure that the client sees.
 pub(super) fn failure(error: &EffectError) -> Failure {
     match error {
         EffectError::Unavailable(reason) => Failure::new(FailureKind::Overloaded, reason.clone()),

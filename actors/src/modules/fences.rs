@@ -10,7 +10,8 @@ use super::state::Event;
 use crate::api::request::{Failure, FailureKind};
 use crate::replay::rules::{DynEvent, Rules};
 
-/// Expires the fence of a crashed deployment. It exceeds the time that leaders need to install a revision.
+/// A fence expires after this time, in case its deployment crashes. Leaders need less time than this to
+/// install a revision.
 const LIFETIME: Duration = Duration::from_secs(20);
 
 /// A predicate over module events.
@@ -59,7 +60,7 @@ impl Fences {
                     .matches(rules.name(), name, rules.event_version(name), data.get())
                 {
                     let detail = format!(
-                        "a version that cannot read this `{name}` is being activated; nothing was stored"
+                        "a module version that cannot read this `{name}` event is being activated; nothing was stored"
                     );
                     return Err(Failure::new(FailureKind::NotReady, detail));
                 }

@@ -37,7 +37,7 @@ pub struct Manifest {
     pub calls: Vec<CallManifest>,
     pub views: Vec<ViewManifest>,
     pub publications: Vec<PublicationManifest>,
-    /// Versions of other modules' events that its handlers are ready for.
+    /// The versions of other modules' events that this module's handlers support.
     pub accepts: Vec<AcceptedType>,
 }
 
@@ -74,7 +74,7 @@ pub struct AggregateManifest {
     /// As JSON.
     pub initial: String,
     pub state: Value,
-    /// The schema of what `present` returns. Set exactly if the type has that function.
+    /// The schema of what `present` returns. Set if and only if the type has that function.
     #[serde(default)]
     pub presented: Option<Variant>,
     #[serde(default)]

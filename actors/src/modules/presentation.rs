@@ -56,7 +56,7 @@ impl Scripted {
         }
         let (module, kind) = (&self.0.code.name, self.name());
         Failure::module_failed(format!(
-            "{module}.js: {subject} of {kind} has failed; `phalanx modules logs {module}` says why"
+            "{module}.js: {subject} of {kind} failed; see `phalanx modules logs {module}` for the cause"
         ))
     }
 }

@@ -17,7 +17,10 @@ use crate::runtime::types::decider::Decider;
 use crate::runtime::unique::{UniqueValue, claims_of};
 
 /// One stream under one version of a module.
-#[expect(missing_debug_implementations, reason = "a state has none")]
+#[expect(
+    missing_debug_implementations,
+    reason = "states do not implement `Debug`"
+)]
 pub struct Replay {
     rules: Arc<dyn Decider>,
     folded: Replayed,

@@ -29,7 +29,8 @@ pub trait Script: Debug + Send + Sync {
     /// See [`ScriptError`].
     fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError>;
 
-    /// Runs commands in one round trip, and returns the results of a possibly empty prefix. It may block.
+    /// Runs commands in one round trip. It may block. It may also stop early, and return results for only the first few
+    /// commands or for none.
     fn call_batch(
         &self,
         _inputs: &[String],
@@ -119,8 +120,8 @@ impl From<ScriptError> for Failure {
 #[derive(Debug, Serialize)]
 #[serde(tag = "op", rename_all = "lowercase")]
 pub(super) enum Request<'a> {
-    /// Carries either a cache `token`, or `state` and the events `since`. The engine caches the next
-    /// state under `keep`.
+    /// Decides a command. The state is identified by a cache `token`, or sent as `state` with the later events in
+    /// `since`. The engine caches the resulting state under the token `keep`.
     Decide {
         r#type: &'a str,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,10 +195,10 @@ pub(super) enum Request<'a> {
         kind: &'a str,
         name: &'a str,
         data: &'a RawValue,
-        /// `None` for a command that is decided at another time.
+        /// The time that the schema sees. `None` if the command is not being decided now.
         now: Option<i64>,
     },
-    /// Checks the input of a call.
+    /// Validates the input of an outgoing call.
     Input {
         call: &'a str,
         body: &'a RawValue,
@@ -384,7 +385,7 @@ pub(super) struct ScriptMeta<'a> {
 }
 
 impl<'a> ScriptMeta<'a> {
-    /// For a synthetic event.
+    /// Placeholder metadata for a synthetic event.
     pub(super) fn example() -> Self {
         Self {
             id: "example",

@@ -140,8 +140,8 @@ pub struct Revisions {
     behind_since: Mutex<Option<Instant>>,
     /// Whether this node has reached the newest revision at least once since starting.
     has_caught_up: AtomicBool,
-    /// Unknown types seen in erased records, which name no revision. `true` once checked against the newest
-    /// revision.
+    /// Unknown aggregate types found in erased records. Such records do not say which revision wrote them, so readers
+    /// must wait until this node has the newest revision. The value then becomes `true`.
     unknown_types: Mutex<BTreeMap<String, bool>>,
     behind: Notify,
     /// Blocks events that a pending deployment cannot read.
@@ -313,8 +313,8 @@ impl Revisions {
         }
     }
 
-    /// Whether this node should get traffic. `waiting_term` is the start of its oldest term that cannot
-    /// serve modules yet.
+    /// Whether this node should get traffic. `waiting_term` is the start time of the node's oldest leadership term that
+    /// cannot serve modules yet.
     pub(crate) fn is_ready(&self, waiting_term: Option<Instant>, now: Instant) -> bool {
         let behind = self.behind_since.lock().filter(|_| self.check().is_err());
         let waiting = waiting_term.filter(|_| self.number() > 0);
@@ -347,7 +347,7 @@ impl Revisions {
         })
     }
 
-    /// The types that [`Self::can_read`] blocks until the newest revision is checked.
+    /// Returns the unknown types that [`Self::can_read`] refuses until this node is known to have the newest revision.
     pub fn types_in_doubt(&self) -> Vec<String> {
         let unknown = self.unknown_types.lock();
         let in_doubt = unknown.iter().filter(|(_, is_settled)| !**is_settled);
@@ -398,7 +398,8 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
     {
         owners.insert(
             name,
-            "the node's program (`[modules] samples = false` frees the samples' names)".to_owned(),
+            "the node's program (to reuse a sample's name, set `[modules] samples = false`)"
+                .to_owned(),
         );
     }
     let mut conflicts = Vec::new();

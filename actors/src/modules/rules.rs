@@ -101,7 +101,7 @@ impl Scripted {
         })
     }
 
-    /// Passes data through a Standard Schema.
+    /// Validates data with a Standard Schema, in an engine.
     pub(super) fn check(
         &self,
         kind: &str,
@@ -367,7 +367,7 @@ impl Rules for Scripted {
         };
         let value = read_object(data.get().as_bytes()).map_err(malformed)?;
         self.0.events.check(name, &value).map_err(malformed)?;
-        // Call the engine even without a Standard Schema, to get JavaScript's serialization.
+        // Call the engine even without a Standard Schema, so that the data is serialized the way JavaScript does it.
         let Checked { invalid, data } = self.check("events", name, data, true)?;
         match (invalid, data) {
             (None, Some(data)) => Ok(DynEvent::new(Event {

@@ -91,7 +91,8 @@ impl Source {
 #[derive(Debug, Clone)]
 struct Held {
     json: Arc<RawValue>,
-    /// Events after `json`. Cleared at each state hash, so their size is bounded by the state's.
+    /// The events applied since `json` was serialized. Hashing the state clears them, which keeps their size
+    /// proportional to the size of the state.
     since: Vec<Event>,
     cached: Option<Cached>,
 }
@@ -114,7 +115,7 @@ impl Clone for State {
 
 #[derive(Debug, Deserialize)]
 struct Folded {
-    /// A state may be `null` itself.
+    /// `null` is a valid state, so it must not deserialize to `None`.
     #[serde(default, deserialize_with = "present")]
     state: Option<Box<RawValue>>,
     /// How many events the engine folded in time.
@@ -230,7 +231,7 @@ pub(super) fn fold(
             error
         })?;
         let next =
-            (folded.state).ok_or_else(|| ScriptError::failed("the fold has returned no state"))?;
+            (folded.state).ok_or_else(|| ScriptError::failed("the fold returned no state"))?;
         done += folded.count;
         if done >= events.len() {
             return Ok(next.into());

@@ -53,7 +53,7 @@ struct Target {
     id: String,
 }
 
-/// An entry of what `participants` has returned.
+/// One item of the list that `participants` returned.
 struct Participant {
     target: Target,
     /// The index among distinct participants.

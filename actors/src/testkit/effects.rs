@@ -240,7 +240,7 @@ impl<A: Aggregate> Outcome<A> {
     }
 }
 
-/// Replies are not compared.
+/// Whether two actions are equal, ignoring their replies.
 fn is_same(a: &Action, b: &Action) -> bool {
     // A map may write its entries in any order.
     let fields = |command: &JsonCommand| serde_json::from_str(&command.body).ok();

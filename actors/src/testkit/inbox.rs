@@ -21,7 +21,7 @@ pub fn receiving<I: Inbox>() -> Receiving {
     }
 }
 
-/// Starts a test of an inbox for plain JSON; go on with [`Receiving::when_json`].
+/// Starts a test of an inbox for plain JSON; continue with [`Receiving::when_json`].
 ///
 /// # Panics
 /// When the inbox's name is invalid.
@@ -64,7 +64,7 @@ impl Receiving {
     /// Maps an event of this type. `data` is JSON text, or a `serde_json::Value`.
     ///
     /// # Panics
-    /// When the mapping panics, or gives other commands for a repeat of the event.
+    /// When the mapping panics, or returns different commands when the event is repeated.
     #[must_use = "nothing is asserted before `then`"]
     #[track_caller]
     pub fn when(mut self, event_type: &str, data: impl Display) -> Received {
@@ -118,16 +118,19 @@ pub struct Received {
 }
 
 impl Received {
-    /// Asserts that the event gives exactly the commands that `expected` sends, in that order.
+    /// Asserts that the event maps to exactly the commands that `expected` sends, in that order.
     ///
     /// # Panics
-    /// When it gives others, is refused, or is of a type that the inbox does not know.
+    /// When it maps to others, is refused, or is of a type that the inbox does not know.
     #[track_caller]
     pub fn then(self, expected: impl FnOnce(&mut Commands)) -> Receiving {
         let mut wanted = Commands::new();
         expected(&mut wanted);
         let mistake = wanted.mistake;
-        assert!(mistake.is_none(), "the expectation is wrong: {mistake:?}");
+        assert!(
+            mistake.is_none(),
+            "the expected commands are invalid: {mistake:?}"
+        );
         let mapped = passed(self.mapped.ok_or("the inbox does not know the type"));
         let sent = passed(mapped)
             .into_iter()

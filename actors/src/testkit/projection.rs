@@ -157,7 +157,8 @@ impl<P: Projection> Projecting<P> {
         }
         let (_, after) = self.build(&self.as_given(), usize::MAX);
         let new = after.into_iter().find(|(at, _)| !before.contains_key(at));
-        self.refused = new.map(|(_, reason)| format!("in the rebuild of a purge: {reason}"));
+        self.refused =
+            new.map(|(_, reason)| format!("while rebuilding the view after a purge: {reason}"));
         self
     }
 
@@ -168,7 +169,7 @@ impl<P: Projection> Projecting<P> {
         (stream, before as u64 + 1)
     }
 
-    /// Adds a record, and notes whether it is refused.
+    /// Appends a record, and remembers whether the projection refuses it.
     #[expect(clippy::panic, reason = "a test kit reports by panicking")]
     fn append(&mut self, draft: Result<Draft, CodecError>) {
         let position = self.records.len() as u64 + 1;
@@ -235,7 +236,7 @@ impl<P: Projection> Projecting<P> {
     /// and 1,000 interleavings from fixed seeds.
     ///
     /// # Panics
-    /// When an interleaving gives another result, which the message shows with its events.
+    /// When an interleaving produces a different result, which the message shows with its events.
     #[track_caller]
     pub fn then_same_in_any_order(self) -> Self {
         let mut by_stream: BTreeMap<&StreamName, Vec<usize>> = BTreeMap::new();

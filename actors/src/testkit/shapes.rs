@@ -49,7 +49,7 @@ fn check<A: Aggregate>(path: &Path, may_write: bool) -> Result<(), Failed> {
         return Ok(());
     }
     if !may_write {
-        // Files of release 0.3.0 have no defaults.
+        // Ignore defaults, because release 0.3.0 did not write them to the file.
         let has_shapes = admitted.without_defaults() == recorded.without_defaults();
         return has_shapes.then_some(()).ok_or(Failed::Outdated);
     }

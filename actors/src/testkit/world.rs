@@ -78,7 +78,7 @@ pub struct World {
 /// Answers a call, given its input as JSON.
 type CallStub = dyn FnMut(&str) -> Returned;
 
-/// When a timer is due, in microseconds, and how many were set before it.
+/// A timer's sort key: its due time in microseconds, then the number of timers set before it.
 type TimerSlot = (i64, u64);
 
 struct Pending {
@@ -165,8 +165,8 @@ impl World {
         self
     }
 
-    /// Sets the clock and fires nothing, as in an outage. Timers that are overdue then fire, late, with the
-    /// next [`send`](Self::send) or [`advance`](Self::advance).
+    /// Sets the clock without firing timers, to simulate an outage. Overdue timers fire on the next
+    /// [`send`](Self::send) or [`advance`](Self::advance).
     ///
     /// ```
     /// # mod booking { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/booking.rs")); }
@@ -215,7 +215,7 @@ impl World {
             Err(CommandError::Rejected(rejection)) => Err(rejection),
             Err(CommandError::ValueTaken(name)) => {
                 panic!(
-                    "the `{name}` of {}/{id} is taken: expect that with `try_send`",
+                    "the `{name}` of {}/{id} is taken; use `try_send` to test for this rejection",
                     A::TYPE
                 )
             }

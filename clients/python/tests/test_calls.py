@@ -138,8 +138,8 @@ class Arguments(Case):
     def test_no_filter_is_dropped_in_silence(self):
         view = self.db.view("accounts")
         self.assertRaisesRegex(ValueError, "given twice", view.list, [{"page[offset]": 1}, {"page[offset]": 2}])
-        self.assertRaisesRegex(ValueError, "methods group and walk", view.list, {"group[by]": "owner"})
-        self.assertRaisesRegex(ValueError, "at least one item", view.changes, {"id[any]": []})
+        self.assertRaisesRegex(ValueError, "is not a filter; use group", view.list, {"group[by]": "owner"})
+        self.assertRaisesRegex(ValueError, "empty lists", view.changes, {"id[any]": []})
 
     def test_a_filter_takes_only_values_with_a_text_form(self):
         for value in (UUID(int=1), date(2030, 1, 2), Decimal("1.50"), 1.5):

@@ -90,4 +90,4 @@ const cache = await caches.open("example");
 cache
   .addAll([location.pathname, ...scripts])
   .then(() => navigator.serviceWorker.register("service-worker.js"))
-  .catch((error) => console.warn("The offline copy of this page was not renewed.", error));
+  .catch((error) => console.warn("The offline copy of this page could not be updated.", error));

@@ -26,8 +26,8 @@ export interface SendOptions extends WriteOptions {
   /** Runs the command only at this version; else it fails with `sequence-mismatch`, or `position-unknown` after a restore. */
   ifMatch?: Condition | undefined;
   /**
-   * For commands that overwrite each other, as in autosave. Implies `ordered`. A `latest` command of the same name waiting
-   * directly before this one fails with `superseded`.
+   * For commands that overwrite each other, as in autosave. Implies `ordered`. If the previous write is a `latest`
+   * command of the same name and has not been sent yet, that write fails with `superseded`.
    */
   latest?: boolean | undefined;
   /** Adds `state`, as of this command, to the result. */
@@ -37,7 +37,10 @@ export interface SendOptions extends WriteOptions {
 export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ordered" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
 
 export interface ReadOptions extends CallOptions {
-  /** A reason that the type declares. It is needed unless this client has just written to the aggregate. */
+  /**
+   * One of the reasons for reading that the aggregate type declares. Required unless this client has just
+   * written to the aggregate.
+   */
   justification?: string | undefined;
 }
 
@@ -98,7 +101,7 @@ export class Aggregate<Api, T extends string> extends Handle {
   /** Schedules a command. The domain's rules and `ifMatch` apply when it runs. Throws like `send`. */
   async schedule<C extends CommandName<Api, T>>(command: C, body: CommandBody<Api, T, C>, options: ScheduleOptions): Promise<Scheduled> {
     const { at, delayMs } = options as { at?: Date | string; delayMs?: number };
-    if (at === undefined && delayMs === undefined) throw new TypeError("a schedule needs at or delayMs");
+    if (at === undefined && delayMs === undefined) throw new TypeError("schedule() requires the `at` or `delayMs` option");
     checkAtLeast(0, { delayMs });
     const request = this.#command(command, body, options.ifMatch, { at: timestamp(at), delay: duration(delayMs) });
     const result = await write(this.#transport, { ...request, expects: "schedule_id" }, options, (reply) => {
@@ -106,7 +109,7 @@ export class Aggregate<Api, T extends string> extends Handle {
       return scheduled.status === "cancelled" ? { ...scheduled, cancelled: true as const } : scheduled;
     });
     if (result.ok) return result;
-    throw new PhalanxError("unexpected-response", "the node decided a command that it was to schedule", { problem: result.problem });
+    throw new PhalanxError("unexpected-response", "the node ran the command instead of scheduling it", { problem: result.problem });
   }
 
   /** A fresh read: the state after every command that was answered before. `undefined` if the aggregate does not exist. */

@@ -122,7 +122,8 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
         : new PhalanxError("unexpected-response", "the reply has no result for this command");
       slot.isUncertain ||= error.problem?.outcome !== "not_applied";
       fail(slot, error);
-      // Retry a skipped command only with its predecessor. Alone, it would overtake a rejection.
+      // Retry a skipped command only if its predecessor is retried too. Otherwise it could run although
+      // that one was rejected.
       const aggregate = `${slot.item.type}/${slot.item.id}`;
       if (error.code === "skipped" ? retried.has(aggregate) : error.retryable) {
         retried.add(aggregate);

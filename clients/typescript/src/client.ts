@@ -93,14 +93,15 @@ export class Client<Api = unknown> extends Handle {
     return new Subscription(this.#transport, name);
   }
 
-  /** Opens an offline queue, which begins to send what its store holds. */
+  /** Opens an offline queue, which starts sending the commands already in its store. */
   queue(options: QueueOptions<Api>): Queue<Api> {
     return new Queue(this.#transport, options);
   }
 
   /**
-   * Sends up to 1,000 commands in 1 MiB, and returns a result for each, also if the request fails. It is not atomic.
-   * One aggregate's commands run in order; after one that fails, its later ones are `not_applied` with the code `skipped`.
+   * Sends up to 1,000 commands, totalling at most 1 MiB. Returns a result for each, even if the request
+   * fails. The batch is not atomic. Each aggregate's commands run in order. If one fails, the rest are
+   * `not_applied` with the code `skipped`.
    */
   async batch(
     commands: readonly (Command<Api> & ItemOptions)[],
@@ -165,7 +166,10 @@ export class Client<Api = unknown> extends Handle {
     return new ResumingStream(this.#transport, source, options);
   }
 
-  /** Text for the option `positions` of another client, whose reads then include this one's writes. It fits a cookie. */
+  /**
+   * Returns a string to pass as another client's `positions`, so that its reads include this client's
+   * writes. It fits in a cookie.
+   */
   exportPositions(): string {
     return this.#transport.session.export();
   }

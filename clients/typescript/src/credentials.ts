@@ -41,7 +41,8 @@ export class Credentials {
     if (typeof source !== "function") return source;
     const token = await source({ refresh });
     const isNew = (): boolean => source === this.#source && !grantsTheSame((this.#seen ??= { token }).token, token);
-    // Confirm with a second call: a slow result may be stale, and per-request tokens would restart streams for ever.
+    // Confirm the change with a second call. A slow call may have returned a stale token, and a function that returns a
+    // different token each time would restart the streams endlessly.
     if (isNew() && grantsTheSame(await source({ refresh: false }), token) && isNew()) this.#change({ token });
     return token;
   }

@@ -38,7 +38,7 @@ function checkMember(owner: Record<string, unknown>, name: string, member: unkno
   if (typeof member === "number") checkNumber(name, member);
   else if (member === null && kindOf(owner[name]) === "Date") checkDate(name, owner[name] as Date);
   else if (typeof member === "symbol" || (typeof member === "function" && Array.isArray(owner)) || hidesContent(member)) {
-    throw new TypeError(`"${name || "body"}" is of the type ${kindOf(member)}, which JSON cannot hold; pass plain objects and arrays`);
+    throw new TypeError(`"${name || "body"}" has type ${kindOf(member)}, which JSON cannot represent; pass plain objects and arrays`);
   }
 }
 
@@ -60,8 +60,8 @@ export function checkDate(name: string, value: Date): void {
 }
 
 export function checkNumber(name: string, value: number): void {
-  if (!Number.isFinite(value)) throw new TypeError(`"${name}" is ${value}, which JSON cannot hold`);
-  // Beyond 2^64 it can only be meant as a float.
+  if (!Number.isFinite(value)) throw new TypeError(`"${name}" is ${value}, which JSON cannot represent`);
+  // Numbers above 2^64 are allowed, because they can only be meant as floats.
   if (Math.abs(value) > Number.MAX_SAFE_INTEGER && Math.abs(value) <= 2 ** 64) {
     throw new PhalanxError("unsafe-integer", `"${name}" is ${value}, which may be rounded; pass a bigint`);
   }
@@ -89,7 +89,7 @@ function eachBigInt(value: unknown, visit: (owner: object, name: string, error: 
   if (typeof value !== "object" || value === null) return;
   for (const [name, { value: member }] of Object.entries(Object.getOwnPropertyDescriptors(value))) {
     if (typeof member === "bigint") {
-      const message = `"${name}" is ${member}, which a number would round; connect with bigint: true`;
+      const message = `"${name}" is ${member}, which is too large for a JavaScript number; connect with bigint: true`;
       visit(value, name, new PhalanxError("unsafe-integer", message));
     } else {
       eachBigInt(member, visit);

@@ -18,7 +18,10 @@ export function shardKeyOf(aggregate: { type: string; id: string } | undefined):
   return aggregate ? `${aggregate.type}/${aggregate.id}` : ANY_SHARD;
 }
 
-/** The shard cache keys: the type (for `cluster.boundaries`), and the partition or else the whole key. */
+/**
+ * Returns the two keys under which an aggregate's shard may be cached. The first is its type, used for
+ * `cluster.boundaries`. The second is its partition, or the whole key if it has none.
+ */
 function partsOf(key: string): [byType: string, byId: string] {
   const type = key.slice(0, key.indexOf("/") + 1);
   return [type, /^[^!]*!/.exec(key.slice(type.length))?.[0] ?? key];
@@ -26,7 +29,7 @@ function partsOf(key: string): [byType: string, byId: string] {
 
 export class Leaders {
   readonly #settings: Settings;
-  /** Shards by key part, least recently used first. */
+  /** Cached shards, keyed by a result of `partsOf`. The least recently used entry comes first. */
   readonly #shards = new Map<string, string>();
   /** Node names by shard. */
   readonly #leaders = new Map<string, string>();
@@ -54,7 +57,7 @@ export class Leaders {
     if (key === undefined || !followLeaders || urls.length === 1) return;
     const { node, leader, shard, shards, by } = hintOf(response);
     if (shards) this.#noteCluster(`${response.headers.get("Phalanx-Timeline") ?? 0} ${shards}`);
-    // Another node answered: a load balancer or a replacement.
+    // A different node answered, so the URL is a load balancer or its node was replaced.
     if ((this.#nodes.get(url) ?? node) !== node) return this.avoid(url);
     if (!leader || !shard) return;
     this.#hasOneShard = shards === "1";
@@ -84,7 +87,10 @@ export class Leaders {
     this.#leaders.clear();
   }
 
-  /** Resets routing for a new cluster: its layout differs, and its refusals as a standby no longer count. */
+  /**
+   * Resets routing if a different cluster answers. Its shards and leaders differ, and nodes that refused requests as a
+   * standby may now accept them.
+   */
   #noteCluster(cluster: string): void {
     if ((this.#cluster ?? cluster) !== cluster) {
       for (const known of [this.#shards, this.#leaders, this.#nodes, this.#nextProbeAt]) known.clear();

@@ -17,7 +17,7 @@ export interface ClientOptions {
   positions?: string | undefined;
   /** Returns integers beyond ±(2^53 − 1) as `bigint`. Without it, they throw `unsafe-integer`. */
   bigint?: boolean | undefined;
-  /** The default for the option `ordered` of commands, batches and transactions. Default false. */
+  /** Whether commands, batches and transactions are `ordered` unless they specify otherwise. Default false. */
   ordered?: boolean | undefined;
   /** Sends writes and fresh reads to their shard's leader, if it is among `urls`. Default true. */
   followLeaders?: boolean | undefined;
@@ -27,7 +27,10 @@ export interface ClientOptions {
   timeoutMs?: number | undefined;
   /** The longest pause between attempts, unless `Retry-After` asks for more. Default 5,000. */
   maxBackoffMs?: number | undefined;
-  /** A stream reconnects after this silence. Default 45,000, and 6,000 for live queries: three heartbeats of a node. */
+  /**
+   * A stream reconnects after receiving nothing for this long. The default is three heartbeats: 45,000, or
+   * 6,000 for live queries.
+   */
   silenceMs?: number | undefined;
   /** How long one attempt waits for a view to reach the client's writes. Default 2,000. */
   viewWaitMs?: number | undefined;

@@ -10,7 +10,10 @@ export interface Address {
 }
 
 export interface Turn {
-  /** Resolves once earlier writes finish, or with an error if this one must not be sent. Absent without earlier writes. */
+  /**
+   * Resolves once the earlier writes have finished. Resolves to an error if this write must not be sent. Undefined if
+   * there is nothing to wait for.
+   */
   ready: Promise<PhalanxError | undefined> | undefined;
   end(): void;
 }
@@ -35,11 +38,14 @@ export class Order {
   readonly #tails = new Map<string, Tail>();
   #inDoubt: { name: string; key: string }[] = [];
 
-  /** Enqueues a call for all these aggregates atomically. It supersedes a waiting direct predecessor of the same `series`. */
+  /**
+   * Enqueues a call for all these aggregates atomically. If the previous call is in the same `series` and is still
+   * waiting, this call supersedes it.
+   */
   turn(aggregates: readonly Address[], series?: string): Turn {
     const names = aggregates.map(aggregateOf);
     const earlier = names.flatMap((name) => this.#tails.get(name) ?? []);
-    if (series && earlier[0]?.series === series) earlier[0].refuse(new PhalanxError("superseded", "a later command has taken its place"));
+    if (series && earlier[0]?.series === series) earlier[0].refuse(new PhalanxError("superseded", "the command was superseded by a later one"));
 
     const ending = new AbortController();
     const calls = earlier.map(({ ended }) => ended);
@@ -55,7 +61,10 @@ export class Order {
     return { ready: calls.length + queued.length > 0 ? ready : undefined, end: () => ending.abort() };
   }
 
-  /** Returns a promise for the calls before a queued command. It may depend on them, so they can no longer be superseded. */
+  /**
+   * Called when a command enters the offline queue. Returns a promise that resolves when the aggregate's earlier calls
+   * have ended. The command may depend on those calls, so they can no longer be superseded.
+   */
   follow(aggregate: Address): Promise<unknown> | undefined {
     const tail = this.#tails.get(aggregateOf(aggregate));
     if (tail) tail.series = undefined;
@@ -66,7 +75,7 @@ export class Order {
     this.#inDoubt = [...this.#inDoubt, ...aggregates.map((it) => ({ name: aggregateOf(it), key }))].slice(-MAX_IN_DOUBT);
   }
 
-  /** Marks this key as resolved, and returns these aggregates' keys still in doubt. */
+  /** Marks this key as accepted. Returns the keys of other writes to these aggregates whose outcome is still unknown. */
   accept(aggregates: readonly Address[], key: string): { inDoubt?: string[] } {
     const names = new Set(aggregates.map(aggregateOf));
     this.#inDoubt = this.#inDoubt.filter((it) => it.key !== key || !names.has(it.name));

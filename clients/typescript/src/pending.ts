@@ -38,7 +38,7 @@ export class PendingCommands {
     return pending;
   }
 
-  /** Without a position, the command is withdrawn. Only the first call counts. */
+  /** Marks a command as accepted at `position`, or withdraws it if there is no position. Later calls have no effect. */
   settle(pending: Pending | undefined, position?: string): void {
     if (!pending || !this.open.delete(pending)) return;
     pending.position = position;

@@ -8,7 +8,10 @@ import { hasCode } from "./errors.js";
 /** A sequence number with its timeline, for `ifMatch`. It is plain text, so it can be stored or sent to a page. */
 export type Version = `${number}@${string}`;
 
-/** A `version`, also as text from a form; a row of a view with a `sequence_number`; or a sequence number, with 0 for "does not exist". */
+/**
+ * The expected version of an aggregate. Pass a `version` string (which may come from a form), a view row that has a
+ * `sequence_number`, or a plain sequence number. 0 means "does not exist".
+ */
 export type Condition = string | { sequence_number: number | bigint } | number;
 
 export interface Expected {
@@ -30,11 +33,11 @@ interface Known {
 
 const MAX_AGGREGATES = 10_000;
 const MAX_KEYS_IN_DOUBT = 10_000;
-/** Leaves room for the positions of 64 shards in a cookie of 4 kB. */
+/** Leaves room for the positions of 64 shards in a 4 kB cookie. */
 const MAX_EXPORTED_AGGREGATE_CHARS = 1200;
 const POSITION = /^\d+:\d+$/;
 
-/** Whether the node refused `after`. A changed shard count can report that as `invalid-query`. */
+/** Whether the node refused the positions in `after`. If the shard count has changed, the error may be `invalid-query`. */
 export function refusesPositions(error: unknown): boolean {
   return hasCode(error, "position-unknown") || (hasCode(error, "invalid-query") && error.problem?.parameter === "after");
 }
@@ -69,7 +72,7 @@ export class Session {
   #timeline: string | undefined;
   /** The previous timeline, once the client has noticed a restore. */
   #previous: string | undefined;
-  /** By timeline, so that the writes after a restore outlive the lost ones. */
+  /** The positions of this client's writes. Keyed by timeline, so that those lost in a restore can be dropped separately. */
   readonly #positions = new Map<string, Positions>();
   /** By `type/id`, the least recently used first. */
   readonly #aggregates = new Map<string, Known>();
@@ -81,7 +84,10 @@ export class Session {
     return this.#timeline;
   }
 
-  /** Notes the timeline of an answer. `before` is `timeline` as of the request: a late answer cannot undo a restore. */
+  /**
+   * Records the timeline of a response. `before` is the session's timeline when the request was sent. It prevents a late
+   * response from switching the session back to the timeline from before a restore.
+   */
   observe(timeline: string, before?: string): void {
     if (timeline === this.#timeline || (timeline === this.#previous && before !== this.#timeline)) return;
     [this.#previous, this.#timeline] = [this.#timeline, timeline];
@@ -177,7 +183,7 @@ export class Session {
     return timelines.reduce<string | undefined>((a, b) => (a !== undefined && BigInt(a) <= BigInt(b) ? a : b), undefined);
   }
 
-  /** Base64url, so that it fits a cookie. */
+  /** Base64url, so that it fits in a cookie. */
   export(): string {
     const aggregates: [string, Known][] = [];
     let chars = 0;
@@ -214,11 +220,14 @@ export class Session {
     return session;
   }
 
-  /** Guesses a bare sequence number's timeline. After a restore, assumes the old one unless the number was returned since. */
+  /**
+   * Guesses which timeline a bare sequence number belongs to. After a restore, assumes the old timeline, unless the
+   * client has since returned that number to the application.
+   */
   #timelineOf(aggregate: string, sequenceNumber: number): string {
     const current = (this.#timeline ??= "0");
     const given = this.#aggregates.get(aggregate)?.given;
-    // A lower number is safe too: the aggregate is past it.
+    // A lower number is safe on this timeline too, because the aggregate has moved past it and the condition will fail.
     if (given && sequenceNumber <= given.sequenceNumber) return given.timeline;
     return this.#previous ?? current;
   }

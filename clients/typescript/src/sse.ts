@@ -8,7 +8,7 @@ export interface Message {
   data: string | undefined;
 }
 
-/** Parses one connection. Chunks may end anywhere, also inside a character. */
+/** Parses one connection. Chunks may end anywhere, even inside a character. */
 export class SseParser {
   readonly #decoder = new TextDecoder();
   #line = "";

@@ -24,7 +24,7 @@ export interface StreamOptions extends CallOptions {
 export interface Stream<T> extends AsyncIterableIterator<T> {
   /** The position after the latest item. Store it once that item is handled. */
   readonly cursor: string | undefined;
-  /** Ends the iteration without an error, also while it waits. */
+  /** Ends the iteration without an error, even while it is waiting. */
   close(): void;
 }
 
@@ -33,7 +33,7 @@ export interface Source<T> {
   query?: Query;
   /** Parameters sent only until there is an event id. */
   start?: Query;
-  /** Ids are sequence numbers, which mean nothing on another timeline. The cursor then carries the timeline. */
+  /** Whether the ids are sequence numbers, which are valid on only one timeline. If so, the cursor includes the timeline. */
   isOfOneTimeline?: boolean;
   /** A token change restarts the stream, because the consumer's rows were read with the old token. */
   isOfOneToken?: boolean;

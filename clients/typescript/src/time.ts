@@ -54,7 +54,7 @@ export function abortable<T>(promise: T | PromiseLike<T>, signal: AbortSignal | 
   });
 }
 
-/** The pause after `failures` failures in a row: 100 ms, doubling up to `maxMs`, less up to half as jitter. */
+/** The pause after consecutive failures. It starts at 100 ms and doubles up to `maxMs`. Jitter shortens it by up to half. */
 export function backoffMs(failures: number, maxMs: number): number {
   return Math.min(maxMs, 50 * 2 ** failures) * (1 - Math.random() / 2);
 }

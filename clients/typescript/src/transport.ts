@@ -42,7 +42,7 @@ export interface CallSettings {
   retryForMs?: number;
   timeoutMs?: number;
   token?: TokenSource;
-  /** Pins the call to the user who made it. */
+  /** If true, every attempt is sent as the user who started the call. */
   isWrite?: boolean;
 }
 
@@ -63,9 +63,15 @@ const BAD_CERTIFICATE = [
   /^(DEPTH_ZERO_)?SELF_SIGNED_CERT/,
   /^(INVALID_CA|INVALID_PURPOSE|PATH_LENGTH_EXCEEDED|HOSTNAME_MISMATCH|UNSPECIFIED)$/,
 ];
-/** Fail over if a cancelled attempt exceeded its `wait` by this much. One-second deadlines qualify. */
+/**
+ * Fail over if an attempt is cancelled after exceeding its `wait` by this much. The value is just under a second, so that
+ * callers with a one-second deadline also fail over.
+ */
 const OVERDUE_MS = 900;
-/** The pause after every URL has answered `standby` or `sealed`. It does not grow, since it adds to a switch's downtime. */
+/**
+ * The pause after every URL has answered `standby` or `sealed`. It stays constant, because a longer pause would add to
+ * the downtime when switching to a standby.
+ */
 const SWITCH_PAUSE_MS = 250;
 
 export class Transport {
@@ -123,7 +129,7 @@ export class Transport {
     return value;
   }
 
-  /** Whether a task that runs until it is stopped should try again. A token function may yet give a valid token. */
+  /** Whether a task that runs until it is stopped should try again. A token function may yet return a valid token. */
   isTransient(error: unknown): error is PhalanxError {
     if (!(error instanceof PhalanxError)) return false;
     const isOfGateway = error.code === "unexpected-response" && (error.status ?? 0) >= 500;
@@ -227,7 +233,8 @@ export class Call {
   #backoffMs(error: PhalanxError): number {
     const { urls, maxBackoffMs } = this.#transport.settings;
     if (!isNotServing(error)) return backoffMs(++this.#failures, maxBackoffMs);
-    // Reset the backoff, or a dead source cluster's URLs would slow each round.
+    // Reset the backoff. If the old cluster is down during a switch to a standby, its URLs would otherwise slow down
+    // each round of attempts.
     this.#failures = 0;
     return ++this.#notServingAnswers % urls.length === 0 ? backoffMs(Infinity, Math.min(SWITCH_PAUSE_MS, maxBackoffMs)) : 0;
   }
@@ -255,7 +262,7 @@ export class Call {
       return await this.#read(url, request, response, before);
     } catch (cause) {
       if (signal?.aborted) return { error: cancelled(signal), isUncertain: isSent, movesOn: performance.now() >= overdueAt };
-      if (!isSent) return { error: tokenError(attempt.signal.aborted ? "no token in time" : cause) };
+      if (!isSent) return { error: tokenError(attempt.signal.aborted ? "it did not return in time" : cause) };
       const reason = (cause as { cause?: { code?: string } } | undefined)?.cause?.code;
       const error = attempt.signal.aborted
         ? new PhalanxError("timeout", `${url} did not answer in time`, { retryable: true })
@@ -271,7 +278,7 @@ export class Call {
   /** A CORS hint, because browsers report CORS failures like outages. */
   #originHint(url: string): string {
     if (!isCrossOrigin(url) || this.#transport.reached.has(url) || globalThis.navigator?.onLine === false) return "";
-    return `; if the node is running, its http.allowed_origins probably lacks ${location.origin}`;
+    return `; if the node is running, check that its http.allowed_origins includes ${location.origin}`;
   }
 
   async #nextToken(): Promise<string | undefined> {
@@ -314,7 +321,8 @@ export class Call {
     const body = isStream ? undefined : parseIfJson(await response.text());
     const isExpected = typeof body === "object" && body !== null && (!request.expects || request.expects in body);
     if (isStream || (ok && !request.streams && isExpected)) {
-      // A standby names its source's timeline, which a restore may have ended.
+      // A standby reports its source cluster's timeline, which may be outdated after a restore. Use it
+      // only if no other is known.
       if (!isStandby || this.#transport.session.timeline === undefined) this.#transport.session.observe(timeline, before);
       if (isStandby) this.#transport.leave(url);
       else this.#transport.leaders.learn(request.shardKey, url, response);
@@ -327,11 +335,12 @@ export class Call {
       const failure = { error: problemError(body, status), isUncertain: body.outcome !== "not_applied" };
       if (isNotServing(body)) return { ...failure, movesOn: true };
       if (isStandby) return { ...failure, movesOn: true, retryAfterMs };
-      // A missing header need not mean timeline 0: header validation errors omit it.
+      // A missing header does not always mean timeline 0, because a node omits it when it refuses a request's headers.
       if (named !== null || body.code === "position-unknown") this.#transport.session.observe(timeline, before);
       return { ...failure, movesOn: isGateway, retryAfterMs };
     }
-    // Not from a node. Except on a 4xx, a proxy may have forwarded the request. Status 0 is a redirect.
+    // The response is not from a node. Unless it is a 4xx, a proxy may still have forwarded the request.
+    // Status 0 means a redirect.
     const movesOn = isGateway || ok;
     const retryable = movesOn || status === 408 || status === 429;
     const what = status === 0 || (status >= 300 && status < 400) ? "a redirect, which is not followed" : `status ${status}`;

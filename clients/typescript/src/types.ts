@@ -66,7 +66,10 @@ export interface CloudEvent {
   subject?: string;
   time: string;
   sequence: string;
-  /** In a publication that opts in: the `sequence` of the aggregate's previous public event, or zeros. */
+  /**
+   * The `sequence` of the aggregate's previous public event, or all zeros if there is none. Present only if the
+   * publication opts in.
+   */
   previoussequence?: string;
   position: string;
   data: Fields;

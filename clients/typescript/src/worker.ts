@@ -26,7 +26,10 @@ export interface WorkOptions extends CallOptions {
   leaseMs?: number | undefined;
   /** Aggregates that are handled at once. Default 1. */
   concurrency?: number | undefined;
-  /** Handler attempts per event and delivery. The event then awaits redelivery. Default 3. */
+  /**
+   * How many times the handler is tried for an event in one delivery. After that, the event waits to be
+   * redelivered. Default 3.
+   */
   attempts?: number | undefined;
   /** The lease is given up if one call of the handler takes longer. Default 600,000. */
   handlerTimeoutMs?: number | undefined;

@@ -37,7 +37,7 @@ export interface CommandReply {
   settled?: boolean;
   /** How a settled saga has ended. */
   outcome?: { sequence_number: number; events: { type: string }[]; rejections: string[]; after: string };
-  /** For a later command's `ifMatch`. Includes a finished saga's events. */
+  /** Pass this as a later command's `ifMatch`. If a saga has finished, this is the version after its events. */
   version: Version;
 }
 
@@ -70,14 +70,14 @@ export interface Write {
   expects: string;
   /** The aggregates it is known to touch. */
   aggregates: readonly { type: string; id: string }[];
-  /** Its immediate commands, for optimistic rows. */
+  /** The commands to show as optimistic rows. Scheduled commands are excluded. */
   commands?: Omit<Outgoing, "key">[];
   /** Of consecutive waiting writes in one series, only the last is sent. */
   series?: string | undefined;
 }
 
 export function keyOf(key: string | undefined, isResend = false): string {
-  if (key === undefined && isResend) throw new TypeError("resend needs the key of the earlier call");
+  if (key === undefined && isResend) throw new TypeError("`resend` requires the `key` of the earlier call");
   if (key === undefined) return randomId();
   if (typeof key === "string" && /^[!-~]{1,255}$/.test(key)) return key;
   throw new TypeError("an idempotency key must have 1 to 255 visible ASCII characters");

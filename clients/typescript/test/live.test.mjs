@@ -61,5 +61,5 @@ test("a live query holds no connection while its tab is hidden", async (t) => {
 
 test("a query with links fails on an older node unless it names their views", async () => {
   const live = fakeClient(() => assert.fail("nothing is fetched")).view("books").live({ "page[with]": "writer" });
-  await assert.rejects(live[Symbol.asyncIterator]().next(), /needs the option linked/);
+  await assert.rejects(live[Symbol.asyncIterator]().next(), /needs the `linked` option/);
 });

@@ -23,8 +23,8 @@ test("no filter is dropped or changed in silence", async () => {
   assert.equal(rows[0].search, "?id[in]=a&and1.id[in]=b");
   await assert.rejects(view.list({ "owner[ne]": ["a", "b"] }), /takes one value/);
   await assert.rejects(view.list([{ limit: 1 }, { limit: 2 }]), /limit is given twice/);
-  await assert.rejects(view.list({ "group[by]": "owner" }), /use the methods group and walk/);
-  for (const method of ["group", "walk", "csv"]) await assert.rejects(view[method]({ owner: "ada" }), /no member "owner"/);
+  await assert.rejects(view.list({ "group[by]": "owner" }), /use group\(\) or walk\(\)/);
+  for (const method of ["group", "walk", "csv"]) await assert.rejects(view[method]({ owner: "ada" }), /unknown query property "owner"/);
   await assert.rejects(async () => view.changes({ where: { "id[any]": [] } }).next(), /at least one value/);
 });
 

@@ -57,7 +57,7 @@ test("a value whose content JSON would lose is refused on every path", async () 
     for (const body of [value, { deep: [{ value }] }]) {
       const item = { type: "account", id: "a", command: "Deposit", body };
       const calls = [db.aggregate("account", "a").send("Deposit", body), db.batch([item]), db.transaction([item]), db.transaction("Move", body), queue.add(item)];
-      await Promise.all(calls.map((call) => assert.rejects(call, /JSON cannot hold|invalid Date/)));
+      await Promise.all(calls.map((call) => assert.rejects(call, /JSON cannot represent|invalid Date/)));
     }
   }
   await assert.rejects(db.view("accounts").list(new FormData()), /FormData/);

@@ -19,7 +19,7 @@ export function checkReferences(root, path) {
     hasReference ||= key === "$ref";
     hasInnerId ||= key === "$id" && this !== root;
     if (key === "$dynamicRef" || (key === "$ref" && resolve(root, value) === undefined) || (hasReference && hasInnerId)) {
-      throw new ContractError(`${path} may only have references such as {$ref: "#/$defs/NAME"}, to its own parts and without an inner $id`);
+      throw new ContractError(`${path} may only use local references such as {$ref: "#/$defs/NAME"}, and cannot combine them with a nested $id`);
     }
     return value;
   });

@@ -96,7 +96,8 @@ function installLocaleMethods(DateTimeFormat) {
 }
 
 /**
- * Without a comparator the language defines the order, so the faster built-in function stays.
+ * Overrides `sort` and `toSorted` for calls with a comparator. Without one, the language defines the order, so the faster
+ * built-in function is used.
  * @param {any} prototype
  * @param {typeof sortArray} sortWith
  * @param {(array: any) => unknown} copy

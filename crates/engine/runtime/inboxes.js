@@ -1,4 +1,4 @@
-// Runs `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the other side.
+// Runs `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the Rust side.
 
 import { ContractError, fields, isPlain, kindOf, parseExactly, text } from "./json.js";
 import { isId, readSend, readTransaction } from "./sends.js";
@@ -21,9 +21,9 @@ export function receive(runner, name, json, headers) {
   let id = null;
   if (inbox.id) {
     const found = inbox.id(body, headers);
-    if (!isId(found)) return { refusal: `\`id\` must give a string or a whole number, but gave ${kindOf(found)}` };
+    if (!isId(found)) return { refusal: `\`id\` must return a string or an integer, but returned ${kindOf(found)}` };
     id = text(String(found), "the id");
-    if (id.trim() === "") return { refusal: "`id` gave an empty string" };
+    if (id.trim() === "") return { refusal: "`id` returned an empty string" };
   }
   runner.enter(`the inbox ${name}`, "", "map");
   const returned = inbox.map(body, headers);
@@ -44,7 +44,8 @@ function readMapped(sent) {
 }
 
 /**
- * A misspelt code would make its rejection final, so those of the module's own types must be declared.
+ * Validates the `retryable` codes. If the target type is in this module, it must declare each code, because a typo would
+ * silently make the rejection final.
  * @param {Runner} runner
  * @param {Record<string, any>} sent
  * @returns {string[]}

@@ -71,7 +71,7 @@ const NativeDate = Date;
  * @returns {never}
  */
 function unsupported(what) {
-  throw new RangeError(`Intl does not support ${what} in a module; format for people in the client`);
+  throw new RangeError(`Intl does not support ${what} in a module; format values for display in the client`);
 }
 
 /**

@@ -68,7 +68,7 @@ export function visit(value, depth, isNew = false) {
     case "number":
       // Adding zero turns -0 into 0, as JSON does.
       if (value <= Number.MAX_SAFE_INTEGER && value >= Number.MIN_SAFE_INTEGER) return value + 0;
-      throw new NotJson(Number.isFinite(value) ? `${value}, which is beyond the exact integers` : `${value}, which is not JSON`);
+      throw new NotJson(Number.isFinite(value) ? `${value}, which is outside the safe integer range` : `${value}, which is not JSON`);
     case "boolean":
       return value;
     case "object": {

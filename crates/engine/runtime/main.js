@@ -1,4 +1,4 @@
-// Answers the node's requests to one module, each a JSON text. `actors/src/modules/request.rs` is the other side.
+// Answers the node's requests to one module, each a JSON text. `actors/src/modules/request.rs` is the Rust side.
 
 import { buildRequest, readResponse } from "./calls.js";
 import { withClock } from "./clock.js";
@@ -54,7 +54,8 @@ class StateCache {
 
 const NOT_CACHED = { notCached: true };
 
-// Saved to detect a module that overrides them, since its history then depends on the overrides.
+// Save the built-in functions, to detect whether a module overrides them. If it does, its history depends on the
+// overrides, so the Rust implementations must not be used.
 const { parse, stringify } = JSON;
 
 /** @param {string} input */
@@ -94,7 +95,7 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
       const before = token === undefined ? request : cache.get(token);
       if (!before) return NOT_CACHED;
       if (since !== undefined) {
-        // In place, so that the earlier state is freed.
+        // Overwrite the state in place, so that the earlier one can be freed.
         before.state = runner.fold(type, before.state, since, false, nextEvent);
         if (runner.step < since.length || !nextEvent()) return NOT_CACHED;
         since.length = 0;
@@ -123,7 +124,8 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
       const checkAt = (/** @type {number} */ time) => withClock(time, () => runner.check(type, kind, name, data));
       let checked = checkAt(now);
       if (kind === "commands") return { invalid: checked.invalid };
-      // An imported event is from the past, so accept it if valid now or at the epoch.
+      // An imported event is from the past, so accept it if it passes the schema with the clock set to
+      // either now or the epoch.
       if (checked.invalid) checked = checkAt(0);
       return checked.invalid ? checked : { data: seal(checked.value, "the event") };
     },

@@ -39,7 +39,7 @@ export class Random {
     }
   }
 
-  /** Version 4 of RFC 9562. */
+  /** A version 4 UUID (RFC 9562). */
   #uuid() {
     this.#checkPlace();
     if (this.fixed.uuid) return this.fixed.uuid();

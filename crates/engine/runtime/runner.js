@@ -31,7 +31,7 @@ function own(collection, name) {
 }
 
 export class Runner {
-  /** With `#subject` and `#hook`, names the function that ran last, for error messages. */
+  /** `#owner`, `#subject` and `#hook` identify the function that ran last, for error messages. */
   #owner = "";
   #subject = "";
   #hook = "";

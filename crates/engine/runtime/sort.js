@@ -1,5 +1,5 @@
-// Sorts with the comparisons that V8 makes, in their order. The language leaves the result open where a comparator
-// is inconsistent, as `(a, b) => a > b ? -1 : 1` is for equal items, and libraries rely on V8's.
+// A sort that makes the same comparisons as V8, in the same order. The language does not define the result for an
+// inconsistent comparator, such as `(a, b) => a > b ? -1 : 1` with equal items, and libraries rely on V8's result.
 //
 // Invariant: histories replay through this file, so no comparison may be added, dropped or moved.
 

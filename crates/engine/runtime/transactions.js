@@ -1,4 +1,4 @@
-// Runs a module's named transactions. `actors/src/modules/transactions.rs` is the other side.
+// Runs a module's named transactions. `actors/src/modules/transactions.rs` is the Rust side.
 
 import { withClock } from "./clock.js";
 import { ContractError, fields, isPlain, kindOf, seal } from "./json.js";
@@ -30,7 +30,8 @@ export function participants(runner, name, body, now, isInvalid = false) {
 }
 
 /**
- * An invalid body may retry a request that an earlier version accepted. Its participants hold the original reply.
+ * Tries to find the participants even though the body is invalid. The request may be a retry of one that an earlier
+ * module version accepted, in which case the participants have stored the original reply.
  * @param {{participants: (body: unknown) => {id: unknown}[]}} transaction
  * @param {unknown} body
  * @returns {Target[]}

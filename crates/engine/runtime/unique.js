@@ -1,4 +1,4 @@
-// Runs the `unique` functions of an aggregate type. `actors/src/runtime/unique.rs` is the other side.
+// Runs the `unique` functions of an aggregate type. `actors/src/runtime/unique.rs` is the Rust side.
 
 import { withClock } from "./clock.js";
 import { ContractError, kindOf, text } from "./json.js";

@@ -10,7 +10,7 @@ const MAX_CALL_BYTES: usize = 64 << 10;
 /// The overhead charged per line.
 const LINE_BYTES: usize = 128;
 
-/// Muted until the first call, because engines reload modules repeatedly.
+/// Collects a module's console output. It is muted until the first call, because engines reload modules repeatedly.
 #[derive(Debug, Default)]
 pub(crate) struct Console {
     /// Levels, texts and stack traces.

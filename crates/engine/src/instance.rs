@@ -48,7 +48,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
 
 /// The stack that JavaScript may use. Its thread has several times as much.
 const MAX_STACK_BYTES: usize = 1 << 20;
-/// The heap divided by this bounds the cached states' estimated size.
+/// Cached states may use at most `1 / CACHE_SHARE` of the heap, by their estimated size.
 const CACHE_SHARE: usize = 4;
 /// A view call starts no new event after this time, to avoid delaying commands.
 const BATCH_TIME: Duration = Duration::from_millis(10);
@@ -63,7 +63,7 @@ pub(crate) fn cpu_time(clock: ClockId) -> Duration {
 #[derive(Debug, Default)]
 struct Budget {
     limit: Cell<Duration>,
-    /// Set at the first interrupt check, after some thousand instructions, so most calls never read the clock.
+    /// Set at the first interrupt check, after a few thousand instructions, so most calls never read the clock.
     deadline: Cell<Option<Duration>>,
     is_exceeded: Cell<bool>,
     /// The CPU limit per event, after input parsing.
@@ -85,7 +85,7 @@ impl Budget {
     fn begin_call(&self, limits: Limits, is_long: bool) {
         self.begin(limits.cpu_of(true));
         self.event_limit.set(limits.cpu_of(is_long));
-        // A slice plus one event stays well within the watchdog's limit and the socket timeout.
+        // The time slice plus the time for one more event is well below the watchdog's limit and the socket timeout.
         self.slice
             .set(if is_long { limits.cpu } else { BATCH_TIME });
         self.began.set(None);
@@ -148,14 +148,14 @@ impl Instance {
     ) -> Result<(Self, Loaded), LoadFailure> {
         let began = cpu_time(ClockId::ThreadCPUTime);
         // Not the module's fault, so crash the engine.
-        let runtime = Runtime::new().expect("there is memory for QuickJS");
+        let runtime = Runtime::new().expect("failed to allocate memory for QuickJS");
         runtime.set_memory_limit(limits.heap_bytes);
         runtime.set_max_stack_size(MAX_STACK_BYTES);
         let budget = Rc::new(Budget::default());
         budget.begin(limits.cpu_of(true));
         let checked = Rc::clone(&budget);
         runtime.set_interrupt_handler(Some(Box::new(move || checked.check())));
-        let context = Context::full(&runtime).expect("there is memory for QuickJS");
+        let context = Context::full(&runtime).expect("failed to allocate memory for QuickJS");
         let file = SourceFile::new(name, source);
         let reporter = Reporter {
             file,

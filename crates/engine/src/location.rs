@@ -54,7 +54,8 @@ impl SourceFile {
 
     fn show(&self, map: Option<&DecodedMap>, (line, column): (u32, u32)) -> String {
         let (line0, column0) = (line.saturating_sub(1), column.saturating_sub(1));
-        // A column before a line's first token would give the last token of the line above.
+        // Accept only tokens on this line. For a column before the first token, the lookup returns the last token of
+        // the previous line.
         let on_line = |column| {
             map?.lookup_token(line0, column)
                 .filter(|it| it.get_dst_line() == line0)

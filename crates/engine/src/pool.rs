@@ -16,10 +16,12 @@ use crate::protocol::{Limits, Loaded, Printed, Reply, Request, ScriptFailure};
 
 /// Each waiting call holds a thread, so commands are refused beyond this number.
 const MAX_WAITING: usize = 128;
-/// An unresponsive engine is replaced after this, or [`TIMEOUT_FACTOR`] times the long CPU limit if greater.
+/// An unresponsive engine is replaced after this time, or after [`TIMEOUT_FACTOR`] times the CPU limit for long calls,
+/// whichever is longer.
 const MIN_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_FACTOR: u32 = 10;
-/// How long a call waits while its preferred engine runs a view: twice a view call's duration.
+/// How long a call waits for its preferred engine while that engine runs a view. This is twice the
+/// duration of a view call.
 const AFFINITY_WAIT: Duration = Duration::from_millis(20);
 
 /// Where engines run.
@@ -46,7 +48,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// Equal `id`s must imply equal names and sources.
+    /// Programs with the same `id` must have the same name and source.
     #[must_use]
     pub fn new(id: u64, name: &str, source: Arc<str>) -> Self {
         Self {
@@ -101,13 +103,13 @@ pub enum EngineError {
     #[error(transparent)]
     Script(#[from] ScriptFailure),
     /// Too many calls are waiting.
-    #[error("all engines for modules are busy (modules.engines)")]
+    #[error("all JavaScript engines are busy (modules.engines)")]
     Busy,
     /// Spawning a process or thread failed.
-    #[error("failed to start an engine for modules: {0}")]
+    #[error("failed to start a JavaScript engine: {0}")]
     Start(#[source] io::Error),
     /// The engine died or timed out, and so did its replacement.
-    #[error("the engine for modules has exited twice during this call")]
+    #[error("the JavaScript engine exited twice during this call")]
     Exited,
 }
 
@@ -201,8 +203,8 @@ impl Engines {
         Err(EngineError::Exited)
     }
 
-    /// Runs commands in one round trip, and returns results for a prefix. The rest each need a [`Self::call`].
-    /// Returns nothing if the engine dies, because any command may be the cause.
+    /// Runs commands in one round trip. The engine may stop early, so use [`Self::call`] for the commands that have no
+    /// result. Returns no results if the engine dies, because any command may be the cause.
     pub fn call_batch(
         &self,
         program: &Program,
@@ -256,7 +258,8 @@ impl Engines {
         })
     }
 
-    /// `None` if the engine has died for the first time under this lease.
+    /// Sends one request and reads the reply. Returns `None` the first time that the engine dies during this lease, so
+    /// that the caller can retry.
     fn round_trip(
         &self,
         lease: &mut Lease<'_>,
@@ -287,7 +290,7 @@ impl Engines {
                  built-in functions such as `sort` or `JSON.stringify`"
             ))));
         }
-        tracing::warn!(module = program.name, %error, "an engine for modules has exited");
+        tracing::warn!(module = program.name, %error, "a JavaScript engine exited");
         match std::mem::replace(&mut lease.has_died, true) {
             true => Err(EngineError::Exited),
             false => Ok(None),
@@ -303,8 +306,8 @@ impl Engines {
             self.freed
                 .wait_while_until(&mut slots, |slots| wanted(slots).is_none(), until);
         }
-        // Wait for a view call to finish: switching engines costs a cache miss, which is worthwhile only to spread
-        // commands.
+        // If the preferred engine is running a view, wait for it. Switching engines costs a cache miss, which pays off
+        // only when the engine is busy with other commands.
         if preferred.is_some_and(|it| slots.has_background_call(it)) {
             let is_taken = |slots: &mut Slots| wanted(slots).is_none();
             blocking(|| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The exit code of an engine that has ended itself, because a call could not be interrupted.
+/// An engine exits with this code when a call exceeds its CPU limit and cannot be interrupted.
 pub(crate) const EXIT_CPU_LIMIT: i32 = 70;
 
 /// Loading a module and folding one event may take this many times as long as another call.
@@ -59,7 +59,7 @@ pub(crate) enum Reply {
     Output(String, Vec<Printed>),
     NotLoaded,
     Failed(ScriptFailure),
-    /// Replies for a prefix of the batch.
+    /// The replies in request order. If the engine stopped early, the last ones are missing.
     Batch(Vec<Reply>),
 }
 

@@ -19,12 +19,12 @@ impl Random {
         self.recorded.borrow_mut().clear();
     }
 
-    /// Gives out the values of `first`'s last call before any new ones.
+    /// Makes this generator repeat the values from the last call of `first` before it generates new ones.
     pub(crate) fn replay(&self, first: &Self) {
         self.replayed.swap(&first.recorded);
     }
 
-    /// Two lower-case digits for each byte.
+    /// Returns `count` random bytes as lower-case hex.
     pub(crate) fn hex(&self, count: u16, records: bool) -> String {
         if let Some(hex) = self.replayed.borrow_mut().pop_front() {
             return hex;
@@ -33,7 +33,7 @@ impl Random {
         // Not the module's fault, so crash the engine.
         OsRng
             .try_fill_bytes(&mut bytes)
-            .expect("the system has random bytes");
+            .expect("the OS random number generator failed");
         let digits = bytes.into_iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
         let hex: String = digits
             .filter_map(|digit| char::from_digit(u32::from(digit), 16))

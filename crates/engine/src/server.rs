@@ -14,11 +14,12 @@ use crate::instance::{Instance, LoadFailure, cpu_time};
 use crate::protocol::{self, EXIT_CPU_LIMIT, Limits, Loaded, Reply, Request, ScriptFailure};
 
 const STACK_BYTES: usize = 8 << 20;
-/// Versions kept loaded per module: active, previous, one still updating old view rows, and one being deployed.
+/// How many versions of a module stay loaded: the active one, the previous one, one that still updates old view rows,
+/// and one being deployed.
 const MAX_VERSIONS: usize = 4;
 /// Total loaded modules. An evicted module is reloaded on its next call.
 const MAX_LOADED: usize = 256;
-/// From this size on, the watchdog leaves a call extra time to read its input.
+/// The watchdog gives a call extra time to read an input of at least this size.
 const LARGE_INPUT_BYTES: usize = 64 << 10;
 /// A batch starts no new command after this CPU time, so that slow commands spread over all engines.
 const BATCH_CPU: Duration = Duration::from_millis(2);
@@ -34,7 +35,7 @@ pub fn serve_parent() -> io::Result<()> {
     let serving = spawn(socket, Some(Watchdog::start()?))?;
     serving
         .join()
-        .map_err(|_| io::Error::other("the engine has panicked"))
+        .map_err(|_| io::Error::other("the engine panicked"))
 }
 
 pub(crate) fn spawn(socket: UnixStream, watchdog: Option<Watchdog>) -> io::Result<JoinHandle<()>> {
@@ -174,7 +175,7 @@ impl Server {
             None => load_detecting_api(|api| load(quiet(limits), api)),
         };
         if api.is_none() && limits.is_development {
-            // Detection was muted, so load again with output.
+            // Console output was muted while detecting the `api`, so load the module again with output enabled.
             attempt = load(limits, attempt.map_or_else(|it| it.api, |(_, it)| it.api));
         }
         let (instance, loaded) = attempt?;

@@ -104,7 +104,7 @@ fn what_could_differ_between_runs_or_is_no_json_fails_with_its_cause() {
             "Object.freeze({a: [NaN]})",
             "at /value/a/0, NaN, which is not JSON",
         ),
-        ("2 ** 53", "beyond the exact integers"),
+        ("2 ** 53", "outside the safe integer range"),
         ("'😀'.slice(1)", "half of a surrogate pair"),
         ("{ const a = []; a.push(a); return a }", "a cycle"),
         (

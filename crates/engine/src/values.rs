@@ -66,7 +66,7 @@ impl Size {
 
 type Weighed<'js> = (Value<'js>, Size);
 
-/// Falls back to JavaScript, which also reproduces any error.
+/// The Rust implementation cannot handle a value. The caller falls back to JavaScript, which also reproduces any error.
 struct Unusual;
 
 impl From<Error> for Unusual {

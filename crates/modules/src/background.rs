@@ -5,7 +5,7 @@
 //! and stores the result.
 //!
 //! Invariant: the index lists every revision whose rows have not been compared with a later one, as a *baseline*. So
-//! a check that is interrupted, also by a deployment, simply begins again.
+//! a check that is interrupted, even by a deployment, simply begins again.
 
 mod pace;
 mod progress;
@@ -74,7 +74,7 @@ struct Due {
 }
 
 impl Modules {
-    /// Does this node's part of every check, until it is dropped.
+    /// Runs this node's part of every background check, until the future is dropped.
     pub(super) async fn run_checks(self: Arc<Self>, feed: Arc<dyn Feed>) {
         let (this, feed, shards) = (&*self, &*feed, self.router.shards());
         let mut parts = Vec::new();
@@ -140,7 +140,7 @@ impl Modules {
         }))
     }
 
-    /// The baselines that no finished check has covered, and the stored reports.
+    /// Returns the baselines that still need to be checked, and the stored reports.
     async fn unchecked(
         &self,
         active: &Installed,
@@ -175,7 +175,8 @@ impl Modules {
                 keeps_rows,
             });
         }
-        // This deployment may also cause differences from earlier baselines.
+        // A difference from an earlier baseline may be caused by this deployment, so `keeps_rows` applies
+        // to all of them.
         baselines
             .iter_mut()
             .for_each(|it| it.keeps_rows |= keeps_rows);

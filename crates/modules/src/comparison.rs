@@ -28,7 +28,8 @@ use super::error::{LoadError, not_ready};
 use super::loader::Installed;
 use super::plan::StateChanges;
 
-/// Records in the first fold step. Doubling each step keeps a deadline overrun below the time already spent.
+/// The number of records in the first chunk. Chunks double in size, so the deadline is never overrun by more than the
+/// time already spent.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
 /// A view larger than this is treated as differing, because rebuilding needs less memory than comparing.
@@ -237,7 +238,7 @@ impl Comparison {
             .is_some_and(|it| it.expects_difference || (it.expects_additions && states.only_adds()))
     }
 
-    /// `None` if the type's code is the same.
+    /// Starts a replay under both revisions. Returns `None` if the type's code has not changed.
     fn replays(&self, kind: &str) -> Option<Replays<'_>> {
         let words = &self.types.iter().find(|it| it.name == kind)?.words;
         let [old, new] = self

@@ -69,7 +69,7 @@ pub(super) fn exposed_states(active: &Installed, next: &Installed) -> Vec<String
         let (_, new) = next.aggregate(&old.name)?;
         (old.presented.is_some() && new.presented.is_none()).then(|| {
             format!(
-                "`{}` loses its `present`, so `read:` shows its whole state",
+                "`{}` loses its `present`, so callers with `read:` permission will see its whole state",
                 old.name
             )
         })
@@ -88,7 +88,7 @@ pub(super) fn removed_unique(active: &Installed, next: &Installed) -> Vec<String
         for name in old.unique.iter().map(|it| &it.name) {
             if new.unique.iter().all(|it| it.name != *name) {
                 warnings.push(format!(
-                    "`{kind}` loses `unique.{name}`, so aggregates may share such values"
+                    "`{kind}` loses `unique.{name}`, so its values are no longer kept unique"
                 ));
             }
         }
@@ -106,7 +106,7 @@ pub(super) fn unread_fields(
         let is_accepted = accepts_loss || is_rollback(active, next, next.aggregate(kind)?.0);
         let paths = fields::removed(&old.schema, &new.schema);
         (is_accepted && !paths.is_empty()).then(|| format!(
-            "this version cannot read `{}` of the event `{}` of `{kind}`; states and views ignore what is stored there",
+            "this version cannot read `{}` of the event `{}` of `{kind}`; states and views will ignore the stored values",
             paths.join("`, `"),
             old.name
         ))
@@ -114,7 +114,8 @@ pub(super) fn unread_fields(
     warnings.collect()
 }
 
-/// Finds incompatible event changes: those always refused, and those refused only if a matching event is stored.
+/// Finds incompatible event changes. Those in the first list are always refused. Those in the second are refused only
+/// if their query finds a stored event.
 pub(super) fn check_events(
     active: &Installed,
     next: &Installed,
@@ -147,7 +148,7 @@ pub(super) fn check_events(
                 let detail = match above {
                     0 => format!("{event} is missing; keep it, or retire it with `replace`"),
                     _ => format!(
-                        "{event} has had version {version}, and this module knows only versions up to {above}"
+                        "{event} has already been deployed at version {version}, but this module knows only versions up to {above}"
                     ),
                 };
                 refuse_if_stored(
@@ -198,8 +199,8 @@ pub(super) fn check_events(
     (reasons, if_stored)
 }
 
-/// The external events that a module handles, with their versions in `types`. A new event takes its version from the
-/// `deployed` manifests.
+/// Returns the version of each external event that a module handles. Versions come from `types`, or from the `deployed`
+/// manifests if the event is new.
 pub(super) fn reads(
     manifest: &Manifest,
     types: &TypeRegistry,
@@ -309,8 +310,8 @@ pub(super) fn changed_upcasters<'a>(
     })
 }
 
-/// The commands and transactions that `next` removes or changes, plus all calls of replaced modules, as (type,
-/// name).
+/// Returns the type and name of each command and transaction that `next` removes or changes. Also includes every
+/// outgoing call of the modules being replaced.
 pub(super) fn changed_commands<'a>(
     active: &'a Installed,
     next: &Installed,
@@ -417,7 +418,7 @@ pub(super) fn warnings(active: &Installed, next: &Installed) -> Vec<String> {
         match readers.find(|(it, new)| *it == kind && new.name == *name) {
 None => removed.push(format!("the {kind} `{name}`")),
 Some(("publication", new)) if old.version == new.version && old.code_hash != new.code_hash => warnings.push(format!(
-                "the handlers of the publication `{name}` have changed within one `version`; a message that is \
+                "the handlers of the publication `{name}` have changed without a new `version`; a message that is \
                  delivered again may differ from its first delivery"
             )),
 Some(_) => {}
@@ -445,7 +446,7 @@ Some(_) => {}
         warnings.insert(
             0,
             format!(
-                "this version removes {removed}; a client or module that still uses one will fail"
+                "this version removes {removed}; clients and modules that depend on anything removed will fail"
             ),
         );
     }

@@ -52,7 +52,7 @@ pub struct DeployOptions {
     pub accept_loss: bool,
     /// Code changes do not trigger view rebuilds.
     pub keep_rows: bool,
-    /// States may change within one `stateVersion`.
+    /// Allows events to replay to different states without a new `stateVersion`.
     pub refold: bool,
 }
 
@@ -200,7 +200,7 @@ impl Modules {
         Ok(Some(answers))
     }
 
-    /// Determines a candidate's version number, and runs its top level.
+    /// Determines a candidate's version number, and runs its top-level code.
     async fn evaluate(
         &self,
         deployment: &Deployment,
@@ -449,7 +449,9 @@ impl Modules {
         let unconfirmed = calls.into_iter().filter_map(Result::err);
         Ok(unconfirmed
             .map(|failure| {
-                format!("{failure}; that node leads no module aggregates until it has caught up")
+                format!(
+                    "{failure}; that node cannot handle commands for modules until it has caught up"
+                )
             })
             .collect())
     }
@@ -466,7 +468,8 @@ impl Candidate {
     }
 }
 
-/// Refuses a version that was replaced while the request was in flight, that is, after revision `arrival`.
+/// Refuses to activate a version that another deployment replaced while this request was in flight. `arrival` is the
+/// revision when the request arrived.
 fn refuse_if_overtaken(
     deployment: &Deployment,
     arrival: u64,
@@ -490,7 +493,7 @@ fn refuse_if_overtaken(
                 number > active || (number < active && version.activated > Some(arrival));
             let detail = format!(
                 "version {active} of `{name}` was activated while this request for version \
-                 {number} was under way; send it again only if you still want that"
+                 {number} was under way; resend the request only if you still want that version"
             );
             is_withdrawn.then(|| ReasonCode::Superseded.because(detail))
         });
@@ -510,9 +513,10 @@ fn not_activated(failure: Failure) -> Failure {
 
 fn unfinished_if_unknown(failure: Failure) -> DeployError {
     match failure.kind {
-        FailureKind::OutcomeUnknown => {
-            DeployError::Unfinished(Failure::new(failure.kind, "no leader has confirmed it"))
-        }
+        FailureKind::OutcomeUnknown => DeployError::Unfinished(Failure::new(
+            failure.kind,
+            "no leader confirmed the deployment",
+        )),
         _ => failure.into(),
     }
 }

@@ -45,7 +45,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// How long a request for an unknown name waits to learn whether this node is behind.
 const HEAD_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long after a stall requests may still arrive from socket buffers.
+/// After this node has stalled, old requests may keep arriving from socket buffers for this long.
 const BACKLOG_TIME: Duration = Duration::from_millis(500);
 
 /// The dependencies of [`Modules`].
@@ -149,8 +149,8 @@ impl Modules {
 
     async fn read_marker(&self, term: Leadership) {
         if term.phase().is_standby() || term.phase().promotion().is_some() {
-            // A standby may copy the modules' head after its markers, which starts a new term. Refresh now, since a
-            // node without peers never polls.
+            // A standby may copy the modules' head stream later than the shards' markers, and that starts a new term.
+            // Check for a new revision now, because a node without peers never polls.
             self.refresh.notify_one();
         }
         let read = async || {
@@ -220,7 +220,7 @@ impl Modules {
         let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
         if head.revision < before.index.revision {
             phalanx_base::warn!(
-                "the log has lost the newest modules, as in a recovery; storing this node's copy"
+                "the log has lost the newest modules, probably in a recovery; restoring them from this node's copy"
             );
             log::write_texts(&self.router, &before.texts).await?;
             log::write_head(
@@ -291,7 +291,7 @@ impl Modules {
         Arc::clone(&self.installed.borrow())
     }
 
-    /// A lower bound on the revision at the time when a request arriving now was sent.
+    /// Returns the oldest revision that may have been active when a newly arrived request was sent.
     pub(super) fn revision_at_arrival(&self) -> u64 {
         let installed = self.installed().index.revision;
         let stalled = self
@@ -317,14 +317,14 @@ impl Modules {
             _ => {
                 let node = self.router.node_id();
                 let detail = format!(
-                    "node {node} has not loaded revision {revision} of the modules; its log says why"
+                    "node {node} has not loaded revision {revision} of the modules; see its log for the cause"
                 );
                 Err(Failure::new(FailureKind::NotReady, detail))
             }
         }
     }
 
-    /// The modules, including every acknowledged deployment.
+    /// Waits until this node has installed every acknowledged deployment, and returns the modules.
     pub async fn newest(&self, within: Duration) -> Result<Arc<Installed>, Failure> {
         if self.router.predates_modules() {
             return Ok(self.installed());
@@ -333,8 +333,8 @@ impl Modules {
         self.wait_for_revision(head.revision, within).await
     }
 
-    /// Whether a revision may exist that this node did not serve at `since`. Reads the head, because a reconnected
-    /// member can lag by up to a second.
+    /// Whether this node may have been missing a revision at time `since`. This reads the head stream, because a member
+    /// that has just reconnected can lag by up to a second.
     pub async fn may_be_behind(&self, since: Instant) -> bool {
         let revisions = self.model.revisions();
         if self.router.has_peers() && !self.router.predates_modules() {

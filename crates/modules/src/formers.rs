@@ -110,8 +110,8 @@ impl Modules {
         }
     }
 
-    /// Returns whether the background check has confirmed this revision's rows. Until it ends, rebuilds the `differing`
-    /// views.
+    /// Returns whether the background check has confirmed this revision's rows. If the check is still running, starts a
+    /// rebuild of the `differing` views.
     async fn settle(
         &self,
         active: &Installed,
@@ -127,7 +127,8 @@ impl Modules {
     }
 }
 
-/// Whether a state view gets events that the active code cannot fold. Comparing with that code would stall the view.
+/// Whether a state view will receive new events that the active code cannot fold. Cross-checking against that code
+/// would stall the view.
 fn folds_new_events(view: &ViewManifest, before: &Installed, next: &Installed) -> bool {
     let sources = view.reader.sources.iter().filter(|_| view.is_of_state);
     let mut types =

@@ -1,6 +1,7 @@
 //! The index of a revision: every module with its versions, and which of them is active. It is stored as JSON.
 //!
-//! Release 0.3.0 ignores unknown fields. Only an index that links earlier versions is format 4.
+//! Release 0.3.0 ignores unknown fields, so an index requires data format 4 only if it links to a page of
+//! archived versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +48,8 @@ pub struct Index {
     /// The earlier revisions that the background check compares against, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) baselines: Vec<Baseline>,
-    /// The events whose stored data may hold more than their schemas describe, as after a rollback, by type and name.
+    /// The type and name of each event whose stored data may hold more than its schema describes, for
+    /// example after a rollback.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) narrowed: BTreeSet<(String, String)>,
     /// Oldest first. Release 0.4.0 drops this field when it handles a deployment, so old view rows then stop updating.
@@ -80,7 +82,7 @@ pub(super) struct Baseline {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Versions {
     versions: Vec<Version>,
-    /// The count of earlier versions, and the hash of their newest page.
+    /// The number of archived versions before these, and the hash of the newest archive page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) earlier: Option<(u64, String)>,
 }
@@ -109,7 +111,8 @@ pub struct Entry {
     /// The newest revision that deliberately changed the module's states within one `stateVersion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refolded: Option<u64>,
-    /// The last refold that a deployer requested, or 0. Set only if `refolded` was automatic, for added fields.
+    /// Set only if `refolded` was raised automatically because states gained fields. Holds the revision of the last
+    /// explicitly requested refold, or 0 if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) declared_refold: Option<u64>,
 }
@@ -122,7 +125,8 @@ pub struct Version {
     pub(super) manifest: String,
     pub deployed_at: Timestamp,
     pub deployed_by: Option<String>,
-    /// The versions of external events at first deployment, by `type/event`. The handlers were written for those.
+    /// The external event versions that the handlers were written for, by `type/event`. Recorded when this module
+    /// version is first deployed.
     pub(super) reads: BTreeMap<String, u16>,
     /// The newest revision that is known to have activated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -241,7 +245,7 @@ impl Index {
         }
     }
 
-    /// Moves long lists of versions into `texts`.
+    /// If a module lists too many versions, moves the older ones to an archive page in `texts`.
     pub(super) fn archive(&mut self, texts: &mut Texts) -> serde_json::Result<()> {
         for entry in self
             .modules
@@ -262,7 +266,8 @@ impl Index {
         Ok(())
     }
 
-    /// The index of a later revision, in which these versions are active. `rebuilds` rebuilds all their views.
+    /// Returns the index for a new revision that activates these versions. If `rebuilds` is set, all
+    /// their views are rebuilt.
     pub(super) fn activating(
         &self,
         revision: u64,

@@ -80,7 +80,7 @@ pub struct Modules {
     refresh: Notify,
     /// Held throughout a deployment. Across nodes, the head's compare-and-set serializes deployments.
     deploying: Mutex<()>,
-    /// When this node last skipped revisions, and its revision before that.
+    /// The last time that this node skipped over revisions, and the revision that it served until then.
     missed: parking_lot::Mutex<Option<(Instant, u64)>>,
     checks: Checks,
     verify_sample: usize,

@@ -186,7 +186,7 @@ impl Loader {
         }
     }
 
-    /// Runs a source's top level, which gives its manifest. It blocks.
+    /// Runs a module's top-level code to get its manifest. It blocks.
     pub(super) fn evaluate(&self, name: &str, source: &Arc<str>) -> Result<Loaded, EngineError> {
         self.engines.load(&program(name, source))
     }

@@ -31,7 +31,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct ModuleLogs {
     /// Oldest first, by the clocks of their nodes.
     pub entries: Vec<ModuleLogEntry>,
-    /// Whether earlier entries are left out, by `limit`, for lack of room or by a purge.
+    /// Whether earlier entries are missing because of `limit`, a full buffer or a purge.
     pub truncated: bool,
     /// The members whose entries are missing.
     pub missing: Vec<MissingModuleLog>,
@@ -160,7 +160,7 @@ impl Modules {
         let peers = &self.peers;
         let reason = match peers.is_connected(node) && peers.protocol(node) < PROTOCOL_WITH_FORMAT_4
         {
-            true => format!("node {node} runs an older release, which keeps no logs"),
+            true => format!("node {node} runs an older release, which does not keep module logs"),
             false => failure.detail,
         };
         MissingModuleLog { node, reason }

@@ -32,7 +32,7 @@ impl Stored {
     }
 }
 
-/// Stored modules and candidates that replace them, with engines of their own.
+/// Runs stored modules, or candidates that replace them, on a private pool of engines.
 #[derive(Debug)]
 pub struct OfflineModules {
     loader: Loader,
@@ -62,7 +62,7 @@ impl OfflineModules {
         Ok(Self { loader, installed })
     }
 
-    /// Activates a source in memory only.
+    /// Activates a module in memory, without storing it.
     pub fn add(&mut self, name: &str, source: Arc<str>) -> Result<(), LoadError> {
         let (before, manifest) = (
             &self.installed,

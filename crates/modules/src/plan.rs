@@ -18,7 +18,7 @@ pub struct DeploymentPlan {
     pub views: Vec<PlannedRebuild>,
     /// The other modules that seem to use something that changes.
     pub modules: Vec<AffectedModule>,
-    /// The timers, schedules and effects whose command or call changes its schema.
+    /// The pending timers, schedules and effects that are affected by a changed command or call schema.
     pub pending: Vec<PendingCommands>,
 }
 
@@ -43,7 +43,7 @@ pub struct StateFieldChange {
     pub change: StateChangeKind,
     /// How many aggregates it concerns.
     pub aggregates: u64,
-    /// Only in the answer to a deployment.
+    /// Included only in the response to a deployment request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub example: Option<StateChangeExample>,
 }

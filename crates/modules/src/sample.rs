@@ -46,9 +46,9 @@ const NEWEST_EVENTS: u64 = 256;
 const NEWEST_BYTES: usize = 1 << 20;
 /// How many streams per type are listed for random sampling.
 const MAX_LISTED: usize = 8192;
-/// One stream gets at most its type's time budget divided by this.
+/// One stream may use at most `1 / STREAM_SHARE` of its type's time budget.
 const STREAM_SHARE: u32 = 2;
-/// From this many streams on, a type's event count is estimated from sampled log pages.
+/// If a type has at least this many streams, its event count is estimated from sampled log pages.
 const MAX_COUNTED: usize = 1024;
 const ESTIMATE_PAGES: u64 = 32;
 const ESTIMATE_PAGE_BYTES: usize = 8 << 10;
@@ -56,7 +56,7 @@ const ESTIMATE_PAGE_BYTES: usize = 8 << 10;
 /// A candidate and its sampling budget.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Trial {
-    /// For release 0.3.0, which deploys one module at a time.
+    /// The module's name, sent for release 0.3.0, which deploys one module at a time.
     pub(super) module: String,
     /// The revision that the candidate is based on.
     pub(super) base: u64,
@@ -67,7 +67,7 @@ pub(super) struct Trial {
     /// The sample size per type.
     pub(super) streams: usize,
     pub(super) time: Duration,
-    /// Not set by release 0.4.0.
+    /// Whether the reply should include a `Survey`. Release 0.4.0 does not set this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) wants_survey: bool,
 }
@@ -189,8 +189,9 @@ impl Sampler<'_> {
             .list_streams(self.shard, kind, "", None, 1)?
             .pop()
         {
-            let detail =
-                format!("other code has stored events of the type `{kind}`, as in {stream}");
+            let detail = format!(
+                "other code has stored events of the type `{kind}`, for example in {stream}"
+            );
             self.found
                 .reasons
                 .push(ReasonCode::NameTaken.because(detail));
@@ -229,7 +230,7 @@ impl Sampler<'_> {
         })
     }
 
-    /// Notes the loss of a field. A rollback only warns of it.
+    /// Records that a field would be lost. In a rollback, this is only a warning.
     fn note_loss(&mut self, module: &str, subject: String, loss: Reason) {
         if compatibility::is_rollback(self.before, self.next, module) {
             self.survey.warnings.entry(subject).or_insert(loss.detail);
@@ -355,8 +356,9 @@ impl Sampler<'_> {
             );
         }
         if let Some(failure) = verdict.shared_failure {
-            let warning =
-                format!("as with the active version, {stream} does not replay: {failure}");
+            let warning = format!(
+                "{stream} does not replay under either the active or the new version: {failure}"
+            );
             self.survey.warnings.insert(kind.to_owned(), warning);
         }
         let states = verdict.changes.counts(kind, Some(stream.id()));
@@ -437,7 +439,8 @@ impl Sampler<'_> {
                     .before
                     .aggregate(kind)
                     .and_then(|(_, it)| it.event(name));
-                // A new version is meant to change the data. An edit of its upcaster may be a typo.
+                // A new event version is expected to change the data. A change within the same version
+                // may be a typo in the upcaster.
                 let is_edit = active.is_some_and(|it| it.version == declared.version);
                 for path in fields::all(&declared.schema).into_keys() {
                     let pointer = path.replace('*', "0");
@@ -450,7 +453,7 @@ impl Sampler<'_> {
                         if let Some((old, new)) = edited {
                             let subject = format!("`{path}` of the stored event `{name}` changes");
                             let warning = format!(
-                                "{subject}, as in event {sequence} of {stream}: {} -> {}",
+                                "{subject}, for example in event {sequence} of {stream}: {} -> {}",
                                 shown(old),
                                 shown(new)
                             );

@@ -189,7 +189,7 @@ fn lost_field_at(roots: [&Value; 2], schemas: [Vec<&Value>; 2], data: &Value) ->
     })
 }
 
-/// The first required field that `data` lacks, or the first that has another type.
+/// Describes the first field that is required but missing from `data`, or that has the wrong type.
 pub(super) fn misfit(schema: &Value, data: &Value) -> Option<String> {
     misfit_at(schema, schema, data, "", 0)
 }
@@ -285,7 +285,7 @@ fn alternatives<'a>(root: &'a Value, schema: &'a Value, depth: usize) -> Vec<&'a
         .into_iter()
         .filter_map(|key| schema[key].as_array());
     let inner = referred(root, schema).into_iter().chain(members.flatten());
-    // Add 3 to the depth, or large recursive unions would take too long.
+    // Count each step as three levels. Otherwise large recursive unions would take too long.
     let inner = inner.flat_map(|it| alternatives(root, it, depth + 3));
     std::iter::once(schema).chain(inner).collect()
 }

@@ -46,7 +46,7 @@ pub(super) enum Wanted {
     Any,
     /// An event stored under this name, with a version greater than `above`.
     Event { name: String, above: u16 },
-    /// An event with this name after upcasting, which fits the first schema but not the second.
+    /// Matches an event that has this name after upcasting, and that fits the first schema but not the second.
     Misfit {
         name: String,
         schemas: [Value; 2],
@@ -56,7 +56,7 @@ pub(super) enum Wanted {
 }
 
 impl Query {
-    /// If the event matches, the suffix for the hit's detail.
+    /// If the event matches, returns the text to append to the hit's `detail`.
     fn match_event(&self, event: &str, version: u16, data: &str) -> Option<String> {
         match &self.wanted {
             Wanted::Any => Some(String::new()),
@@ -152,7 +152,7 @@ pub(super) struct Hit {
 pub(super) struct Search {
     router: Router,
     step: Step,
-    /// By shard.
+    /// How far each shard has been searched.
     positions: Vec<u64>,
 }
 

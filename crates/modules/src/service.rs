@@ -35,7 +35,7 @@ pub(super) enum Request {
     Progress(Argument<u64, Reply<Progress, Json>>),
     /// The check's total progress, from the head stream's leader.
     Sum(Argument<u64, Reply<Progress, Json>>),
-    /// Which of these endpoints the member needs and lacks.
+    /// Asks which of these endpoints the member needs but has not configured.
     Lacks(Argument<BTreeSet<String>, Reply<BTreeSet<String>, Json>>),
 }
 
@@ -68,7 +68,9 @@ impl Modules {
                 Err(Failure::new(FailureKind::NoLeader, failure.detail))
             }
             Answer::Failed(failure) => Err(failure),
-            _ => Err(internal("the marker was refused")),
+            _ => Err(internal(
+                "the shard refused to store the module revision marker",
+            )),
         }
     }
 }
@@ -106,7 +108,7 @@ impl LeaderService for Modules {
                     reply.with(())
                 }
                 Request::Lacks(Argument(names, reply)) => reply.with(self.missing_endpoints(names)),
-                _ => Err(internal("only a leader checks a module")),
+                _ => Err(internal("only a shard's leader can check a module")),
             }
         })
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use phalanx::prelude::*;
 
-/// The API lists an article's comments without pages.
+/// Comments are limited because the API does not paginate them.
 const MAX_COMMENTS: usize = 1000;
 
 #[derive(Debug)]

@@ -64,7 +64,7 @@ impl<S: Send + Sync> FromRequest<S> for Form {
 }
 
 impl Form {
-    /// A text of `min` to `max` characters, or `None` if it is left out. `null` is the empty text.
+    /// Reads a string of `min` to `max` characters. Returns `None` if the field is absent. `null` counts as empty.
     pub fn text(&self, field: &'static str, min: usize, max: usize) -> Result<Option<String>> {
         let text = match self.0.get(field) {
             None => return Ok(None),

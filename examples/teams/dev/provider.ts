@@ -24,7 +24,7 @@ export interface Charge {
 
 type Reply = [status: number, body: object];
 
-/** It loses the first reply to every third charge, and sends every webhook twice. */
+/** An unreliable provider: it drops the first reply to every third charge, and sends every webhook twice. */
 export class Provider {
   readonly charges: Charge[] = [];
   readonly server: Server;
@@ -58,7 +58,7 @@ export class Provider {
     }
     if (request.url !== "/v1/refunds") return [404, { error: "no such route" }];
     const charge = this.charges.at(-1);
-    if (!charge || charge.refunded + amount > charge.amount) return [400, { error: "the last charge does not cover that" }];
+    if (!charge || charge.refunded + amount > charge.amount) return [400, { error: "the refund exceeds what is left of the last charge" }];
     await this.refund(charge, amount);
     return [200, charge];
   }

@@ -31,7 +31,7 @@ const headers = { Authorization: `Bearer ${admin}` };
 const isDeployed = (): Promise<boolean> => fetch(`${apiUrl}/v1/views/teams`, { headers }).then((reply) => reply.ok, () => false);
 while (!(await isDeployed())) await setTimeout(200);
 
-console.log("\nSign in, each in a window of its own:");
+console.log("\nTo sign in, open each link in a separate window:");
 for (const [user, token] of Object.entries(users)) console.log(`  http://${HOST}:${WEB_PORT}/#${new URLSearchParams({ user, token })}`);
 console.log(`Refund a part of the last charge:
   curl -H 'Authorization: Bearer ${secrets.apiKey}' -d amount=300 ${providerUrl}/v1/refunds

@@ -1,4 +1,4 @@
-// A person's id is their principal. Only this aggregate has their name, so its erasure removes that everywhere.
+// A person's id is their principal. Only this aggregate stores their name, so erasing it removes the name everywhere.
 
 import { defineAggregate } from "phalanx-sdk";
 import { z } from "zod";

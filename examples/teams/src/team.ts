@@ -38,7 +38,8 @@ export const team = defineAggregate({
     Added: {
       schema: onePerson.extend({ isOwner: z.boolean() }),
       evolve: (state, { person }) => ({ ...state, members: [...state.members, person] }),
-      // An effect, because the person is outside the partition. If erased or unregistered, they are removed again.
+      // The person is outside the team's partition, so this needs an effect. If they are erased or not registered,
+      // `Join` is rejected and they are removed from the team again.
       effects: (_state, { person }, { id }) => [
         { send: "person", id: person, command: "Join", body: { team: teamOf(id) }, rejected: { command: "Remove", body: { person } } },
       ],
@@ -54,7 +55,10 @@ export const team = defineAggregate({
   },
 });
 
-/** `removals` is how often the person had been removed before. One more removal ends the invitation. */
+/**
+ * `removals` counts how often the person had been removed when they were invited. Another removal
+ * invalidates the invitation.
+ */
 const offer = onePerson.extend({ message: label, removals: z.int().optional() });
 
 export const invitation = defineAggregate({

@@ -1,4 +1,4 @@
-// The module: it joins the aggregates to the provider, and derives the views.
+// The module's entry point. It connects the aggregates to the payment provider, and defines the views.
 
 import { defineModule } from "phalanx-sdk";
 import { z } from "zod";

@@ -75,7 +75,7 @@ test("an effect must fit its target", () => {
   const effect = (it: object) => () => set({ event: { effects: () => [it] } });
   assert.throws(effect({ timer: "t", at: 0, command: "Reset" }), /`Reset` is not among the commands of counter: Set/);
   assert.throws(effect({ send: "counter", id: "c", command: "Set" }), /`Set` for counter violates its schema/);
-  assert.throws(effect({ send: "account", id: "a/b", command: "Deposit" }), /"a\/b" is not an id/);
+  assert.throws(effect({ send: "account", id: "a/b", command: "Deposit" }), /"a\/b" is not a valid id/);
   assert.throws(effect({ claim: "names", value: "ada", done: { command: "Set" } }), /violates its schema/);
   effect({ send: "account", id: "acme!a-1", command: "Deposit" })();
 });

@@ -76,6 +76,6 @@ test("a plain schema drops the fields that it does not declare", () => {
     assert.deepEqual(shownBy({ present: () => result, presented: schema }), expected, JSON.stringify(schema));
   }
   for (const schema of [{ $ref: "#anchor" }, { $dynamicRef: "#" }, { items: { $id: "inner", items: { $ref: "#" } } }]) {
-    assert.throws(() => shownBy({ present: () => initial, presented: schema }), /may only have references/);
+    assert.throws(() => shownBy({ present: () => initial, presented: schema }), /may only use local references/);
   }
 });

@@ -123,7 +123,7 @@ test("what a node would refuse or park throws, and names its cause", () => {
   const Stray = { participants: () => [{ type: "a", id: "1" }], decide: () => [{ send: "a", id: "2", command: "Go" }] };
   const cases: [() => unknown, RegExp][] = [
     [() => withAda().send("member", "ada", "Refund"), /`Refund` of member is internal/],
-    [() => withAda().send("member", "a b", "Leave"), /"a b" is not an id/],
+    [() => withAda().send("member", "a b", "Leave"), /"a b" is not a valid id/],
     [() => withAda().send("member", "ada", "Plan", { ...nightly, zone: "Europe/Bonn" }), /Europe\/Bonn/],
     [() => withAda().receive("partner", { id: "1" }), /takes a CloudEvent/],
     [() => withAda().endpoint("paymnets", () => charged), /no call .* `paymnets`/],
@@ -140,7 +140,7 @@ test("what a node would refuse or park throws, and names its cause", () => {
     [() => go({ cancel: "" }), /1 to 200 bytes/],
     [() => world(having(() => [], { transactions: { Stray } })).transact("Stray"), /a\/2, which `participants`/],
     [() => world(having(() => [], { aggregates: { b: { rejections: { no: { properties: { status: {} } } } } } })), /`status`, which is reserved/],
-    [() => world(club, club), /`member` is among the aggregates of two modules/],
+    [() => world(club, club), /`member` is declared in the aggregates of two modules/],
     [() => view({ on: { member: { Payed() {} } } }), /`Payed` is not among the events of member/],
     [() => view({ on }), /would keep the rows of an erased `member`/],
     [() => view({ on, keepsErased: true, links: { to: { column: "id", view: "members" } } }), /key has a different type/],

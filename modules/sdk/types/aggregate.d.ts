@@ -17,9 +17,9 @@ export interface Context {
 
 /** Secure random values, available in the context of `decide`. */
 export interface Random {
-  /** A UUID of version 4. */
+  /** Returns a version 4 UUID. */
   uuid(): string;
-  /** Two lower-case hex digits for each of 1 to 1,024 bytes. */
+  /** Returns 1 to 1,024 random bytes as lower-case hex. */
   randomHex(bytes: number): string;
 }
 
@@ -162,7 +162,7 @@ interface StoredEvent<Schema> {
   /** The data's schema. Without one, the data is empty. */
   schema?: Schema & FieldsSchema;
   version?: number;
-  /** For each earlier version, a function from its data to that of the next. */
+  /** Maps each earlier version to a function that converts its data to the next version. */
   upcast?: Record<number, (old: any, meta: Meta) => object>;
 }
 

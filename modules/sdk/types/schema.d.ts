@@ -11,7 +11,7 @@ export type Frozen<T> = T extends string | number | boolean | null | undefined
       ? T
       : { readonly [Key in keyof T]: Frozen<T[Key]> };
 
-/** What Phalanx uses of a Standard Schema: zod 4.2 and later has it, and valibot through `toStandardJsonSchema`. */
+/** The part of Standard Schema that Phalanx uses. zod 4.2 and later implements it; valibot needs `toStandardJsonSchema`. */
 export interface StandardSchema<In = unknown, Out = In> {
   readonly "~standard": {
     readonly validate: (value: unknown) => unknown;

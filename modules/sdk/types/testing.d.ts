@@ -42,7 +42,7 @@ export interface FixedRandom {
   randomHex?: string | ((bytes: number) => string);
 }
 
-/** The aggregate after a command. Continuing after a refused command needs `thenRejected` or `thenInvalid` first. */
+/** The aggregate after a command. If the command was refused, call `thenRejected` or `thenInvalid` before continuing. */
 export interface Outcome<T extends AggregateTypes> extends Given<T> {
   readonly events: readonly OneEvent<T["events"]>[];
   /** Assign this to `readonly DeclaredEffect[]` to read calls, cron timers or transactions. */

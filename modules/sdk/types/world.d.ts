@@ -77,14 +77,14 @@ type BodyAndSender<Body> = {} extends Body ? [body?: Frozen<Body>, sender?: Send
 export interface World<M> {
   /** Epoch milliseconds. */
   readonly now: number;
-  /** Sets the clock and fires nothing, as in an outage. Overdue timers fire, late, after the next request or with `advance`. */
+  /** Sets the clock without firing timers, to simulate an outage. Overdue timers fire on the next request or `advance`. */
   at(time: Time): this;
   /** Moves the clock forward. Timers fire in order, each at its due time and with all of its effects. */
   advance(milliseconds: number): this;
   advanceTo(time: Time): this;
   /** Counts all aggregates as one partition, as `cluster.shards = 1` and `phalanx dev` do. */
   oneShard(): this;
-  /** Fixes the random values of every later `decide`, also for effects and timers. */
+  /** Fixes the random values of every later `decide`, including those for effects and timers. */
   random(fixed: FixedRandom): this;
 
   /** Answers an endpoint's requests, in place of any earlier handler. A retry follows at once, and a call gets 100 attempts. */

@@ -254,7 +254,7 @@ fn a_response_that_throws_parks_the_call_until_a_deployment_mends_it() {
         .node
         .deploy("shop?dry_run=true", &module("charge.request = () => ({});"));
     assert!(
-        text(&changed["warnings"][0]).contains("cart:a:1:0 changes its request"),
+        text(&changed["warnings"][0]).contains("cart:a:1:0 would send a different request"),
         "{changed}"
     );
 

@@ -217,7 +217,7 @@ fn bad_requests_and_bad_mappings_are_named_and_apply_nothing() {
             post(HOOK, json!({})),
             400,
             "malformed-body",
-            "gave undefined",
+            "returned undefined",
         ),
         (
             post(HOOK, json!({"id": ""})),

@@ -23,7 +23,8 @@ use crate::api::projection::{
 use crate::format::erasure::ERASED_EVENT;
 use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput, read_reply};
 
-/// Stops a handler that reads different rows on each run. Higher than the limit in `runtime/rows.js`.
+/// Limits reruns, in case a handler reads different rows on each run. This is higher than `MAX_READS` in
+/// `runtime/rows.js`.
 const MAX_RUNS_PER_PART: usize = 300;
 /// A batch closes once its events and rows reach this size.
 const MAX_INPUT_BYTES: usize = 256 << 10;
@@ -31,7 +32,7 @@ const MAX_INPUT_BYTES: usize = 256 << 10;
 const MAX_INPUT_ADDRESSES: usize = 4096;
 /// Speculative runs stop adding row keys to an event at this count.
 const MAX_SPECULATIVE_KEYS: usize = 1000;
-/// Loop detection stops once this many of an event's row reads have missed.
+/// After this many cache misses for one event, stop checking whether its handler loops over an array.
 const MAX_SEARCHED_MISSES: usize = 12;
 
 /// The answer to [`Request::Project`].
@@ -70,7 +71,8 @@ pub(super) struct CrossCheck {
 type Replied = Result<(String, usize), ScriptError>;
 
 impl CrossCheck {
-    /// How many of the request's events produce identical changes under both versions. `None` if they differ on the first.
+    /// Counts the leading events for which both versions produce identical changes. Returns `None` if the versions
+    /// disagree on the first event.
     fn agreed(
         &self,
         request: &Request<'_>,
@@ -216,7 +218,8 @@ impl ViewEvent {
         (batch, known)
     }
 
-    /// Records the keys that one read missed. They are certain only for the event at which the call stopped.
+    /// Records row keys that a handler tried to read before they were loaded. `is_certain` is true for the event at
+    /// which the call stopped. Later events ran only speculatively, so their keys are guesses.
     fn learn(&self, event: &DecodedEvent, keys: Vec<Json>, is_certain: bool) -> Handled {
         let mut learned = self.learned.lock();
         if is_certain {

@@ -17,9 +17,9 @@ pub(super) struct Prefetch(Mutex<BTreeMap<Option<String>, Learned>>);
 
 #[derive(Debug, Default)]
 struct Learned {
-    /// The texts before and after the aggregate's id in a key, oldest first.
+    /// The prefixes and suffixes found around the aggregate's id in row keys, oldest first.
     patterns: Vec<(String, String)>,
-    /// The last key read that lacks the aggregate's id, such as a totals row's.
+    /// The most recently read key that does not contain the aggregate's id, such as the key of a totals row.
     other: Option<Json>,
 }
 
@@ -60,8 +60,8 @@ fn address_of(table: Option<&str>, key: Json) -> Json {
     }
 }
 
-/// Recognises a loop over an array in an event's `data`, and returns the addresses for all its items. The `missed`
-/// address and an `earlier` one must differ only in the value of one item field.
+/// Detects a handler that reads one row per item of an array in the event's `data`, and returns the addresses of all
+/// those rows. A loop is assumed if `missed` and an `earlier` address differ only in the value of one item field.
 pub(super) fn loop_addresses(data: &str, missed: &Json, earlier: &[Json]) -> Option<Vec<Json>> {
     let (table, key) = split_address(missed);
     let earlier: Vec<String> = (earlier.iter().map(split_address))

@@ -32,7 +32,7 @@ pub(in crate::modules) struct ViewCode {
     /// The base definition, without handlers or scope.
     definition: ProjectionDefinition,
     pub(super) layouts: Layouts,
-    /// By type and event.
+    /// Predicts the rows that each handler reads. Keyed by aggregate type and event name.
     pub(super) prefetch: BTreeMap<(&'static str, &'static str), Prefetch>,
 }
 
@@ -77,7 +77,7 @@ impl ViewCode {
         Some(&source.filter(|_| manifest.is_of_state)?.name)
     }
 
-    /// The conflict if a column has no matching field in the state's schema.
+    /// Returns a conflict if a column has no matching field in the state's schema.
     pub(in crate::modules) fn missing_field(&self, types: &TypeRegistry) -> Option<Conflict> {
         let kind = self.state_type().filter(|_| !self.manifest().has_row)?;
         Some(Conflict::NoField {
@@ -97,7 +97,7 @@ impl ViewCode {
             Arc::new(ScriptedRow { view, rules }) as Arc<dyn RowOfState>
         });
         let mut handler = StateHandler::new(rules, row);
-        // A state in Rust may have a `HashMap`, whose order differs between nodes.
+        // Never keep the key order of a Rust state: it may contain a `HashMap`, whose order differs between nodes.
         handler.keeps_key_order = self.code.manifest.api > 1 && known.rules.revision().is_some();
         Some(handler)
     }
@@ -157,7 +157,7 @@ impl ViewCode {
         let mut definition = self
             .scoped(state)
             .map(|it| it.with_compiled_sources(compiled.collect()))
-            .expect("the scope was checked with the module");
+            .expect("the scope was checked when the module was loaded");
         definition.version = version;
         let has_code = !self.manifest().is_of_state || self.manifest().has_row;
         let has_zones = has_code && self.code.manifest.api > 1;

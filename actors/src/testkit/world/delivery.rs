@@ -12,7 +12,7 @@ use crate::format::erasure::{ERASE_COMMAND, ERASED_CODE};
 
 /// The default of `effects.max_depth`.
 const MAX_DEPTH: u32 = 100;
-/// A branching loop would exhaust memory long before reaching `MAX_DEPTH`.
+/// Limits the queued effects, because a loop that fans out would exhaust memory long before reaching `MAX_DEPTH`.
 const MAX_QUEUED: usize = 100_000;
 /// Attempts after which a call counts as permanently failing.
 const MAX_ATTEMPTS: u32 = 100;
@@ -54,7 +54,7 @@ impl World {
         let (command, target) = (&delivery.command.name, &delivery.target);
         assert!(
             pending.depth <= MAX_DEPTH && self.queue.len() <= MAX_QUEUED,
-            "the effects do not end, which looks like a loop: `{command}` from {source} to {target} is \
+            "the effects keep triggering each other, which looks like a loop: `{command}` from {source} to {target} is \
              effect {} in a row, and {} more are waiting",
             pending.depth,
             self.queue.len()

@@ -89,7 +89,7 @@ class AsyncClient:
         token: Token | EllipsisType = ...,
         on_unauthorized: Callable[[], object] | None = None,
     ) -> "AsyncClient":
-        """A client with the same connections, and its own positions and token, such as those of one user's request.
+        """Returns a client that shares these connections but has its own positions and token, for example per user.
 
         Without `token`, it starts with this client's. With `token=None`, it sends none.
         """

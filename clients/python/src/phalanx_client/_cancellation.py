@@ -1,7 +1,7 @@
 """Cancels a request without leaking its slot in httpx's pool.
 
-The pool keeps a connection for ever if a request is cancelled before it uses it, or while it gives it back. So both
-run in tasks of their own, which are cancelled only in a network operation, where httpcore cleans up.
+The pool leaks a connection if a request is cancelled before using it or while releasing it. So sending and releasing
+run in separate tasks, which are cancelled only during a network operation, where httpcore cleans up.
 """
 
 import asyncio

@@ -45,7 +45,7 @@ _PROBLEM_MEMBERS = frozenset(
 def make_key(given: str | None, resend: bool) -> str:
     if given is None:
         if resend:
-            raise ValueError("resend needs the key of the earlier call")
+            raise ValueError("`resend` requires the `key` of the earlier call")
         return str(uuid.uuid4())
     if not re.fullmatch(r"[!-~]{1,255}", given):
         raise ValueError(f"an idempotency key must have 1 to 255 visible ASCII characters, not {given!r}")
@@ -207,7 +207,10 @@ def _batch_item(cluster: Cluster, command: Command, resend: bool) -> _Item:
 
 
 def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:
-    """The failed items of each aggregate whose first failure is retryable. Later ones were skipped."""
+    """Returns the items to retry: all failed items of each aggregate whose first failure is retryable.
+
+    The node skipped the items after that failure.
+    """
     first: dict[tuple[str, str], Failure] = {}
     failed = [(item, item.result) for item in items if isinstance(item.result, Failure)]
     return [(item, failure) for item, failure in failed if first.setdefault(item.aggregate, failure).is_retryable]

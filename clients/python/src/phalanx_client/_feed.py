@@ -32,7 +32,7 @@ _POLLS_BETWEEN_PROBES = 30
 
 @dataclass(eq=False)
 class Subscriber:
-    """One query in one feed. The feed replaces `snapshot`, sets `error` or ends it, and then wakes its reader."""
+    """One query in a feed. The feed wakes the reader after updating `snapshot` or ending the query."""
 
     path: str
     query: Sequence[tuple[str, str]]
@@ -90,7 +90,7 @@ class Feed:
         self._failures = 0
 
     def serves(self, token: str | None) -> bool:
-        """Whether its results are for the holder of this token, in this process and event loop."""
+        """Whether the holder of this token can use this feed in the current process and event loop."""
         if self._generation != self._cluster.identity.generation or self.owner != self._cluster.io.owner():
             return False
         return token == self.token if token is None or self.token is None else is_same_user(token, self.token)
@@ -186,7 +186,7 @@ class Feed:
                 if time.monotonic() - began > _BEHIND_S:
                     self._unanswered, self._failures = set(), 0
         except (httpx.RequestError, ValueError, LookupError, TypeError) as error:
-            return Failure(f"the stream broke off: {error!r}", cause=error)
+            return Failure(f"the stream was interrupted: {error!r}", cause=error)
         return None
 
     def _deliver(self, frame: Frame, subscribers: dict[str, Subscriber], response: httpx.Response) -> Failure | None:
@@ -222,7 +222,7 @@ class Feed:
             subscriber.end(failure.error())
 
     async def _poll(self) -> None:
-        """For a node without `/v1/live`."""
+        """Polls the queries, as a fallback for nodes without `/v1/live`."""
         for _ in range(_POLLS_BETWEEN_PROBES):
             self._is_outdated = False
             for subscriber in self._active().values():
@@ -245,7 +245,10 @@ class Feeds:
         self._feeds: set[Feed] = set()
 
     def join(self, subscriber: Subscriber, token: str | None) -> Feed:
-        """A token function's result may vary by thread or task, so only identical tokens share a feed."""
+        """Adds the subscriber to a feed, starting one if needed.
+
+        A token function's result may vary by thread or task, so only identical tokens share a feed.
+        """
         for feed in self._feeds.copy():
             if feed.token == token and feed.serves(token) and feed.add(subscriber):
                 return feed

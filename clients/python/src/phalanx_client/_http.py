@@ -31,9 +31,11 @@ log = logging.getLogger("phalanx_client")
 
 FIRST_BACKOFF_S = 0.05
 _MAX_KEYS_IN_DOUBT = 10_000
-# Fail over if a cancelled attempt exceeded its `wait` by this much. One-second deadlines qualify.
+# Fail over if an attempt is cancelled after exceeding its `wait` by this much. The value is just under a second, so
+# that callers with a one-second deadline also fail over.
 _OVERDUE_S = 0.9
-# The pause after every URL has answered `standby` or `sealed`. It does not grow, since it adds to a switch's downtime.
+# The pause after every URL has answered `standby` or `sealed`. It stays constant, because a longer pause would add to
+# the downtime when switching to a standby.
 _SWITCH_PAUSE_S = 0.25
 _GATEWAY_STATUSES = (502, 503, 504)
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
@@ -50,7 +52,7 @@ def segment(name: str) -> str:
 
 def duration(seconds: float) -> str:
     if not 0 <= seconds < math.inf:
-        raise ValueError(f"a duration must be finite and not negative, not {seconds}")
+        raise ValueError(f"a duration must be finite and non-negative, but got {seconds}")
     return f"{round(seconds * 1000)}ms"
 
 
@@ -121,9 +123,9 @@ class Cluster:
             self.leaders.forget_leaders()
 
     def doubt(self, key: str) -> None:
-        """Notes that an attempt with this key may be stored.
+        """Records that an attempt with this idempotency key has an unknown outcome.
 
-        Keys stay after a success, because another aggregate may use the same key.
+        The key is kept even after a later success, because another aggregate may use the same key.
         """
         self.keys_in_doubt[key] = None
         if len(self.keys_in_doubt) > _MAX_KEYS_IN_DOUBT:
@@ -146,7 +148,7 @@ class Request:
     timeout: float = math.inf
     # Set if a shard's leader answers the request; see `shard_key_of`.
     shard_key: str | None = None
-    # The timelines of its conditions, one header line each. The node must accept all.
+    # The timelines of the `if_match` values, sent as one header line each. The node must accept all of them.
     timelines: Sequence[int] = ()
 
 
@@ -195,7 +197,7 @@ def failure_of(status: int, body: dict[str, Any], timeline: int) -> Failure:
     code, outcome = body.get("code"), body.get("outcome")
     if not (isinstance(code, str) and isinstance(outcome, str)):
         return Failure(
-            f"HTTP status {status}, not from a Phalanx node",
+            f"received HTTP status {status}, but not from a Phalanx node",
             status=status,
             is_retryable=status in (408, 429, *_GATEWAY_STATUSES),
             is_unknown=status >= 500,
@@ -235,9 +237,9 @@ def retry_after(value: str) -> float:
 class Call:
     """The attempts of one call.
 
-    No attempt starts after `retry_for`, and none is cut short by it, which would make a certain outcome unknown.
-    A stream or a worker passes an infinite one; its call then also waits for a token that works. Other calls ignore
-    a later `set_token`, which would send one user's command in the name of the next.
+    No attempt starts after `retry_for`. A running attempt may finish, because aborting it would make its outcome
+    unknown. Streams and workers pass an infinite `retry_for`, and their calls also wait for a working token. Other
+    calls ignore a later `set_token`, so that one user's command is never sent as the next user.
     """
 
     def __init__(
@@ -322,7 +324,8 @@ class Call:
         if not failure.is_not_serving:
             self._failures += 1
             return max(failure.retry_after, cluster.backoff(self._failures - 1))
-        # Reset the backoff, or a dead source cluster's URLs would slow each round.
+        # Reset the backoff. If the old cluster is down during a switch to a standby, its URLs would otherwise slow down
+        # each round of attempts.
         self._failures = 0
         self._not_serving_answers += 1
         if self._not_serving_answers % len(cluster.urls):

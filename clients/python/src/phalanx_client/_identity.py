@@ -13,7 +13,7 @@ Token: TypeAlias = str | Callable[[], str | Awaitable[str | None] | None] | None
 
 
 async def token_of(io: Io, source: Token) -> str:
-    """The current token, or an empty text. Raises whatever the application's function raises."""
+    """The current token, or an empty string. Raises whatever the application's function raises."""
     token = await io.resolve(source()) if callable(source) else source
     # httpx would quote the token in its own error.
     if token and not re.fullmatch(r"[!-~]+", token):

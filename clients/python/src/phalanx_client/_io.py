@@ -46,7 +46,7 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
 
 @dataclass
 class Exchange:
-    """A response whose head has arrived. `read` gives the next bytes of its body, and `None` at the end."""
+    """A response whose head has arrived. `read` returns the next bytes of its body, and `None` at the end."""
 
     response: httpx.Response
     read: Callable[[], Awaitable[bytes | None]]
@@ -186,7 +186,7 @@ class BlockingIo(Io):
         if inspect.isawaitable(value):
             if inspect.iscoroutine(value):
                 value.close()
-            raise TypeError("an async callback needs the client of connect_async()")
+            raise TypeError("an async callback requires a client created with connect_async()")
         return value
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:

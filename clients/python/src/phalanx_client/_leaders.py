@@ -31,7 +31,10 @@ def shard_key_of(aggregate: AggregateName) -> str:
 
 
 def _parts_of(key: str) -> tuple[str, str]:
-    """The shard cache keys: the type (for `cluster.boundaries`), and the partition or else the whole key."""
+    """Returns the two keys under which an aggregate's shard may be cached.
+
+    The first is its type, used for `cluster.boundaries`. The second is its partition, or the whole key if it has none.
+    """
     kind, slash, rest = key.partition("/")
     partition, mark, _ = rest.partition("!")
     return kind + slash, partition + mark if mark else key
@@ -48,7 +51,7 @@ class Leaders:
         self._io = io
         self._urls = urls
         self._is_enabled = is_enabled and len(urls) > 1
-        # Shards by key part, least recently used first.
+        # Cached shards, keyed by a result of `_parts_of`. The least recently used entry comes first.
         self._shards: OrderedDict[str, str] = OrderedDict()
         # Leader names by shard.
         self._leaders: dict[str, str] = {}
@@ -74,7 +77,7 @@ class Leaders:
         if shards:
             self._note_cluster(f"{response.headers.get('phalanx-timeline')} {shards}")
         if self._names[node] not in (None, name):
-            # Another node answered: a load balancer or a replacement.
+            # A different node answered, so the URL is a load balancer or its node was replaced.
             self.avoid(node)
             return
         if not leader or not shard:
@@ -106,7 +109,10 @@ class Leaders:
         self._leaders.clear()
 
     def _note_cluster(self, cluster: str) -> None:
-        """Resets routing for a new cluster: its layout differs, and its refusals as a standby no longer count."""
+        """Resets routing if a different cluster answers.
+
+        Its shards and leaders differ, and nodes that refused requests as a standby may now accept them.
+        """
         if self._cluster not in (None, cluster):
             self._shards.clear()
             self._leaders.clear()
@@ -123,7 +129,8 @@ class Leaders:
                 try:
                     self._io.spawn(probe)
                 except RuntimeError:
-                    # No thread can start, as at exit. That must not fail the command.
+                    # Threads cannot be started, for example during interpreter shutdown. That must not
+                    # fail the command.
                     probe.close()
 
     async def _probe(self, node: int) -> None:

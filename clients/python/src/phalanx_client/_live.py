@@ -18,7 +18,7 @@ _TOKEN_POLL_S = 2
 class AsyncLiveQuery(Generic[T]):
     """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
-    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again starts anew.
+    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again restarts the query.
     """
 
     def __init__(

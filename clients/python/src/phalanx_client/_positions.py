@@ -83,16 +83,17 @@ class Positions:
                 self._aggregates.popitem(last=False)
 
     def of(self, aggregate: tuple[str, str]) -> str:
-        """The position of the last write to an aggregate, or an empty text."""
+        """The position of the last write to an aggregate, or an empty string."""
         with _lock:
             found = self._aggregates.get(aggregate)
         return render(dict([found])) if found else ""
 
     def drop(self, refused: str, timeline: int) -> None:
-        """Drops the positions that may be lost after `refused` got `position-unknown`.
+        """Drops positions that may be lost, after a node answered the `refused` positions with `position-unknown`.
 
-        A timeline's number is the position at which it begins, so writes made since a restore stay. If none of the
-        refused positions is older, they are from another cluster or a directory that was copied back.
+        A timeline's number is the position at which it begins, so the positions of writes since a restore are kept. If
+        no refused position predates the timeline, they come from another cluster or from before a data directory was
+        replaced by an older copy, and are dropped too.
         """
         sent = parse(refused)
         foreign = {} if any(number < timeline for number in sent.values()) else sent

@@ -19,7 +19,7 @@ _OF_REPORTS = re.compile(r"group\[(by|select|zone)\]|walk\[(edge|from|depth)\]")
 
 
 def query_of(where: Where | None, options: Mapping[str, object]) -> list[tuple[str, str]]:
-    """The filters, and those options that are not `None`."""
+    """Builds query parameters from the filters and from the options that are not `None`."""
     return filters_of(where) + [(name, joined(value)) for name, value in options.items() if value is not None]
 
 
@@ -36,13 +36,13 @@ def filters_of(where: Where | None) -> list[tuple[str, str]]:
 def key_filters_of(where: Mapping[str, object] | None) -> list[tuple[str, str]]:
     query = filters_of(where)
     if any(_PREFIX.match(name) for name, _ in query):
-        raise ValueError("a change stream takes each filter once, and a list must have at least one item")
+        raise ValueError("a change stream does not support repeated filters or empty lists")
     return query
 
 
 def _parameters(name: str, value: object) -> Iterator[tuple[str, list[str]]]:
     if _OF_REPORTS.fullmatch(name):
-        raise ValueError(f"{name} is not a filter; use the methods group and walk")
+        raise ValueError(f"{name} is not a filter; use group() or walk() instead")
     if not _is_list(value) or _PAGING.fullmatch(name):
         yield name, [joined(value)]
         return
@@ -77,7 +77,7 @@ def joined(value: object) -> str:
         return text_of(value)
     items = [text_of(item) for item in value]
     if not items or any("," in item for item in items):
-        raise ValueError(f"a list in a query must have at least one item, and none with a comma: {items}")
+        raise ValueError(f"a list in a query must not be empty, and its items must not contain commas: {items}")
     return ",".join(items)
 
 

@@ -1,4 +1,4 @@
-"""Reads at positions, and the views that use them."""
+"""View queries, and reads that wait for given log positions."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
@@ -66,7 +66,7 @@ class AsyncView:
     ) -> Page:
         """One page of rows. `where` holds query parameters, as in `{"owner[in]": ["ada"], "page[count]": True}`.
 
-        It may be a list of such mappings. All their filters hold, also those that name the same column.
+        It may be a list of such mappings. A row must match all their filters, even several on one column.
         """
         query = query_of(where, {"sort": sort, "limit": limit, "cursor": cursor})
         return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(_page)))
@@ -159,7 +159,10 @@ class AsyncView:
         allow_stale: bool = False,
         max_lag: float | None = None,
     ) -> Walk:
-        """The matching rows within `depth` steps of `start`. A row leads from `edge`'s first column to its second."""
+        """Walks a graph, and returns the matching rows within `depth` steps of `start`.
+
+        Each row is an edge from the first column in `edge` to the second.
+        """
 
         def parse(reply: Reply) -> Walk:
             rows = [with_timeline(row, reply.timeline) for row in reply.body["rows"]]
@@ -187,7 +190,7 @@ class AsyncView:
     ) -> None:
         """Writes all matching rows, or with `by` or `select` all groups, to a binary file as CSV in UTF-8.
 
-        By default, formulas are escaped. `spreadsheet` also has a byte order mark, and `exact` changes no value.
+        By default, formulas are escaped. `spreadsheet` also adds a byte order mark; `exact` keeps values unchanged.
         If it raises, the file may be incomplete. With `connect_async`, the file's `write` may be `async`.
         """
 
@@ -203,7 +206,7 @@ class AsyncView:
             while (chunk := await exchange.read()) is not None:
                 await self._cluster.io.resolve(to.write(chunk))
         except httpx.RequestError as error:
-            raise NotAppliedError(f"the CSV broke off: {error!r}") from error
+            raise NotAppliedError(f"the CSV download was interrupted: {error!r}") from error
         finally:
             await exchange.close()
 
@@ -255,7 +258,7 @@ async def read_at(positions: Positions, request: Request, after: str, send: _Sen
         request = replace(request, query=[*request.query, ("after", after)])
     result = await send(request)
     if isinstance(result, Failure) and result.problem:
-        # A position from a cluster with another number of shards may name a wrong shard.
+        # A position from a cluster with a different shard count may name a shard that does not exist here.
         is_malformed = result.code == "invalid-query" and result.problem.body.get("parameter") == "after"
         if result.code == "position-unknown" or is_malformed:
             positions.drop(after, result.timeline)

@@ -80,7 +80,7 @@ class AsyncStream:
         raise StopAsyncIteration
 
     async def __aenter__(self) -> "AsyncStream":
-        # The first id fixes what `after="now"` means.
+        # Without a cursor, wait for the first id, so that `after="now"` refers to this moment.
         await self._fill(needs_frame=self._cursor is None)
         while self._frames and _is_checkpoint(self._frames[0]):
             self._consume()
@@ -175,7 +175,7 @@ class AsyncStream:
 
     async def _read(self, exchange: Exchange, parser: Parser) -> None:
         try:
-            chunk, reason = await exchange.read(), "the node ended it"
+            chunk, reason = await exchange.read(), "the node closed the stream"
         except httpx.RequestError as error:
             chunk, reason = None, repr(error)
         if chunk is not None:

@@ -69,7 +69,7 @@ def _iterating(
 class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
     """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
-    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again starts anew.
+    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again restarts the query.
     """
 
     def close(self) -> None:
@@ -177,7 +177,7 @@ class Client(_Wrapper[AsyncClient]):
         token: str | Callable[[], str | None] | EllipsisType | None = ...,
         on_unauthorized: Callable[[], object] | None = None,
     ) -> "Client":
-        """A client with the same connections, and its own positions and token, such as those of one user's request.
+        """Returns a client that shares these connections but has its own positions and token, for example per user.
 
         Without `token`, it starts with this client's. With `token=None`, it sends none.
         """
@@ -209,7 +209,7 @@ def connect(
 
     Args:
         urls: The nodes. Requests not sent to a leader use one until a connection error, timeout, 502, 503 or 504.
-        token: A bearer token, or a function that gives the current one before each attempt.
+        token: A bearer token, or a function that returns the current one before each attempt.
         on_unauthorized: Called after a 401, before `token` is asked again; clear a cached token in it.
         positions: The `export_positions()` of another client, whose writes this one's views must reflect.
         ordered: Makes a write wait for the outcome of earlier ones to its aggregates, from any thread or session.

@@ -42,7 +42,7 @@ class SequenceNumber(int):
 
 
 def condition(if_match: int | str) -> SequenceNumber:
-    """Reads `if_match`. A plain number belongs to timeline 0, so a restored cluster refuses it."""
+    """Parses `if_match`. A plain number belongs to timeline 0, so a restored cluster refuses it."""
     if isinstance(if_match, SequenceNumber):
         return if_match
     if type(if_match) is int and if_match >= 0:
@@ -116,13 +116,13 @@ class Accepted:
 
     @property
     def version(self) -> str:
-        """For a later `if_match`. Includes a finished saga's events."""
+        """The value to pass as `if_match` later. If a saga has finished, this is the version after its events."""
         return (self.outcome or self).sequence_number.version
 
 
 @dataclass(frozen=True)
 class Committed:
-    """A stored transaction, with a result for each item or for each command that a named one sent."""
+    """A stored transaction. It has one result per item or, for a named transaction, per command sent."""
 
     key: str
     position: str
@@ -169,7 +169,7 @@ class State:
 
     @property
     def version(self) -> str:
-        """For a later `if_match`."""
+        """The value to pass as `if_match` later."""
         return self.sequence_number.version
 
 

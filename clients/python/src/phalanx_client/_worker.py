@@ -94,7 +94,7 @@ class AsyncWorker:
             await self._acknowledge(batch)
 
     async def _handle_batch(self, batch: _Batch) -> bool:
-        """Each round skips an aggregate once it fails, so that it does not block the others."""
+        """Handles the events in rounds. A failing aggregate waits for the next round, so it cannot block the others."""
         pending = deque(batch.events)
         parked: set[str] = set()
         failures: dict[str, int] = {}
@@ -148,7 +148,7 @@ class AsyncWorker:
         while not batch.is_over and not io.is_closed:
             since = batch.handling_since
             if since is not None and time.monotonic() - since > self._handler_timeout:
-                log.error("subscription %s: a handler exceeds handler_timeout; its lease will end", self._name)
+                log.error("subscription %s: a handler exceeded handler_timeout; its lease will expire", self._name)
                 return
             await self._extend_if_due(batch)
             await io.pause(self._lease / 10, lambda: batch.is_over)

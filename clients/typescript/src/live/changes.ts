@@ -6,7 +6,10 @@ import { ResumingStream, type Source, type Stream } from "../stream.js";
 import type { Transport } from "../transport.js";
 import { segment } from "../url.js";
 
-/** After a `reset`, read all rows again with `positions` as `after`; after a `change`, those rows with `position`. */
+/**
+ * After a `reset`, read all rows again, passing `positions` as `after`. After a `change`, read the listed rows again,
+ * passing `position` as `after`.
+ */
 export type ViewChange =
   | { kind: "reset"; reason: string; positions: string }
   | { kind: "change"; position: string; rows: { key: string | number | bigint; removed: boolean }[] };

@@ -166,7 +166,7 @@ export class Channel {
   #onStatus({ entry, isAnswered }: Slot, { lag, cursor, following }: LiveMessage): void {
     entry.showLag(lag, cursor);
     if (isAnswered || following !== false) return;
-    const detail = `the view ${entry.spec.view} has not reached what this client has written or seen`;
+    const detail = `the view ${entry.spec.view} has not caught up with this client's earlier writes and reads`;
     entry.interrupt(problemError({ code: "view-behind", detail, retryable: true, lag }));
   }
 

@@ -5,7 +5,10 @@ import { startTimer } from "../time.js";
 
 export const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis;
 const CAN_ASK = IS_BROWSER && "BroadcastChannel" in globalThis;
-/** Asks twice, because a slow CORS preflight can outlast the streams' first pause. */
+/**
+ * When to ask the streams for a connection. A request asks twice, because a slow CORS preflight can outlast
+ * their first pause.
+ */
 const ASK_AFTER_MS = [1000, 4000];
 
 /** Asks streams to free a connection, unless the returned function is called in time. */

@@ -35,11 +35,17 @@ export function keyOf({ path, query, linked }: Spec): string {
   return `${withQuery(path, query)} ${linked?.join(",")}`;
 }
 
-/** The minimum positions of results: the client's writes and earlier reads of each view, so that reads are monotonic. */
+/**
+ * Tracks the positions that each view's results must include. They cover the client's writes and its earlier reads, so
+ * reads are monotonic.
+ */
 export class Floors {
   readonly #session: Session;
   readonly #seen = new Map<string, Positions>();
-  /** The session's positions when a node last refused them. The session keeps them, so its next read reports the loss. */
+  /**
+   * The session's positions that a node last refused. Live queries stop sending them. The session still has them, so its
+   * next read reports the lost writes.
+   */
   #refused: string | undefined;
 
   constructor(session: Session) {
@@ -74,7 +80,7 @@ export class Entry {
   state: EntryState = { status: "loading" };
   /** The node's cursor for the result. */
   cursor: string | undefined;
-  /** The positions that the result includes, or that the first result will. */
+  /** The positions that the result includes. Before the first result, these are the positions that it must include. */
   positions: Positions;
   /** The highest positions that the result may include. Exceeds `positions` only while linked views are out of step. */
   furthest: Positions | undefined;
@@ -109,13 +115,13 @@ export class Entry {
     this.#set({ status: "live", result: withLag(result, lag) });
   }
 
-  /** A `cursor` means that the result is unchanged up to it. */
+  /** Updates the result's lag. If `cursor` is given, the result is still valid at that cursor. */
   showLag(lag: unknown, cursor: string | undefined): void {
     if (cursor !== undefined) this.#advance(cursor);
     this.#set({ ...this.state, result: this.state.result && withLag(this.state.result, lag) });
   }
 
-  /** `undefined` ends the interruption. */
+  /** Marks the query as reconnecting because of `error`. Passing `undefined` clears that status. */
   interrupt(error: PhalanxError | undefined): void {
     const result = deniesAccess(error) ? null : this.state.result;
     this.#set({ status: error ? "reconnecting" : result ? "live" : "loading", result, error });
@@ -126,7 +132,8 @@ export class Entry {
   }
 
   #advance(cursor: string): void {
-    // The result has all events up to the first list, and may have some up to the second.
+    // A cursor has up to two lists of positions. The result includes all events up to the first, and
+    // maybe some up to the second.
     const [positions = "", furthest = positions] = cursor.split("/");
     this.cursor = cursor || undefined;
     this.positions = new Positions().add(positions);

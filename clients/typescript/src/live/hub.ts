@@ -29,7 +29,10 @@ export class Hub {
     });
   }
 
-  /** The first result of the entry includes the client's writes. `listener` is called on changes until `leave`. */
+  /**
+   * Finds or creates an entry whose first result includes the client's writes. Calls `listener` on each
+   * change until `leave`.
+   */
   join(spec: Spec, listener: () => void): Entry {
     const [key, own, { user }] = [keyOf(spec), this.#floors.own(), this.transport.credentials];
     let entry = this.#entries.find((it) => it.key === key && it.user === user && it.state.status !== "failed" && it.positions.covers(own));

@@ -15,7 +15,7 @@ export interface Page<R> {
    * `outdated` rows will be replaced by a rebuild, usually because earlier code made them; nodes before 0.5 omit it.
    */
   lag: { events: number; seconds: number; dead_letters?: number; outdated?: boolean };
-  /** With `"page[count]": true`. */
+  /** The number of matching rows. Present only if the query has `"page[count]": true`. */
   total?: number;
   total_capped?: boolean;
 }
@@ -75,7 +75,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
     this.#user = hub.transport.credentials.user;
   }
 
-  /** With `subscribe`, this fits React's `useSyncExternalStore`. Both are bound. */
+  /** This and `subscribe` can be passed directly to React's `useSyncExternalStore`. */
   readonly getSnapshot = (): S => {
     const { user } = this.#hub.transport.credentials;
     if (user !== this.#user) {
@@ -140,7 +140,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
     };
   }
 
-  /** Without a `result`, the last one stays. */
+  /** Updates the snapshot and notifies the listeners. If `result` is omitted, the previous result is kept. */
   #publish(status: S["status"], error?: unknown, result?: object | null): void {
     const last = this.getSnapshot();
     const next = result === undefined ? this.#result : result;

@@ -25,7 +25,7 @@ export class Refetcher {
     const { spec } = entry;
     if (spec.query["page[with]"] !== undefined && !spec.linked) {
       following.abort();
-      entry.fail(new TypeError('with a node before 0.4.0, "page[with]" needs the option linked, or it would miss the changes of those views'));
+      entry.fail(new TypeError('on nodes older than 0.4.0, "page[with]" needs the `linked` option to detect changes in the linked views'));
       return;
     }
     const feeds = Array.from(new Set([spec.view, ...(spec.linked ?? [])]), (view) => this.#feedOf(view));

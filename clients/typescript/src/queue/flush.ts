@@ -41,7 +41,7 @@ export function sendable(commands: StoredCommand[]): StoredCommand[] {
   });
 }
 
-/** The first commands that can share a request, and so one `Phalanx-Timeline`. */
+/** Returns the leading commands that fit in one request. They must share an aggregate and a `Phalanx-Timeline`. */
 export function nextBatch(commands: StoredCommand[], limit: number): StoredCommand[] {
   const batch: StoredCommand[] = [];
   let bytes = 0;
@@ -53,7 +53,8 @@ export function nextBatch(commands: StoredCommand[], limit: number): StoredComma
     timeline ??= own;
     const fits = batch.length < limit && bytes <= MAX_BYTES && (own ?? timeline) === timeline;
     if (first && !(fits && aggregateOf(first) === aggregateOf(command))) break;
-    // End the batch: this command waits for a call that may be waiting for the batch.
+    // End the batch here to avoid a deadlock: this command waits for an ordered call, which may be
+    // waiting for the batch.
     if (first && command.hasGate) break;
     batch.push(command);
   }

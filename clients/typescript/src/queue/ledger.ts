@@ -1,5 +1,5 @@
-// One queue's commands in a store shared by users, clusters and tabs. All loads go through here, so the client learns
-// the position of a command sent by another tab before that command disappears.
+// Tracks one queue's commands in a store that users, clusters and tabs share. All loads go through here, so when
+// another tab sends a command, this client learns its position before the command disappears from the queue.
 
 import { PhalanxError } from "../errors.js";
 import { aggregateOf } from "../order.js";
@@ -91,7 +91,7 @@ export class Ledger {
   #isForCluster({ cluster }: StoredCommand): boolean {
     if (!cluster || cluster.some((name) => this.cluster.includes(name) || this.#transport.settings.urls.includes(name))) return true;
     if (!this.#hasReportedForeign) {
-      const message = `the queue keeps commands for another cluster; if it is this one, open the queue with cluster: "${cluster[0]}"`;
+      const message = `some queued commands are for another cluster and are not being sent; if it is the same cluster, open the queue with cluster: "${cluster[0]}"`;
       this.#transport.report(new PhalanxError("wrong-cluster", message));
     }
     this.#hasReportedForeign = true;

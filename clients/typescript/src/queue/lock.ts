@@ -6,7 +6,10 @@ import { onAbort, startTimer } from "../time.js";
 const HEARTBEAT_INTERVAL_MS = 1000;
 const TAKEOVER_AFTER_MS = 4000;
 
-/** Runs `task` to its end under the lock. If the lock is taken away, its signal aborts, and it runs again later. */
+/**
+ * Runs `task` to completion under the lock. If another tab steals the lock, the task's signal aborts, and
+ * the task is rerun later.
+ */
 export async function withLock(name: string, task: (held: AbortSignal) => Promise<void>, signal: AbortSignal): Promise<void> {
   const heartbeats = new BroadcastChannel(name);
   try {

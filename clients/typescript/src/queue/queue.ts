@@ -23,15 +23,15 @@ export interface QueueOptions<Api = unknown> {
    */
   principal: string;
   /**
-   * Your name for the cluster. Without it, a command is sent only by a client that shares a URL with the one that has
-   * added it. Set it if all URLs may change, or if one URL leads to different clusters.
+   * Your name for the cluster. Without a name, a client sends a command only if it shares a URL with the client that
+   * queued it. Set this if all URLs may change, or if one URL leads to different clusters.
    */
   cluster?: string | undefined;
   /** Default `indexedDbStore()`. */
   store?: QueueStore | undefined;
   /** If false, commands are sent only by `flush()`. */
   autoFlush?: boolean | undefined;
-  /** Called in the tab that has sent a command, when it is accepted or has failed. After a crash it may be missed. */
+  /** Called when a command is accepted or fails, in the tab that sent it. A crash may prevent the call. */
   onResult?: ((entry: QueueEntry<Api>, result: BatchResult<AnyRejection<Api>>) => void) | undefined;
 }
 
@@ -76,10 +76,10 @@ export class Queue<Api = unknown> extends Handle {
     this.#onChange();
   }
 
-  /** The entries as last loaded. With `subscribe`, this fits React's `useSyncExternalStore`. Both are bound. */
+  /** Returns the entries as last loaded. This and `subscribe` can be passed directly to React's `useSyncExternalStore`. */
   readonly getSnapshot = (): readonly QueueEntry<Api>[] => this.#snapshot;
 
-  /** Calls `listener` once the entries are loaded and after each change, also by another tab. */
+  /** Calls `listener` once the entries are loaded and after each change, including changes made by another tab. */
   readonly subscribe = (listener: (entries: readonly QueueEntry<Api>[]) => void): (() => void) => {
     const entry = (): void => notify(listener, this.#snapshot);
     this.#listeners.add(entry);
@@ -91,7 +91,7 @@ export class Queue<Api = unknown> extends Handle {
   async add(item: Command<Api> & ItemOptions): Promise<QueueEntry<Api>> {
     const { occurredAt = new Date().toISOString(), ...rest } = itemOf(this.#transport.session, item as Command & ItemOptions);
     const stored: StoredCommand = { ...rest, occurredAt, entryId: randomId(), principal: this.#options.principal, cluster: this.#ledger.cluster };
-    if (sizeOf(stored) > MAX_BYTES) throw new RangeError("the command does not fit a request of 1 MiB");
+    if (sizeOf(stored) > MAX_BYTES) throw new RangeError("the command exceeds the 1 MiB request limit");
     const earlier = this.#transport.order.follow(stored);
     if (earlier) {
       stored.hasGate = true;
@@ -119,7 +119,7 @@ export class Queue<Api = unknown> extends Handle {
    */
   async resolve(entry: { entryId: string }, action: "continue" | "drop" | "retry"): Promise<void> {
     if (!["continue", "drop", "retry"].includes(action)) throw new TypeError("the action must be continue, drop or retry");
-    if (typeof entry?.entryId !== "string") throw new TypeError("resolve takes an entry of the queue");
+    if (typeof entry?.entryId !== "string") throw new TypeError("resolve() expects a queue entry");
     await this.#change(async () => {
       const commands = await this.#ledger.load();
       const index = commands.findIndex((command) => command.entryId === entry.entryId);
@@ -169,7 +169,8 @@ export class Queue<Api = unknown> extends Handle {
   }
 
   readonly #backlog: Backlog = async (aggregates, signal) => {
-    // Chained after `#changed`, the load sees exactly the earlier `add` calls. A broken store must not stop all writes.
+    // Chain the load onto `#changed`, so that it sees exactly the earlier `add` calls. Ignore errors, because a broken
+    // store must not block all writes.
     const loading = this.#changed.then(() => this.#ledger.load()).catch(() => []);
     this.#changed = loading;
     const earlier = new Set((await loading).filter((it) => aggregates.includes(aggregateOf(it))).map((it) => it.entryId));

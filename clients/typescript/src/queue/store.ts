@@ -8,7 +8,10 @@ export interface StoredCommand {
   /** Unique in the store. */
   entryId: string;
   principal: string;
-  /** The name or the URLs of its cluster. Release 0.3.0 stored none; the first queue that sends such a command adds its own. */
+  /**
+   * The name or URLs of the command's cluster. Release 0.3.0 did not store this, so the first queue to send such a
+   * command fills it in.
+   */
   cluster?: string[] | undefined;
   type: string;
   id: string;
@@ -20,7 +23,7 @@ export interface StoredCommand {
   expected?: Expected | undefined;
   /** Set before the first attempt. From then on, the command may have been applied. */
   isSent?: boolean;
-  /** `Date.now()` when `isSent` was set. Release 0.3.0 stored none. */
+  /** `Date.now()` when `isSent` was set. Release 0.3.0 did not store this. */
   sentAt?: number | undefined;
   /** Whether the command must wait for an earlier ordered call to its aggregate. */
   hasGate?: boolean;
@@ -40,13 +43,13 @@ export interface QueueStore {
   /** All commands, in the order of `append`. */
   load(): Promise<StoredCommand[]>;
   append(command: StoredCommand): Promise<void>;
-  /** Replaces the commands with these `entryId`s in their places, and ignores those that are gone. */
+  /** Replaces the commands with matching `entryId`s, keeping their order. Ignores commands that are no longer stored. */
   update(commands: StoredCommand[]): Promise<void>;
   /** Accepted commands come with receipts, which only a shared store needs to keep. */
   remove(entryIds: string[], receipts?: Receipt[]): Promise<void>;
   /**
    * For a store that tabs or processes share: runs `task` exclusively within `scope`. If the lock can be lost, pass the
-   * task a signal that aborts on loss or with `signal`.
+   * task a signal that aborts when the lock is lost or when `signal` aborts.
    */
   exclusive?(task: (held?: AbortSignal) => Promise<void>, signal: AbortSignal, scope?: string): Promise<void>;
   /** For a shared store: the latest receipts, so that a client's reads include commands sent by other clients. */
@@ -56,13 +59,16 @@ export interface QueueStore {
 }
 
 const TABLE = "commands";
-/** The key of the receipts record among the numbered commands. It has no principal, so 0.3.0 tabs skip it. */
+/**
+ * The key of the receipts record, which shares a table with the commands. The record has no principal, so tabs running
+ * release 0.3.0 skip it.
+ */
 const RECEIPTS = "receipts";
 const MAX_RECEIPTS = 1000;
 
 /** Keeps the queue in the IndexedDB database `name`, which all tabs of an origin share. */
 export function indexedDbStore(name = "phalanx-queue"): QueueStore {
-  if (typeof indexedDB === "undefined") throw new TypeError("there is no IndexedDB here; give the queue a store");
+  if (typeof indexedDB === "undefined") throw new TypeError("IndexedDB is not available; pass the queue a `store` option");
   // A channel does not hear its own messages, but the other channels of this tab do.
   let channel: BroadcastChannel | undefined;
   let opening: Promise<IDBDatabase> | undefined;

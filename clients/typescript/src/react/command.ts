@@ -8,7 +8,10 @@ import type { AggregateType, BodyArguments, CommandBody, CommandName, RejectionO
 import { guardUnload } from "./unload.js";
 
 export interface UseCommandResult<Api, T extends string, C extends string> {
-  /** Sends in the order of the calls. It never throws: after a failure it gives `undefined`, and `error` is set unless it was superseded. */
+  /**
+   * Sends commands in call order, and never throws. On failure, it resolves to `undefined` and sets `error`. A superseded
+   * command does not set `error`.
+   */
   send(id: string, ...rest: BodyArguments<CommandBody<Api, T, C>, SendOptions>): Promise<SendResult<Api, T> | undefined>;
   /** Whether any call has no outcome yet. */
   isPending: boolean;

@@ -1,4 +1,5 @@
-// Hooks for live queries. A query connects when React subscribes, so rendering, also on a server, sends nothing.
+// Hooks for live queries. A query connects only when React subscribes, so rendering sends no requests,
+// even on a server.
 
 import { useMemo, useState, useSyncExternalStore } from "react";
 import type { Client } from "../client.js";
@@ -17,7 +18,7 @@ export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
   optimistic?: ((rows: R[], command: Command<Api>) => R[]) | undefined;
   /** The view's key column, which matches optimistic rows to real ones. Default `id`. */
   key?: (keyof R & string) | undefined;
-  /** The views that `page[with]` leads to. Only a node before 0.4.0 needs them. */
+  /** The views that `page[with]` links to. Required only for nodes older than 0.4.0. */
   linked?: readonly ViewName<Api>[] | undefined;
   /** A page from the server, shown until the first result. It applies only to the first query and the client's first user. */
   initial?: Page<R> | undefined;
@@ -78,7 +79,7 @@ export function useLiveGroups<Api, V extends ViewName<Api>, K extends GroupKey<A
   return useStore<LiveGroupsSnapshot<Group<Api, V, K, M>>>(live, LOADING) as UseLiveGroupsResult<Group<Api, V, K, M>>;
 }
 
-/** `empty` is the snapshot without a store, on a server and during hydration. */
+/** Returns the store's snapshot. Returns `empty` if there is no store, during server rendering, and during hydration. */
 function useStore<S>(store: { subscribe(listener: () => void): () => void; getSnapshot(): S } | undefined, empty: S): S {
   const getEmpty = (): S => empty;
   return useSyncExternalStore(store?.subscribe ?? subscribeToNothing, store?.getSnapshot ?? getEmpty, getEmpty);

@@ -1,8 +1,8 @@
-// A live query together with the client's commands that its rows do not include. Both change in one snapshot, so an
-// optimistic row is replaced by the real one without a gap.
+// Combines a live query with the client's commands that its rows do not include yet. Both are updated in one snapshot,
+// so the real row replaces an optimistic one without a gap.
 //
-// Only a command's reply shows whether rows received after its first attempt include it. Such rows are held back
-// until then, and if there are no earlier ones to show, the command is not applied to them.
+// Rows that arrive while a command is in flight may or may not include it, so they are held back until the command's
+// reply arrives. If there are no earlier rows to show, the new rows are shown without applying the command.
 
 import { PhalanxError } from "../errors.js";
 import { parse } from "../json.js";
@@ -14,7 +14,10 @@ import type { Positions } from "../session.js";
 import { startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
 
-/** After withholding rows this long, the status becomes `reconnecting`. By then, other tabs' sent commands are known too. */
+/**
+ * If rows are held back for this long, the status becomes `reconnecting`. This is also long enough to learn which
+ * commands other tabs have sent.
+ */
 const QUIET_HOLD_MS = 1000;
 
 export interface Overlaid<R> {
@@ -110,7 +113,7 @@ export class Overlay<R> {
     this.#held = held;
   }
 
-  /** Shows a new result, but keeps the old rows while only some linked views include a command. */
+  /** Shows a new result. Keeps the old rows if a command is visible in some of the linked views but not yet in all. */
   #adopt(base: Base<R>): void {
     const { rows } = this.#base.live;
     const isPartial = rows && base.live.rows && this.#uncovered.some((it) => straddles(base, it));
@@ -126,7 +129,7 @@ export class Overlay<R> {
     return !position && sentAt < ((rows && arrivals.get(rows)) ?? this.#createdAt);
   }
 
-  /** Omits commands that the rows may already include, and their aggregates' later commands. */
+  /** Filters out the commands that the rows may already include, along with all later commands to the same aggregates. */
   #applicable(commands: Pending[]): Pending[] {
     const unclear = new Set<string>();
     return commands.filter((it) => {
@@ -155,7 +158,7 @@ export function applyCommands<R, C>(rows: R[], commands: readonly Pending[], app
   const distinct = new Map(commands.map(({ command }) => [`${command.type}/${command.id} ${command.key}`, command]));
   return [...distinct.values()].reduce((before, { type, id, command, body }) => {
     const after = apply([...before], { type, id, command, body: parse(body) } as C);
-    if (!Array.isArray(after)) throw new TypeError(`optimistic must return the rows, but did not for the command ${command}`);
+    if (!Array.isArray(after)) throw new TypeError(`the optimistic function must return the rows, but did not for the command ${command}`);
     const old = new Set(before);
     const taken = new Set(after.filter((row) => old.has(row)).map((row) => row[key]));
     return after.filter((row) => old.has(row) || row[key] === undefined || !taken.has(row[key]));

@@ -23,7 +23,7 @@ export function download({ response, url }: Reply, timeoutMs: number, signal: Ab
       stopListening = onAbort(signal, () => fail(stream, signal?.reason));
     },
     async pull(stream) {
-      const stopTimer = startTimer(timeoutMs, () => fail(stream, new PhalanxError("timeout", `the answer of ${url} stalled`, { retryable: true })));
+      const stopTimer = startTimer(timeoutMs, () => fail(stream, new PhalanxError("timeout", `the response from ${url} stalled`, { retryable: true })));
       try {
         const { done, value } = await reader.read();
         if (!isOpen) return;
@@ -31,7 +31,7 @@ export function download({ response, url }: Reply, timeoutMs: number, signal: Ab
         stream.close();
         release();
       } catch (cause) {
-        fail(stream, new PhalanxError("unreachable", `the answer of ${url} broke off: ${messageOf(cause)}`, { retryable: true, cause }));
+        fail(stream, new PhalanxError("unreachable", `the response from ${url} was interrupted: ${messageOf(cause)}`, { retryable: true, cause }));
       } finally {
         stopTimer();
       }

@@ -12,9 +12,9 @@ export function filtersOf(...queries: unknown[]): Query {
   const merged: Query = Object.create(null);
   for (const [given, value] of queries.flat().flatMap(entriesOf)) {
     const name = given.replace(/^(and\d+\.)+/, "");
-    if (name === "after" || name === "wait") throw new TypeError("a query takes no after or wait; use the options after and viewWaitMs");
+    if (name === "after" || name === "wait") throw new TypeError("a query cannot contain `after` or `wait`; use the `after` and `viewWaitMs` options instead");
     if (value === undefined || (name === "cursor" && value === null)) continue;
-    if (OF_REPORTS.test(name)) throw new TypeError(`${name} is not a filter; use the methods group and walk`);
+    if (OF_REPORTS.test(name)) throw new TypeError(`${name} is not a filter; use group() or walk() instead`);
     if (!PAGING.test(name)) addFilter(merged, name, value);
     else if (name in merged) throw new TypeError(`${name} is given twice`);
     else merged[name] = value;
@@ -25,7 +25,7 @@ export function filtersOf(...queries: unknown[]): Query {
 /** `Object.entries` alone would miss a `Map`'s filters, so all rows would match. */
 function entriesOf(query: unknown): [string, Query[string]][] {
   if (query instanceof URLSearchParams || query instanceof Map) return [...query];
-  if (hidesContent(query)) throw new TypeError(`a query must be a plain object, not of the type ${kindOf(query)}`);
+  if (hidesContent(query)) throw new TypeError(`a query must be a plain object, but got ${kindOf(query)}`);
   return Object.entries(query ?? {});
 }
 

@@ -25,7 +25,7 @@ export interface GroupQuery<Api, V extends string, K extends string = GroupKey<A
   zone?: string | undefined;
   /** Items of `by` and `select`, such as `"-sum:cents,status"`. */
   sort?: string | undefined;
-  /** Default `"all"`, which fails if the node cannot return all. */
+  /** Default `"all"`, which fails if the node cannot return every result. */
   limit?: number | "all" | undefined;
 }
 
@@ -36,15 +36,15 @@ export interface WalkQuery<Api, V extends string> {
   from: string | number | bigint;
   /** 1 to 32. Default 1. */
   depth?: number | undefined;
-  /** Default `"all"`, which fails if the node cannot return all. */
+  /** Default `"all"`, which fails if the node cannot return every result. */
   limit?: number | "all" | undefined;
 }
 
-/** Rows, or with `by` or `select`, groups. */
+/** A CSV export. It contains groups if `by` or `select` is given, and rows otherwise. */
 export interface CsvQuery<Api, V extends string> extends Omit<GroupQuery<Api, V>, "limit"> {
   /** Only these columns of the rows. */
   fields?: readonly Column<Api, V>[] | undefined;
-  /** By default, formulas are escaped. `spreadsheet` also has a byte order mark, and `exact` changes no value. */
+  /** By default, formulas are escaped. `spreadsheet` also adds a byte order mark, and `exact` leaves all values unchanged. */
   form?: "spreadsheet" | "exact" | undefined;
 }
 
@@ -68,7 +68,7 @@ export type Group<Api, V extends string, K extends string, M extends string> = T
 
 export interface Groups<G> {
   groups: G[];
-  /** With a numeric `limit`: there are more groups. Each one here is complete. */
+  /** Whether a numeric `limit` cut off further groups. The returned groups are always complete. */
   truncated: boolean;
   lag: Page<unknown>["lag"];
 }
@@ -108,5 +108,5 @@ function grouping(by: readonly string[] | undefined, select: readonly string[] |
 /** A filter outside `where` would be ignored, and the answer would cover all rows. */
 function refuseUnknown(rest: object): void {
   const [name] = Object.keys(rest);
-  if (name !== undefined) throw new TypeError(`this query has no member "${name}"; filters belong in where`);
+  if (name !== undefined) throw new TypeError(`unknown query property "${name}"; put filters inside "where"`);
 }

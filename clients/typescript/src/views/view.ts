@@ -31,7 +31,7 @@ type Queries<Api, V extends string> = ViewQuery<Api, V> | readonly ViewQuery<Api
 type Expected = Pick<Request, "expects" | "streams">;
 
 export interface LiveOptions<Api> extends CallOptions {
-  /** The views that `page[with]` leads to. Only a node before 0.4.0 needs them. */
+  /** The views that `page[with]` links to. Required only for nodes older than 0.4.0. */
   linked?: readonly ViewName<Api>[] | undefined;
 }
 
@@ -100,14 +100,14 @@ export class View<Api, V extends string> extends Handle {
     return { groups, truncated, lag };
   }
 
-  /** Takes the matching rows as the edges of a graph, and returns those that can be reached from one value. */
+  /** Treats the matching rows as the edges of a graph, and returns the edges reachable from a starting value. */
   async walk(query: WalkQuery<Api, V>, options: ViewOptions = {}): Promise<Walk<Row<Api, V>>> {
     const reply = await this.#read(this.#path, walkParameters(query), { expects: "truncated" }, options);
     const { rows, truncated, lag } = this.#pageOf<Walk<Row<Api, V>>>(reply);
     return { rows, truncated, lag };
   }
 
-  /** All matching rows or groups, as CSV in UTF-8. Read the stream or cancel it. It fails if the answer breaks off. */
+  /** Streams all matching rows or groups as UTF-8 CSV. Read the stream or cancel it. It fails if the response is cut off. */
   async csv(query: CsvQuery<Api, V> = {}, options: ViewOptions = {}): Promise<ReadableStream<Uint8Array>> {
     const { form, ...rest } = query;
     // Require this exact media type, to skip nodes that ignore `form`.
@@ -132,7 +132,7 @@ export class View<Api, V extends string> extends Handle {
     return new LiveQuery(this.#hub, spec, options.signal);
   }
 
-  /** The keys of changed rows, over a connection of its own. */
+  /** Streams the keys of changed rows over a separate connection. */
   changes(options: ChangesOptions = {}): Stream<ViewChange> {
     const source = changesOf(this.#name);
     const read: typeof source.read = (...message) => this.#transport.checked(source.read(...message));

@@ -147,6 +147,6 @@ test("in Chromium", { timeout: 5 * TIMEOUT_MS }, async (suite) => {
     const stranger = await servePackage(t);
     const [tab] = await openTabs(t, 1, node, stranger.url);
     const firstError = () => new Promise((resolve) => db.view("accounts").live().subscribe(({ error }) => error && resolve(error.message)));
-    assert.match(await tab.evaluate(firstError), new RegExp(`http.allowed_origins probably lacks ${stranger.url}`));
+    assert.match(await tab.evaluate(firstError), new RegExp(`http.allowed_origins includes ${stranger.url}`));
   });
 });

@@ -101,7 +101,8 @@ impl<'js> Values<'js> {
         self.finish(copy, size, depth)
     }
 
-    /// Validates a key and returns its heap size, 0 if shared. `None` for a symbol, whose value is not checked.
+    /// Validates a key and returns its heap size, or 0 if the key is already cached. Returns `None` for a symbol, whose
+    /// value is not checked.
     pub(super) fn key_bytes(&self, key: &Atom<'js>) -> Result<Option<usize>> {
         if self.keys.contains(key) {
             return Ok(Some(0));
@@ -133,7 +134,8 @@ impl<'js> Values<'js> {
             bytes: entries.bytes.saturating_add(OBJECT_BYTES),
             height: entries.height.saturating_add(1),
         };
-        // Leave the root unmarked: `json.js` copies it again, which `===` can observe.
+        // Do not mark the root as sealed. `json.js` copies a root each time it is sealed, and a module could detect a
+        // difference with `===`.
         if depth > 1 {
             let mark = Value::new_number(self.ctx.clone(), size.to_mark());
             object.prop(self.mark.clone(), Descriptor::frozen(mark))?;

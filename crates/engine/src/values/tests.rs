@@ -125,7 +125,7 @@ fn returned_values_are_equal() {
 fn errors_are_equal() {
     for (code, expected) in [
         ("[1, {a: NaN}]", "at /made/1/a, NaN"),
-        ("-(2 ** 53)", "beyond the exact integers"),
+        ("-(2 ** 53)", "outside the safe integer range"),
         ("[1, , 2]", "at /made/1, undefined"),
         ("{toJSON() {}}", "a function"),
         ("1n", "a bigint"),

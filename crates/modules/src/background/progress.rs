@@ -136,7 +136,8 @@ impl Progress {
             }));
     }
 
-    /// The next index, with the differing views rebuilt or marked as kept; `None` if `active` needs no change.
+    /// Returns a new index in which each differing view is rebuilt or marked as keeping its rows. Returns `None` if
+    /// nothing changes.
     pub(super) fn next_index(&self, active: &Installed) -> Option<Index> {
         let mut index = active.index.clone();
         for DifferingView {

@@ -28,7 +28,7 @@ struct Source {
     records: VecDeque<Record>,
 }
 
-/// The views that differ up to these positions, or that cannot be compared here.
+/// Replays each shard up to its position in `ends`. Returns the views that differ or cannot be compared here.
 pub(super) async fn compare(
     comparison: &Comparison,
     feed: &dyn Feed,

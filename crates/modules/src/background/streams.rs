@@ -134,7 +134,7 @@ impl Modules {
     }
 }
 
-/// Waits until none of these streams would be served from a snapshot of former code.
+/// Waits until none of these streams would be loaded from a snapshot that the old code wrote.
 async fn replace_snapshots(term: &Leadership, mut page: Page) -> Result<(), Failure> {
     page.retain(|(_, length)| *length > SHORT_STREAM_EVENTS);
     let mut backoff = BACKOFF;

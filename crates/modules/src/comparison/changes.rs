@@ -11,12 +11,13 @@ use super::Words;
 use crate::plan::{StateChangeExample, StateChangeKind, StateChanges, StateFieldChange};
 
 const MAX_VALUE_CHARACTERS: usize = 80;
-/// Bounds the known fields of a recursive state.
+/// Limits the recorded field paths, because a recursive state can have any number of them.
 pub(crate) const MAX_FORMER_FIELDS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// By change and path: the latest sequence number showing it, and the old and new values.
+    /// For each kind of change and field path, the last sequence number at which it was seen, and the old
+    /// and new values.
     fields: BTreeMap<(StateChangeKind, String), (u64, ShownValues)>,
     /// The paths that the earlier version's states have.
     pub(crate) former: BTreeSet<String>,

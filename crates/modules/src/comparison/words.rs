@@ -13,7 +13,7 @@ pub(crate) struct Words {
 }
 
 impl Words {
-    /// Each module is given by its revision and its name.
+    /// Collects the sources of these modules, each identified by a revision and a name.
     pub(crate) fn of(modules: &[(&Installed, &str)]) -> Self {
         let sources = modules.iter().filter_map(|(installed, name)| {
             installed
@@ -27,7 +27,7 @@ impl Words {
         }
     }
 
-    /// Whether the sources have this name, or each part of a hyphenated one. Numbers never match.
+    /// Whether the sources contain this name. A hyphenated name matches if all its parts do. Numbers never match.
     pub(crate) fn has(&self, name: &str) -> bool {
         let all = self.all.get_or_init(|| {
             let lines = self.sources.iter().flat_map(|it| it.lines());
@@ -41,7 +41,7 @@ impl Words {
         name.split('-').all(|part| all.contains(part))
     }
 
-    /// Whether the sources have the last field name of a path.
+    /// Whether the sources contain the last field name in `path`.
     pub(crate) fn has_field(&self, path: &str) -> bool {
         path.rsplit('/')
             .find(|it| *it != "*")

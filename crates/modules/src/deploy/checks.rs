@@ -158,7 +158,7 @@ impl Modules {
         }
         if !is_upgraded {
             let unknown =
-                "members of an earlier release cannot tell whether such an event is stored";
+                "members running an older release cannot check whether such an event is stored";
             reasons.extend(
                 if_stored
                     .drain(..)
@@ -166,7 +166,8 @@ impl Modules {
             );
         }
         let (queries, if_stored): (Vec<_>, _) = if_stored.into_iter().unzip();
-        // A rollback's target could read all events stored before its last activation.
+        // On a rollback, search only the events stored since that version was last activated. It is known
+        // to read all earlier ones.
         let since = match versions {
             [only]
                 if is_rollback(&only.name)

@@ -34,7 +34,7 @@ impl Modules {
                 continue;
             };
             warnings.extend(lacked.iter().map(|name| {
-                format!("node {node} lacks [endpoints.{name}], so calls to it wait on the shards which that node leads")
+                format!("node {node} lacks [endpoints.{name}], so calls to that endpoint will stall on the shards that the node leads")
             }));
         }
         warnings

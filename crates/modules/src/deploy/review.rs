@@ -31,8 +31,8 @@ pub(super) struct Review {
 }
 
 impl Reviewer<'_> {
-    /// `index` is the proposed one, including view rebuilds. Modules whose states only gain fields are marked
-    /// there for a refold.
+    /// Builds the plan, refusals and warnings from the shards' findings. `index` is the proposed index, including view
+    /// rebuilds. If a module's states only gain fields, this marks the module in `index` for a refold.
     pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
         let mut review = Review::default();
         review.reasons.extend(survey.refusals.into_values());
@@ -99,7 +99,8 @@ impl Reviewer<'_> {
         review
     }
 
-    /// Lists the other modules that read changed fields of a state. Returns a reason for each that loses one.
+    /// Adds the other modules that read changed state fields to `affected`. Returns a reason to refuse the deployment
+    /// for each such field that is removed or changes type.
     fn note_readers(
         &self,
         kind: &str,
@@ -179,10 +180,11 @@ impl Reviewer<'_> {
     }
 }
 
-/// By path: whether the field is removed or gets another type.
+/// Maps each changed field's path to whether the field is removed or changes type.
 type ChangedFields = BTreeMap<String, bool>;
 
-/// The old state's field paths and the removed or retyped ones, judged only by `initial` and the state schema.
+/// Compares two versions by `initial` and the state schema alone. Returns the old state's field paths, and the fields
+/// that are removed or change type.
 fn declared_changes(
     old: &AggregateManifest,
     new: &AggregateManifest,

@@ -18,7 +18,7 @@ use crate::loader::Installed;
 use crate::schemas::{self, fields};
 use crate::search::{Query, Wanted};
 
-/// The time budget for all upcasters, from the first result on.
+/// The time budget for probing all upcasters, counted from the first result.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
 /// An event that gets a new version or is retired.
@@ -147,7 +147,8 @@ impl Converted<'_> {
         })
     }
 
-    /// The resulting events, without leftover fields that their schemas lack. Empty if the code fails on this data.
+    /// Upcasts `data`, and drops the fields that the resulting events' schemas do not declare. Returns no events if the
+    /// code fails on this data.
     fn convert(&self, data: &Value) -> Result<Vec<(String, Value)>, Failure> {
         let mut events = match Replay::upcast(self.module, &self.aggregate.name, self.event, data) {
             Err(ScriptError::Unavailable(reason)) => return Err(not_ready(reason)),

@@ -16,7 +16,7 @@ pub(crate) struct Findings {
     /// The views that differ.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) views: BTreeSet<String>,
-    /// Release 0.4.0 neither sends nor reads it.
+    /// The detailed findings. Release 0.4.0 neither sends nor reads this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) survey: Option<Box<Survey>>,
 }
@@ -26,19 +26,19 @@ pub(crate) struct Findings {
 #[serde(default)]
 pub(crate) struct Survey {
     pub(crate) states: Vec<StateChanges>,
-    /// By type: the paths that its states have under the active version.
+    /// The field paths found in each type's states under the active version.
     pub(crate) former: BTreeMap<String, BTreeSet<String>>,
-    /// The types whose states change although the deployment does not say so.
+    /// The types whose states change even though the deployment does not declare a change.
     pub(crate) undeclared: BTreeSet<String>,
-    /// By type.
+    /// The number of stored events of each aggregate type.
     pub(crate) events: BTreeMap<String, EventCount>,
     pub(crate) pending: Vec<PendingCommands>,
     pub(crate) unique: SampledValues,
-    /// By subject, so that each is reported once.
+    /// Reasons to refuse the deployment, keyed by what they are about, so that each is reported once.
     pub(crate) refusals: BTreeMap<String, Reason>,
     /// Like `refusals`, but `--accept-loss` makes them warnings.
     pub(crate) losses: BTreeMap<String, Reason>,
-    /// By subject.
+    /// Keyed like `refusals`.
     pub(crate) warnings: BTreeMap<String, String>,
 }
 
@@ -71,8 +71,8 @@ impl Survey {
         self.warnings.extend(other.warnings);
     }
 
-    /// Converts the survey for a deploying node of release 0.4.0, which neither refolds automatically nor sends
-    /// `accept_loss`.
+    /// Converts the survey into plain reasons and warnings. This is for a deploying node that runs release 0.4.0, which
+    /// neither refolds automatically nor sends `accept_loss`.
     pub(super) fn flatten_into(self, found: &mut Findings) {
         let undeclared = self
             .states

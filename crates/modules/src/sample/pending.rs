@@ -77,7 +77,7 @@ impl Sampler<'_> {
             && request(self.candidate) != Some(sent)
         {
             self.found.warnings.push(format!(
-                "the pending call {} changes its request but keeps its key; a provider that has seen the key may refuse it",
+                "the pending call {} would send a different request with the same idempotency key; a provider that has seen the key may refuse it",
                 effect.id
 ));
         }

@@ -12,8 +12,8 @@ use crate::loader::Installed;
 /// The most values of one type that a shard reports.
 const MAX_VALUES: usize = 8192;
 
-/// By type: the sampled states' values under new or changed `unique` functions. Duplicates may lie in different
-/// shards, so only the deploying node can find them.
+/// The values that new or changed `unique` functions return for the sampled states, by aggregate type. Duplicates may
+/// be in different shards, so only the deploying node can find them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SampledValues(BTreeMap<String, Vec<SampledValue>>);
 
@@ -74,7 +74,7 @@ impl SampledValues {
         warnings
     }
 
-    /// By function: the ids of one pair that shares a value.
+    /// For each `unique` function with duplicates, returns the ids of two aggregates that share a value.
     fn duplicates(&self, kind: &str) -> BTreeMap<&str, [&str; 2]> {
         let (mut holders, mut pairs) = (BTreeMap::new(), BTreeMap::new());
         for value in self.0.get(kind).into_iter().flatten() {

@@ -109,7 +109,7 @@ pub(crate) fn with_and_without(path: &str) -> [Value; 2] {
 #[derive(Debug, Default)]
 pub(crate) struct Example {
     pub(crate) data: Value,
-    /// Other values for each path, except where the schema allows only one.
+    /// Alternative values for each path, except where the schema allows only one value.
     pub(crate) variations: BTreeMap<String, Vec<Value>>,
 }
 
@@ -163,7 +163,7 @@ impl Example {
                 "array" => vec![Value::Array(inner.map(|(_, it)| it).collect()), json!([7])],
                 "boolean" => vec![json!(true), json!(false)],
                 "integer" | "number" => vec![json!(7), json!(1200), json!(-1)],
-                // Texts that parse as dates make fewer upcasters throw.
+                // Use strings that parse as dates, so that fewer upcasters throw.
                 _ => vec![json!("2001-02-03T04:05:06Z"), json!("12")],
             };
         }

@@ -47,7 +47,7 @@ export function erase(module, stream, circumstances) {
   const reply = module.run((runner) => runner.erase(type, state, contextOf(stream, circumstances)));
   if ("effects" in reply) {
     if (reply.effects.some(({ action }) => action.timer || typeof action.eraseAt?.at === "number")) {
-      throw new ContractError("an effect is invalid: an erased aggregate can have no timer");
+      throw new ContractError("an effect is invalid: an erased aggregate cannot have timers");
     }
     checkEffects(module, type, reply.effects);
   }

@@ -34,7 +34,7 @@ export function checkEffects(module, source, effects) {
     if (mismatch) throw new ContractError(`an effect is invalid: the call \`${call.name}\` ${violation(mismatch)}`);
   }
   for (const { type = source, id, command, done, rejected } of effects.flatMap(({ action }) => Object.values(action))) {
-    if (id !== undefined && !ID.test(id)) throw new ContractError(`an effect is invalid: ${JSON.stringify(id)} is not an id`);
+    if (id !== undefined && !ID.test(id)) throw new ContractError(`an effect is invalid: ${JSON.stringify(id)} is not a valid id`);
     const transaction = transactionIn(command);
     if (transaction !== undefined) checkTransaction(module, transaction, command.body);
     else if (command) check(type, command);

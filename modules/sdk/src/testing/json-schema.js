@@ -15,7 +15,7 @@ ajv.removeKeyword("multipleOf").addKeyword({
   keyword: "multipleOf",
   type: "number",
   errors: false,
-  error: { message: ({ schema }) => `must be multiple of ${schema}` },
+  error: { message: ({ schema }) => `must be a multiple of ${schema}` },
   compile(step, _, { createErrors }) {
     const tolerance = Number.isInteger(step) || createErrors === false ? 0 : 2 * Number.EPSILON;
     return (value) => Math.abs(value / step - Math.round(value / step)) <= tolerance * Math.abs(value / step);

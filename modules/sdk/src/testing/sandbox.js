@@ -15,7 +15,7 @@ const NODE_GLOBALS = (
   "Buffer Intl TextDecoder TextEncoder URL URLSearchParams WebAssembly console crypto fetch global navigator process " +
   "setImmediate setInterval setTimeout structuredClone"
 ).split(" ");
-/** The engine lacks these too. Hiding them under `api: 1` could break existing tests. */
+/** The engine lacks these too. They stay visible under `api: 1`, because hiding them could break existing tests. */
 const WEB_GLOBALS = (
   "AbortController AbortSignal Blob BroadcastChannel CompressionStream CustomEvent DecompressionStream Event EventTarget File FormData " +
   "Headers MessageChannel ReadableStream Request Response TransformStream WebSocket WritableStream clearImmediate clearInterval clearTimeout"

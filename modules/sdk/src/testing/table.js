@@ -44,7 +44,7 @@ export class Table {
    */
   static private(table, view) {
     const subject = `the table ${table.name}`;
-    if (table.name === view.name) throw new ContractError(`${subject} has the name of its view`);
+    if (table.name === view.name) throw new ContractError(`${subject} must not have the same name as its view`);
     if (table.columns.some((/** @type {Described} */ it) => it.isSearchable)) throw new ContractError(`${subject} is private, so it cannot be searched`);
     return new Table({ ...table, isScoped: view.isScoped }, subject);
   }
@@ -121,7 +121,7 @@ export function checkLinks(module, view) {
   for (const link of links) {
     const refusal = (/** @type {string} */ why) => new ContractError(`the link \`${link.name}\` of ${view.subject} ${why}`);
     const { type, isHidden } = view.column(link.column);
-    if (columns.some((/** @type {Described} */ it) => it.name === link.name)) throw refusal("has the name of a column");
+    if (columns.some((/** @type {Described} */ it) => it.name === link.name)) throw refusal("has the same name as a column");
     if (isHidden || !KEY_TYPES.includes(type)) throw refusal("needs a visible column that can hold a key");
     if (!module.has(link.view, "views")) continue;
     const target = module.described("views", link.view);

@@ -1,4 +1,4 @@
-// Time zones for the engine's `Intl.DateTimeFormat`, from the database of Node.js.
+// Time zones for the engine's `Intl.DateTimeFormat`, from the Node.js time zone database.
 
 export const NativeFormat = Intl.DateTimeFormat;
 const { formatToParts } = NativeFormat.prototype;

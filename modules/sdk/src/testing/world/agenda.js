@@ -16,7 +16,7 @@ import { nextTime } from "../cron.js";
 
 /** The default of `effects.max_depth`. */
 const MAX_DEPTH = 100;
-/** A branching loop would exhaust memory long before `MAX_DEPTH`. */
+/** Limits the queued effects, because a loop that fans out would exhaust memory long before reaching `MAX_DEPTH`. */
 const MAX_QUEUED = 10_000;
 const MAX_TIMER_NAME_BYTES = 200;
 
@@ -63,7 +63,7 @@ export class Agenda {
       this.cancelTimers(pending.source, (name) => name === timer.name);
       const due = timer.cron ? nextTime(timer.cron, timer.zone, this.now) : timer.at;
       if (typeof due !== "number") continue;
-      // Reset the loop-detection depth for future timers, and those catching up after an outage.
+      // Reset the loop-detection depth if the timer is due in the future, or is catching up after an outage.
       const startsChain = due > this.now || ((cause.due ?? due) < due && due < this.now);
       this.#setTimer({ ...pending, due, ...(startsChain && { depth: 1 }) });
     }
@@ -86,7 +86,7 @@ export class Agenda {
     for (let next; (next = this.#queue.shift() ?? this.#fire(end)); ) {
       if (next.depth > MAX_DEPTH || this.#queue.length > MAX_QUEUED) {
         const place = `an effect of ${next.source.type}/${next.source.id} is number ${next.depth} in a row`;
-        throw new ContractError(`the effects do not end, which looks like a loop: ${place}, and ${this.#queue.length} more are waiting`);
+        throw new ContractError(`the effects keep triggering each other, which looks like a loop: ${place}, and ${this.#queue.length} more are waiting`);
       }
       yield next;
     }

@@ -25,7 +25,7 @@ export class Endpoints {
   /** @param {string} name */
   get(name) {
     const endpoint = this.#endpoints.get(name);
-    if (!endpoint) throw new ContractError(`no call of the world has the endpoint \`${name}\``);
+    if (!endpoint) throw new ContractError(`no call in the world's modules uses the endpoint \`${name}\``);
     return endpoint;
   }
 

@@ -63,7 +63,7 @@ export class Inboxes {
     if (mapped.id !== null && mapped.commands.length > 0 && cause.principal === `inbox:${name}`) {
       const signed = JSON.stringify([name, text, mapped.commands.map((it) => [it.type, it.command.name])]);
       const first = this.#signed.get(signed) ?? mapped.id;
-      if (first !== mapped.id) return rejected("conflict", `the same signed body came under the id ${first}; see "Equal bodies" in the guide to webhooks`);
+      if (first !== mapped.id) return rejected("conflict", `the same signed body was already received with the id ${first}; see "Equal bodies" in the guide to webhooks`);
       this.#signed.set(signed, first);
     }
 
@@ -110,7 +110,7 @@ export class Inboxes {
     const first = this.#outcomes.get(key);
     if (isCommand && this.#journal.isErased(sent)) return first?.reply.events ? { events: [] } : ERASED;
     if (first) {
-      if (!isDeepStrictEqual(first.request, request)) return rejected("conflict", "an event with this id had other data or another principal");
+      if (!isDeepStrictEqual(first.request, request)) return rejected("conflict", "an event with this id was already received with different data or from a different principal");
       return first.reply.events ? { events: [] } : first.reply;
     }
     const reply = isCommand ? this.#journal.run([sent], cause) : this.#transactions.run(transaction, body, cause);

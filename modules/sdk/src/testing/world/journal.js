@@ -47,7 +47,7 @@ export class Journal {
    * @returns {Stream}
    */
   stream({ type, id }) {
-    if (typeof id !== "string" || !ID.test(id)) throw new ContractError(`${JSON.stringify(id)} is not an id`);
+    if (typeof id !== "string" || !ID.test(id)) throw new ContractError(`${JSON.stringify(id)} is not a valid id`);
     return this.#streams.get(nameOf({ type, id })) ?? { type, id, sequence: 0, state: this.#module(type).initial(type) };
   }
 

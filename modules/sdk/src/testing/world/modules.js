@@ -20,7 +20,7 @@ export class Modules {
     this.#loaded = definitions.map((definition) => new LoadedModule(definition));
     for (const group of GROUPS) {
       const taken = this.all(group).find((it) => this.described(group, it.name) !== it);
-      if (taken) throw new ContractError(`\`${taken.name}\` is among the ${group} of two modules`);
+      if (taken) throw new ContractError(`\`${taken.name}\` is declared in the ${group} of two modules`);
     }
     for (const type of this.all("aggregates")) checkRejections(type, PROBLEM_FIELDS);
     for (const transaction of this.all("transactions")) checkRejections(transaction, [...PROBLEM_FIELDS, "index"]);

@@ -207,5 +207,5 @@ function millisecondsOf(time) {
   const isUnambiguous = typeof time !== "string" || /^\d{4}-\d\d-\d\d(T.*(Z|[+-]\d\d:\d\d))?$/.test(time);
   const milliseconds = new Date(time).getTime();
   if (isUnambiguous && !Number.isNaN(milliseconds)) return milliseconds;
-  throw new ContractError(`${time} is not a time: give epoch milliseconds, a Date, or a text such as 2030-01-01T08:00:00Z`);
+  throw new ContractError(`${time} is not a time: pass epoch milliseconds, a Date, or a string such as 2030-01-01T08:00:00Z`);
 }
