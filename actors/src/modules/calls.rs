@@ -151,7 +151,7 @@ impl ModuleCall {
 
     pub(crate) fn check(&self, input: &str) -> Result<(), Failure> {
         let value = read_object(input.as_bytes()).map_err(malformed)?;
-        if self.schema.is_checked_here(self.name) {
+        if self.schema.is_checked_without_engine(self.name) {
             return self.schema.check(self.name, &value).map_err(malformed);
         }
         let (call, body) = (self.name, raw(input)?);

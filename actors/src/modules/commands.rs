@@ -100,7 +100,7 @@ struct Erasure {
 
 impl Scripted {
     /// Runs the command checks that need no engine.
-    fn check_here(&self, command: &Command) -> Result<(), Failure> {
+    fn check_without_engine(&self, command: &Command) -> Result<(), Failure> {
         let name = &command.name;
         if !self.has_command(name) {
             let detail = format!("`{}` has no command `{name}`", self.name());
@@ -148,7 +148,7 @@ impl Scripted {
     ///
     /// Returns `None` if the engine did not have the state and the caller must retry. The first retry sends the state
     /// instead of its cache token. If that fails too, the events are folded in a separate call.
-    fn conclude(
+    fn process_reply(
         &self,
         state: &State,
         attempt: &Attempt,
@@ -173,7 +173,7 @@ impl Scripted {
         }
         let (mut decided, engine) = replied?;
         if let Some(token) = decided.evicted {
-            self.0.code.evictions.note(engine, token);
+            self.0.code.evictions.record(engine, token);
         }
         let kept = attempt.keep.map(|token| Cached { engine, token });
         if decided.events.is_empty() && !has_token {
@@ -201,7 +201,7 @@ impl Scripted {
             }
             let request = self.request(&attempt, command, &context);
             let replied = request.send_to(&*self.0.code.script, attempt.source.engine());
-            if let Some(concluded) = self.conclude(state, &attempt, replied)? {
+            if let Some(concluded) = self.process_reply(state, &attempt, replied)? {
                 return Ok(concluded);
             }
         }
@@ -218,7 +218,9 @@ impl Scripted {
         if attempt.keep.is_some() && attempt.source.engine().is_none() {
             return None;
         }
-        guarded(|| Ok(self.check_here(command))).ok()?.ok()?;
+        guarded(|| Ok(self.check_without_engine(command)))
+            .ok()?
+            .ok()?;
         self.request(attempt, command, &context.into()).text().ok()
     }
 
@@ -230,8 +232,8 @@ impl Scripted {
         context: &Context<'_>,
     ) -> Result<Result<Decision, Answer>, Failure> {
         let concluded = match command.batched.take().map(|it| *it) {
-            Some((attempt, replied)) => self.conclude(state, &attempt, replied)?,
-            None => self.check_here(&command).map(|()| None)?,
+            Some((attempt, replied)) => self.process_reply(state, &attempt, replied)?,
+            None => self.check_without_engine(&command).map(|()| None)?,
         };
         let (decided, next) = match concluded {
             Some(concluded) => concluded,
@@ -335,8 +337,8 @@ impl Decider for Scripted {
 
     fn check_command(&self, command: &AnyCommand, is_due: bool) -> Result<(), Failure> {
         let command: &Command = command.downcast_ref().expect("`parse_command` made it");
-        self.check_here(command)?;
-        if self.0.commands.is_checked_here(&command.name) {
+        self.check_without_engine(command)?;
+        if self.0.commands.is_checked_without_engine(&command.name) {
             return Ok(());
         }
         let checked = self.check("commands", &command.name, &command.body, is_due)?;

@@ -52,7 +52,7 @@ impl Formers {
         self.differing.subscribe()
     }
 
-    pub(super) fn maker_of(&self, view: &str, version: u32) -> Option<&Arc<Revision>> {
+    pub(super) fn revision_that_built(&self, view: &str, version: u32) -> Option<&Arc<Revision>> {
         let mut all = self.all.iter();
         let former = all.find(|it| it.views.get(view) == Some(&version))?;
         former.revision.as_ref()
@@ -67,7 +67,7 @@ impl Formers {
         if self.is_checked.load(Ordering::Relaxed) {
             return None;
         }
-        let former = self.maker_of(view, version)?;
+        let former = self.revision_that_built(view, version)?;
         let differing = self.differing.clone();
         Some((former, DifferenceReporter { view, differing }))
     }

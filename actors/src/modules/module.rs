@@ -303,7 +303,7 @@ impl VariantSchemas {
         CommandSchemas::of_documents(owner, documents).map(Self)
     }
 
-    pub(super) fn is_checked_here(&self, name: &str) -> bool {
+    pub(super) fn is_checked_without_engine(&self, name: &str) -> bool {
         self.0.has(name)
     }
 
@@ -312,7 +312,7 @@ impl VariantSchemas {
     }
 
     pub(super) fn check_json(&self, name: &str, json: &RawValue) -> Result<(), Mismatch> {
-        match self.is_checked_here(name) {
+        match self.is_checked_without_engine(name) {
             true => self.check(name, &variant::parse_object(json.get().as_bytes())?),
             false => Ok(()),
         }

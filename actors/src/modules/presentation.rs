@@ -34,7 +34,7 @@ impl Scripted {
             identity: viewer.identity,
         };
         let Presented { presented } = request.send(&*code.script)?;
-        if self.0.presented.is_checked_here(&schema.name) {
+        if self.0.presented.is_checked_without_engine(&schema.name) {
             let value: Value =
                 serde_json::from_str(presented.get()).map_err(ScriptError::failed)?;
             if let Err(Mismatch { pointer, detail }) = self.0.presented.check(&schema.name, &value)

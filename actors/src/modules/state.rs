@@ -49,7 +49,7 @@ pub(super) fn next_token() -> u64 {
 pub(super) struct Evictions(Mutex<BTreeMap<usize, u64>>);
 
 impl Evictions {
-    pub(super) fn note(&self, engine: usize, token: u64) {
+    pub(super) fn record(&self, engine: usize, token: u64) {
         self.0.lock().insert(engine, token);
     }
 
@@ -89,7 +89,7 @@ impl Source {
 }
 
 #[derive(Debug, Clone)]
-struct Held {
+struct StateData {
     json: Arc<RawValue>,
     /// The events applied since `json` was serialized. Hashing the state clears them, which keeps their size
     /// proportional to the size of the state.
@@ -101,7 +101,7 @@ struct Held {
 pub(crate) struct State {
     /// The signature of the code that created this state or its snapshot.
     pub(super) made_by: u64,
-    held: Mutex<Held>,
+    held: Mutex<StateData>,
 }
 
 impl Clone for State {
@@ -132,7 +132,7 @@ pub(super) fn present<'de, D: serde::Deserializer<'de>>(
 
 impl State {
     pub(super) fn new(made_by: u64, json: Arc<RawValue>) -> Self {
-        let held = Held {
+        let held = StateData {
             json,
             since: Vec::new(),
             cached: None,

@@ -155,7 +155,7 @@ impl TransactionCode {
             let name = &target.r#type;
             let Some(kind) = types.get(name).and(types.erased(name)).cloned() else {
                 let reason = format!("there is no aggregate type `{name}`");
-                return Err(self.mistake("participants", &reason).into());
+                return Err(self.invalid_result("participants", &reason).into());
             };
             let index = distinct.insert(stream_name(name, &target.id, None)?)?;
             participants.push(Participant {
@@ -234,7 +234,7 @@ impl TransactionCode {
             },
             Err(Mismatch { pointer, detail }) => {
                 let reason = format!("the rejection `{code}`, at `{pointer}`: {detail}");
-                Answer::Failed(self.mistake("decide", &reason))
+                Answer::Failed(self.invalid_result("decide", &reason))
             }
         }
     }
@@ -251,10 +251,10 @@ impl TransactionCode {
             Some(_) => format!("`{kind}` has no command `{name}`"),
             None => format!("`{name}` is for {kind}/{id}, which `participants` does not name"),
         };
-        Err(self.mistake("decide", &reason))
+        Err(self.invalid_result("decide", &reason))
     }
 
-    fn mistake(&self, function: &str, reason: &str) -> Failure {
+    fn invalid_result(&self, function: &str, reason: &str) -> Failure {
         let name = self.description.name;
         let reason = format!("{reason} (in `{function}` of the transaction {name})");
         Failure::module_failed(self.code.refusal(&reason))

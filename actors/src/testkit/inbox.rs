@@ -4,7 +4,7 @@
 
 use std::fmt::Display;
 
-use super::publication::passed;
+use super::publication::or_panic;
 use crate::api::inbox::{Attributes, Commands, Headers, Inbox, JsonInbox};
 use crate::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
 
@@ -16,7 +16,7 @@ use crate::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
 #[track_caller]
 pub fn receiving<I: Inbox>() -> Receiving {
     Receiving {
-        inbox: passed(InboxDefinition::of::<I>()),
+        inbox: or_panic(InboxDefinition::of::<I>()),
         attributes: Attributes::new("test", "test-1", ""),
     }
 }
@@ -29,7 +29,7 @@ pub fn receiving<I: Inbox>() -> Receiving {
 #[track_caller]
 pub fn receiving_json<I: JsonInbox>() -> Receiving {
     Receiving {
-        inbox: passed(InboxDefinition::of_json::<I>()),
+        inbox: or_panic(InboxDefinition::of_json::<I>()),
         attributes: Attributes::new("", "", ""),
     }
 }
@@ -55,7 +55,7 @@ impl Receiving {
             "source" => attributes.source = value,
             "id" => attributes.id = value,
             "subject" => attributes.subject = Some(value),
-            "time" => attributes.time = Some(passed(value.parse())),
+            "time" => attributes.time = Some(or_panic(value.parse())),
             _ => _ = attributes.extensions.insert(attribute.to_owned(), value),
         }
         self
@@ -99,7 +99,7 @@ impl Receiving {
     fn map_twice(self, map: impl Fn(&Self) -> Mapped) -> Received {
         let mapped = map(&self);
         if let Some(Err(error @ MappingError::Failed(_))) = &mapped {
-            passed::<()>(Err(error));
+            or_panic::<()>(Err(error));
         }
         assert_eq!(mapped, map(&self), "the mapping is not a pure function");
         Received { test: self, mapped }
@@ -131,8 +131,8 @@ impl Received {
             mistake.is_none(),
             "the expected commands are invalid: {mistake:?}"
         );
-        let mapped = passed(self.mapped.ok_or("the inbox does not know the type"));
-        let sent = passed(mapped)
+        let mapped = or_panic(self.mapped.ok_or("the inbox does not know the type"));
+        let sent = or_panic(mapped)
             .into_iter()
             .map(|it| (it.target, it.command, it.retryable));
         assert_eq!(sent.collect::<Vec<_>>(), wanted.list);

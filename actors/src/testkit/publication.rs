@@ -22,7 +22,7 @@ use crate::runtime::publications::{PublicationDefinition, to_json};
 #[must_use]
 #[track_caller]
 pub fn publishing<P: Publication>() -> Publishing<P> {
-    passed(PublicationDefinition::of::<P>());
+    or_panic(PublicationDefinition::of::<P>());
     Publishing {
         mappings: P::mappings(),
         streams: HashMap::new(),
@@ -85,7 +85,7 @@ impl<P: Publication> Publishing<P> {
     #[must_use]
     #[track_caller]
     pub fn when<A: Aggregate>(mut self, id: &str, event: A::Event) -> Self {
-        let stream = passed(StreamName::new(A::TYPE, id));
+        let stream = or_panic(StreamName::new(A::TYPE, id));
         let (sequence, state) = self.streams.entry(stream.clone()).or_default();
         *sequence += 1;
         self.position += 1;
@@ -107,12 +107,12 @@ impl<P: Publication> Publishing<P> {
             flags: trailer.flags(),
             traceparent: "",
         };
-        let draft = passed(Draft::of::<A>(&head, schema_of::<A>(), &[event], trailer));
-        let record = passed(Record::from_stored(draft.finish(self.position)));
+        let draft = or_panic(Draft::of::<A>(&head, schema_of::<A>(), &[event], trailer));
+        let record = or_panic(Record::from_stored(draft.finish(self.position)));
         self.published.clear();
         let mut mappings = self.mappings.by_type.iter();
         if let Some((_, mapping)) = mappings.find(|(name, _)| *name == A::TYPE) {
-            for mapped in passed(mapping.map(0, &record, state)) {
+            for mapped in or_panic(mapping.map(0, &record, state)) {
                 self.published.push(checked(mapped));
             }
         }
@@ -126,17 +126,17 @@ impl<P: Publication> Publishing<P> {
     #[must_use]
     #[track_caller]
     pub fn when_erased<A: Aggregate>(mut self, id: &str) -> Self {
-        let stream = passed(StreamName::new(A::TYPE, id));
+        let stream = or_panic(StreamName::new(A::TYPE, id));
         let (sequence, _) = self.streams.remove(&stream).unwrap_or_default();
         self.position += 1;
         let time_us = self.now.as_microsecond();
-        let draft = passed(erasure::tombstone(
+        let draft = or_panic(erasure::tombstone(
             &stream,
             sequence + 1,
             time_us,
             Vec::new(),
         ));
-        let record = passed(Record::from_stored(draft.finish(self.position)));
+        let record = or_panic(Record::from_stored(draft.finish(self.position)));
         self.published.clear();
         let mut mappings = self.mappings.erased.iter();
         if let Some((_, map)) = mappings.find(|(name, _)| *name == A::TYPE)
@@ -164,14 +164,14 @@ impl<P: Publication> Publishing<P> {
 /// Returns the public event after checking that it serializes.
 #[track_caller]
 fn checked<E: serde::Serialize>(mapped: Mapped<E>) -> E {
-    let event = passed(mapped.event);
-    passed(to_json(&event, mapped.sequence_number, mapped.part));
+    let event = or_panic(mapped.event);
+    or_panic(to_json(&event, mapped.sequence_number, mapped.part));
     event
 }
 
 #[track_caller]
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
-pub(super) fn passed<T>(result: Result<T, impl std::fmt::Display>) -> T {
+pub(super) fn or_panic<T>(result: Result<T, impl std::fmt::Display>) -> T {
     match result {
         Ok(value) => value,
         Err(error) => panic!("{error}"),

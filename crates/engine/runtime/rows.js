@@ -114,7 +114,7 @@ export class Tables {
    * The row addresses of the current event's first cache miss.
    * @type {unknown[] | null}
    */
-  lacked = null;
+  missing = null;
   /**
    * The current event's undo log: table cache, key, previous row.
    * @type {[Map<unknown, any>, unknown, unknown][]}
@@ -188,9 +188,9 @@ export class Tables {
       const before = this.#rowsRead.size;
       for (const row of Array.from(keys, identify)) this.#rowsRead.add(row);
       this.#countRead(before);
-      const lacked = keys.filter((key) => cache.get(key) === undefined);
-      if (lacked.length === 0) return keys.map((key) => copy(cache.get(key)));
-      this.lacked ??= Array.from(new Set(lacked), addressOf);
+      const missing = keys.filter((key) => cache.get(key) === undefined);
+      if (missing.length === 0) return keys.map((key) => copy(cache.get(key)));
+      this.missing ??= Array.from(new Set(missing), addressOf);
       throw ROW_NEEDED;
     };
     return {
@@ -201,7 +201,7 @@ export class Tables {
         this.#countRead(before);
         const row = cache.get(key);
         if (row !== undefined) return copy(row);
-        this.lacked ??= [addressOf(key)];
+        this.missing ??= [addressOf(key)];
         throw ROW_NEEDED;
       },
       getMany,
@@ -225,7 +225,7 @@ export class Tables {
   begin(id) {
     this.#id = id;
     this.changes = [];
-    this.lacked = null;
+    this.missing = null;
     this.#before.length = this.#reads = 0;
     this.#rowsRead.clear();
   }
@@ -233,7 +233,7 @@ export class Tables {
   /** Rethrows errors that the handler may have caught. */
   endHandler() {
     this.#checkLimits();
-    if (this.lacked) throw ROW_NEEDED;
+    if (this.missing) throw ROW_NEEDED;
     this.#reads = 0;
     this.#rowsRead.clear();
     if (this.#sorts) this.#unsorted.clear();
@@ -247,7 +247,7 @@ export class Tables {
 
   #checkLimits() {
     if (this.#reads <= MAX_READS && this.#rowsRead.size <= MAX_ROWS_READ) return;
-    this.lacked = null;
+    this.missing = null;
     if (this.#reads <= MAX_READS) throw new ContractError(`it reads more than ${MAX_ROWS_READ} rows for one event`);
     throw new ContractError(`it reads more than ${MAX_READS} rows for one event in separate calls; one \`getMany\` can read ${MAX_ROWS_READ}`);
   }

@@ -309,9 +309,9 @@ export class Runner {
           tables.endHandler();
         }
       } catch (error) {
-        if (!tables.lacked && events.length === 1) throw error;
-        if (!tables.lacked && needs.length === 0) return { done, needs, failed: true };
-        for (const address of tables.lacked ?? []) needs.push([index, address]);
+        if (!tables.missing && events.length === 1) throw error;
+        if (!tables.missing && needs.length === 0) return { done, needs, failed: true };
+        for (const address of tables.missing ?? []) needs.push([index, address]);
         tables.undo();
         continue;
       }

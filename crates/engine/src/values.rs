@@ -64,18 +64,18 @@ impl Size {
     }
 }
 
-type Weighed<'js> = (Value<'js>, Size);
+type SizedValue<'js> = (Value<'js>, Size);
 
 /// The Rust implementation cannot handle a value. The caller falls back to JavaScript, which also reproduces any error.
-struct Unusual;
+struct NeedsFallback;
 
-impl From<Error> for Unusual {
+impl From<Error> for NeedsFallback {
     fn from(_: Error) -> Self {
         Self
     }
 }
 
-type Attempt<T> = std::result::Result<T, Unusual>;
+type Attempt<T> = std::result::Result<T, NeedsFallback>;
 
 /// The `Function` fields come from `runtime/native.js`.
 struct Values<'js> {
@@ -106,8 +106,8 @@ impl<'js> Values<'js> {
     }
 
     /// Clears the exception that a failed attempt may have left.
-    fn settle<T>(&self, attempt: Attempt<T>) -> Option<T> {
-        attempt.map_err(|Unusual| self.ctx.catch()).ok()
+    fn clear_exception<T>(&self, attempt: Attempt<T>) -> Option<T> {
+        attempt.map_err(|NeedsFallback| self.ctx.catch()).ok()
     }
 }
 

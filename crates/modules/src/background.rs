@@ -65,7 +65,7 @@ impl Checks {
     }
 }
 
-struct Due {
+struct PendingCheck {
     term: Leadership,
     active: Arc<Installed>,
     baselines: Vec<Baseline>,
@@ -83,7 +83,8 @@ impl Modules {
                 this.when_due(term, move |due| Box::pin(this.check_streams(due)))
             }));
         }
-        let sum = move |term| this.when_due(term, move |due| Box::pin(this.conclude(due, feed)));
+        let sum =
+            move |term| this.when_due(term, move |due| Box::pin(this.finish_check(due, feed)));
         join(
             join_all(parts),
             this.router.while_leading(head_stream().shard(shards), sum),
@@ -95,7 +96,7 @@ impl Modules {
     async fn when_due<'a>(
         &'a self,
         term: Leadership,
-        work: impl Fn(Due) -> BoxFuture<'a, Result<(), Failure>>,
+        work: impl Fn(PendingCheck) -> BoxFuture<'a, Result<(), Failure>>,
     ) {
         let (mut installed, mut backoff) = (self.installed.subscribe(), BACKOFF);
         loop {
@@ -124,7 +125,11 @@ impl Modules {
         }
     }
 
-    async fn due(&self, term: &Leadership, active: Arc<Installed>) -> Result<Option<Due>, Failure> {
+    async fn due(
+        &self,
+        term: &Leadership,
+        active: Arc<Installed>,
+    ) -> Result<Option<PendingCheck>, Failure> {
         if active.index.baselines.is_empty() {
             return Ok(None);
         }
@@ -132,7 +137,7 @@ impl Modules {
             return Err(not_ready("some members run an earlier release"));
         }
         let (baselines, reports) = self.unchecked(&active, REQUEST_TIMEOUT).await?;
-        Ok((!baselines.is_empty()).then(|| Due {
+        Ok((!baselines.is_empty()).then(|| PendingCheck {
             term: term.clone(),
             active,
             baselines,
@@ -203,7 +208,7 @@ impl Modules {
     }
 
     /// On the head stream's leader: collects the shards' results, compares shared rows, and stores the report.
-    async fn conclude(&self, mut due: Due, feed: &dyn Feed) -> Result<(), Failure> {
+    async fn finish_check(&self, mut due: PendingCheck, feed: &dyn Feed) -> Result<(), Failure> {
         let (revision, mut backoff) = (due.active.index.deployed(), BACKOFF);
         let (mut sum, ends) = loop {
             tokio::time::sleep(backoff.next()).await;
@@ -227,7 +232,7 @@ impl Modules {
                 }
                 None => views_since(&active, baseline),
             };
-            sum.note_views(differing, baseline.keeps_rows, &active);
+            sum.add_differing_views(differing, baseline.keeps_rows, &active);
             self.checks.publish(None, &sum);
             self.outdate_views(&sum).await?;
         }
@@ -279,7 +284,7 @@ impl Modules {
         active: &Installed,
     ) -> Result<(), Failure> {
         let mut progress = Progress::sum(active.index.deployed(), &[]);
-        progress.note_views(views, false, active);
+        progress.add_differing_views(views, false, active);
         self.outdate_views(&progress).await
     }
 

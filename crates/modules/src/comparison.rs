@@ -22,7 +22,7 @@ use phalanx_actors::runtime::unique::UniqueValue;
 use phalanx_journal::Journal;
 
 pub(crate) use self::changes::{Changes, MAX_FORMER_FIELDS, shown};
-pub(crate) use self::words::Words;
+pub(crate) use self::words::Identifiers;
 use super::Modules;
 use super::error::{LoadError, not_ready};
 use super::loader::Installed;
@@ -55,7 +55,7 @@ struct ChangedType {
     /// Whether states are expected to gain fields.
     expects_additions: bool,
     /// The identifiers in both versions' sources.
-    words: Words,
+    words: Identifiers,
 }
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ pub(super) struct Verdict {
 struct Replays<'a> {
     old: Replay,
     new: Replay,
-    words: &'a Words,
+    words: &'a Identifiers,
 }
 
 impl Replays<'_> {
@@ -110,7 +110,7 @@ impl Replays<'_> {
         let (old, new) = (self.old.state(), self.new.state());
         let differs = old != new;
         if let (Some(old), Some(new)) = (&old, &new) {
-            verdict.changes.note(self.words, sequence, old, new);
+            verdict.changes.compare(self.words, sequence, old, new);
             verdict.differs_at = verdict.differs_at.or(differs.then_some(sequence));
         }
         Ok(differs)
@@ -172,7 +172,7 @@ impl Modules {
                     name: after.name.clone(),
                     expects_difference,
                     expects_additions: entry.refolded > since,
-                    words: Words::of(&[(old, former), (new, module)]),
+                    words: Identifiers::of(&[(old, former), (new, module)]),
                 });
             }
         }
@@ -253,7 +253,7 @@ impl Comparison {
     }
 
     /// Compares the states after each of a stream's first records, because later events may hide a difference. Blocks.
-    pub(super) fn beginning(
+    pub(super) fn compare_first_records(
         &self,
         records: &[Record],
         verdict: &mut Verdict,

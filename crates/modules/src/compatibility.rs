@@ -405,7 +405,7 @@ fn removed_inputs(active: &Installed, next: &Installed) -> Vec<String> {
 
 /// Warnings about easily overlooked consequences of a deployment.
 pub(super) fn warnings(active: &Installed, next: &Installed) -> Vec<String> {
-    let (mut warnings, mut removed) = (moves(active, next), Vec::new());
+    let (mut warnings, mut removed) = (store_change_warnings(active, next), Vec::new());
     warnings.extend(lost_values(active, next));
     warnings.extend(removed_inputs(active, next));
     let [old_calls, new_calls] = [active, next].map(|modules| {
@@ -454,7 +454,7 @@ Some(_) => {}
 }
 
 /// Warns of views that change stores, since a mistyped store name is accepted too.
-fn moves(active: &Installed, next: &Installed) -> Vec<String> {
+fn store_change_warnings(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = active.views().filter_map(|(_, old)| {
         let name = &old.reader.name;
         let (_, new) = next.views().find(|(_, it)| it.reader.name == *name)?;

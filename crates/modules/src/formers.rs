@@ -99,7 +99,7 @@ impl Modules {
         let (mut differing, mut backoff) = (revision.formers.differing(), BACKOFF);
         while self.model.revisions().number() == revision.number {
             let views = differing.borrow_and_update().clone();
-            match Box::pin(self.settle(active, views)).await {
+            match Box::pin(self.confirm_or_rebuild(active, views)).await {
                 Ok(true) => return revision.formers.mark_checked(),
                 Ok(false) => {}
                 Err(failure) => {
@@ -112,7 +112,7 @@ impl Modules {
 
     /// Returns whether the background check has confirmed this revision's rows. If the check is still running, starts a
     /// rebuild of the `differing` views.
-    async fn settle(
+    async fn confirm_or_rebuild(
         &self,
         active: &Installed,
         differing: BTreeSet<String>,

@@ -231,7 +231,7 @@ impl Sampler<'_> {
     }
 
     /// Records that a field would be lost. In a rollback, this is only a warning.
-    fn note_loss(&mut self, module: &str, subject: String, loss: Reason) {
+    fn record_loss(&mut self, module: &str, subject: String, loss: Reason) {
         if compatibility::is_rollback(self.before, self.next, module) {
             self.survey.warnings.entry(subject).or_insert(loss.detail);
         } else {
@@ -310,7 +310,7 @@ impl Sampler<'_> {
                 self.found.sampled += 1;
                 self.survey
                     .unique
-                    .note((old, new), stream, &verdict.unique_values);
+                    .record((old, new), stream, &verdict.unique_values);
                 let is_detailed = index < DETAILED_STREAMS;
                 let has_new_upcaster = compatibility::changed_upcasters(old, new).next().is_some();
                 if is_detailed || has_new_upcaster {
@@ -321,12 +321,13 @@ impl Sampler<'_> {
                     self.check_upcasts(new, &records)?;
                     // The per-record comparison is slow, so skip it once a field has changed or disappeared.
                     if is_detailed && verdict.changes.counts(&new.name, None).only_adds() {
-                        self.comparison.beginning(&records, &mut verdict, &|| {
-                            Instant::now() < self.deadline
-                        })?;
+                        self.comparison
+                            .compare_first_records(&records, &mut verdict, &|| {
+                                Instant::now() < self.deadline
+                            })?;
                     }
                 }
-                self.note_verdict(stream, verdict, end.min(Instant::now() + time / share))?;
+                self.record_verdict(stream, verdict, end.min(Instant::now() + time / share))?;
             }
             if Instant::now() > end || self.survey.refusals.contains_key(stream.aggregate_type()) {
                 break;
@@ -335,7 +336,7 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    fn note_verdict(
+    fn record_verdict(
         &mut self,
         stream: &StreamName,
         verdict: Verdict,
@@ -465,7 +466,7 @@ impl Sampler<'_> {
                         continue;
                     }
                     let loss = compatibility::lost_in_upcast(kind, name, &path);
-                    self.note_loss(
+                    self.record_loss(
                         module,
                         loss.clone(),
                         ReasonCode::SchemaChanged.because(loss),

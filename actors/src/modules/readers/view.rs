@@ -310,7 +310,7 @@ impl Handler for ViewHandler {
         let revision = self.source.get()?;
         revision
             .formers
-            .maker_of(self.view, version)?
+            .revision_that_built(self.view, version)?
             .fixed_view(self.view)
     }
 

@@ -49,7 +49,7 @@ impl<A: Aggregate> Instances<A> {
             return Err(CommandError::ValueTaken(name.into_owned()));
         }
         let events = decided.as_ref().map(|(events, _)| events.clone());
-        self.keep(next, events.unwrap_or_default());
+        self.commit(next, events.unwrap_or_default());
         decided.map_err(CommandError::Rejected)
     }
 
@@ -63,7 +63,7 @@ impl<A: Aggregate> Instances<A> {
     }
 
     /// Replaces an aggregate's state and appends its new events.
-    pub(super) fn keep(&mut self, given: Given<A>, new_events: Vec<A::Event>) {
+    pub(super) fn commit(&mut self, given: Given<A>, new_events: Vec<A::Event>) {
         let original = self.by_id.remove(&given.aggregate_id);
         let mut events = original.map_or_else(Vec::new, |original| original.events);
         events.extend(new_events);

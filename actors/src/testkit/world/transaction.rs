@@ -121,7 +121,7 @@ impl World {
                     code: VALUE_TAKEN.to_owned(),
                 }),
                 None => {
-                    self.keep(streams, copies, cause);
+                    self.commit(streams, copies, cause);
                     Ok(())
                 }
             },
@@ -177,9 +177,9 @@ impl World {
         None
     }
 
-    fn keep(&mut self, streams: &[StreamName], copies: Copies, cause: Option<&Pending>) {
+    fn commit(&mut self, streams: &[StreamName], copies: Copies, cause: Option<&Pending>) {
         for member in copies.members {
-            member.keep(self);
+            member.commit(self);
         }
         for (participant, actions) in copies.actions {
             self.schedule(&streams[participant], actions, cause);
@@ -279,7 +279,7 @@ pub(super) trait AnyCopy {
     ) -> Result<Vec<Action>, Box<Answer>>;
 
     /// Commits this working copy to the world.
-    fn keep(self: Box<Self>, world: &mut World);
+    fn commit(self: Box<Self>, world: &mut World);
 }
 
 pub(super) struct WorkingCopy<A: Aggregate> {
@@ -334,10 +334,10 @@ impl<A: Aggregate> AnyCopy for WorkingCopy<A> {
         }
     }
 
-    fn keep(self: Box<Self>, world: &mut World) {
+    fn commit(self: Box<Self>, world: &mut World) {
         let Self {
             given, new_events, ..
         } = *self;
-        world.instances_mut::<A>().keep(given, new_events);
+        world.instances_mut::<A>().commit(given, new_events);
     }
 }

@@ -3,7 +3,7 @@
 use rquickjs::{Array, Atom, Object, Value};
 
 use super::descriptor::Descriptor;
-use super::{Attempt, MAX_DEPTH, Unusual, Values};
+use super::{Attempt, MAX_DEPTH, NeedsFallback, Values};
 
 impl<'js> Values<'js> {
     pub(super) fn copy_row(
@@ -13,7 +13,7 @@ impl<'js> Values<'js> {
         sorts: bool,
     ) -> Option<Value<'js>> {
         let atom = |column| Atom::from_value(self.ctx.clone(), &column);
-        self.settle(match columns {
+        self.clear_exception(match columns {
             Some(columns) => self.copy_keys(&row, columns.iter().map(|it| atom(it?)), sorts, 0),
             None => self.copy_keys(&row, row.keys(), sorts, 0),
         })
@@ -41,7 +41,7 @@ impl<'js> Values<'js> {
             return Ok(value);
         }
         if depth > MAX_DEPTH {
-            return Err(Unusual);
+            return Err(NeedsFallback);
         }
         if let Some(array) = value.as_array() {
             let copy = Array::new(self.ctx.clone())?;

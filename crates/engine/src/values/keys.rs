@@ -5,7 +5,7 @@ use std::hash::{Hash as _, Hasher};
 
 use rquickjs::{Atom, CString, Utf8};
 
-use super::{Attempt, Unusual};
+use super::{Attempt, NeedsFallback};
 
 const SLOTS: usize = 512;
 /// Longer keys are not cached, so that the slots pin little heap.
@@ -39,10 +39,10 @@ impl<'js> Keys<'js> {
     pub(super) fn get(&self, atom: &Atom<'js>) -> Attempt<Ref<'_, Key<'js>>> {
         let slot = self.slot(atom);
         if !self.contains(atom) {
-            let text = atom.to_value()?.into_string().ok_or(Unusual)?;
+            let text = atom.to_value()?.into_string().ok_or(NeedsFallback)?;
             let text = text.to_cstring()?.validate()?;
             if text.len() > MAX_KEY_BYTES {
-                return Err(Unusual);
+                return Err(NeedsFallback);
             }
             slot.replace(Some(Key {
                 atom: atom.clone(),
@@ -50,7 +50,7 @@ impl<'js> Keys<'js> {
                 text,
             }));
         }
-        Ref::filter_map(slot.borrow(), Option::as_ref).map_err(|_| Unusual)
+        Ref::filter_map(slot.borrow(), Option::as_ref).map_err(|_| NeedsFallback)
     }
 }
 

@@ -5,7 +5,9 @@ use rquickjs::{Array, Atom, Object, Value};
 
 use super::descriptor::Descriptor;
 use super::seal::add_entry;
-use super::{Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, Size, Unusual, Values, Weighed, string_bytes};
+use super::{
+    Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, NeedsFallback, Size, SizedValue, Values, string_bytes,
+};
 
 /// A publication may mutate its state, so that stays unsealed.
 const PUBLISH: &str = r#"{"op":"publish""#;
@@ -22,7 +24,7 @@ impl<'js> Values<'js> {
             };
             Ok(reader.value(0, false)?.0)
         };
-        self.settle(read())
+        self.clear_exception(read())
     }
 }
 
@@ -36,16 +38,16 @@ impl<'a, 'js> Reader<'a, 'js> {
     /// The first byte of the next token. Separators carry no meaning in valid JSON.
     fn peek(&mut self) -> Attempt<u8> {
         loop {
-            match *self.text.as_bytes().get(self.at).ok_or(Unusual)? {
+            match *self.text.as_bytes().get(self.at).ok_or(NeedsFallback)? {
                 0..=b' ' | b',' | b':' => self.at += 1,
                 byte => return Ok(byte),
             }
         }
     }
 
-    fn value(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
+    fn value(&mut self, depth: usize, seals: bool) -> Attempt<SizedValue<'js>> {
         match self.peek()? {
-            b'{' | b'[' if depth > MAX_DEPTH => Err(Unusual),
+            b'{' | b'[' if depth > MAX_DEPTH => Err(NeedsFallback),
             b'{' => self.object(depth, seals),
             b'[' => self.array(depth, seals),
             b'"' => self.string(),
@@ -53,7 +55,7 @@ impl<'a, 'js> Reader<'a, 'js> {
         }
     }
 
-    fn object(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
+    fn object(&mut self, depth: usize, seals: bool) -> Attempt<SizedValue<'js>> {
         let (object, mut size) = (Object::new(self.values.ctx.clone())?, Size::default());
         self.at += 1;
         while self.peek()? != b'}' {
@@ -78,7 +80,7 @@ impl<'a, 'js> Reader<'a, 'js> {
         self.close(object, size, depth, seals)
     }
 
-    fn array(&mut self, depth: usize, seals: bool) -> Attempt<Weighed<'js>> {
+    fn array(&mut self, depth: usize, seals: bool) -> Attempt<SizedValue<'js>> {
         let ctx = &self.values.ctx;
         let (array, mut size, mut index) = (Array::new(ctx.clone())?, Size::default(), 0);
         self.at += 1;
@@ -99,7 +101,7 @@ impl<'a, 'js> Reader<'a, 'js> {
         size: Size,
         depth: usize,
         seals: bool,
-    ) -> Attempt<Weighed<'js>> {
+    ) -> Attempt<SizedValue<'js>> {
         self.at += 1;
         match seals {
             true => Ok(self.values.finish(object, size, depth)?),
@@ -112,14 +114,14 @@ impl<'a, 'js> Reader<'a, 'js> {
         let start = self.at + 1;
         let (mut end, mut has_escapes) = (start, false);
         loop {
-            match self.text.as_bytes().get(end).ok_or(Unusual)? {
+            match self.text.as_bytes().get(end).ok_or(NeedsFallback)? {
                 b'"' => break,
                 b'\\' => (end, has_escapes) = (end + 2, true),
                 _ => end += 1,
             }
         }
         self.at = end + 1;
-        Ok((self.text.get(start..end).ok_or(Unusual)?, has_escapes))
+        Ok((self.text.get(start..end).ok_or(NeedsFallback)?, has_escapes))
     }
 
     fn key(&mut self) -> Attempt<Atom<'js>> {
@@ -134,7 +136,7 @@ impl<'a, 'js> Reader<'a, 'js> {
         Ok(Atom::from_value(ctx, &self.string()?.0)?)
     }
 
-    fn string(&mut self) -> Attempt<Weighed<'js>> {
+    fn string(&mut self) -> Attempt<SizedValue<'js>> {
         let (ctx, start) = (&self.values.ctx, self.at);
         if let (text, false) = self.quoted()? {
             let string = rquickjs::String::from_str(ctx.clone(), text)?;
@@ -151,15 +153,15 @@ impl<'a, 'js> Reader<'a, 'js> {
     fn literal(&mut self, seals: bool) -> Attempt<Value<'js>> {
         let (ctx, rest) = (self.values.ctx.clone(), &self.text[self.at..]);
         let is_end = |byte| matches!(byte, 0..=b' ' | b',' | b']' | b'}');
-        let token = &rest[..rest.bytes().position(is_end).ok_or(Unusual)?];
+        let token = &rest[..rest.bytes().position(is_end).ok_or(NeedsFallback)?];
         self.at += token.len();
         let number = match token {
             "null" => return Ok(Value::new_null(ctx)),
             "true" | "false" => return Ok(Value::new_bool(ctx, token == "true")),
-            _ => token.parse::<f64>().map_err(|_| Unusual)?,
+            _ => token.parse::<f64>().map_err(|_| NeedsFallback)?,
         };
         match seals {
-            true if number.abs() > MAX_SAFE_INTEGER => Err(Unusual),
+            true if number.abs() > MAX_SAFE_INTEGER => Err(NeedsFallback),
             true => Ok(Value::new_number(ctx, number + 0.0)),
             false => Ok(Value::new_number(ctx, number)),
         }

@@ -8,7 +8,7 @@ use rquickjs::{Array, Atom, Error, Filter, Object, Result, Value};
 
 use super::descriptor::Descriptor;
 use super::{
-    ENTRY_BYTES, MAX_DEPTH, MAX_SAFE_INTEGER, OBJECT_BYTES, Size, Values, Weighed, string_bytes,
+    ENTRY_BYTES, MAX_DEPTH, MAX_SAFE_INTEGER, OBJECT_BYTES, Size, SizedValue, Values, string_bytes,
 };
 
 /// Deeper objects are first copied by JavaScript, which checks the depth. The copies count against the heap's limit,
@@ -26,7 +26,7 @@ impl<'js> Values<'js> {
         self.largest_bytes.get()
     }
 
-    fn seal_value(&self, value: Value<'js>, depth: usize, is_new: bool) -> Result<Weighed<'js>> {
+    fn seal_value(&self, value: Value<'js>, depth: usize, is_new: bool) -> Result<SizedValue<'js>> {
         if value.is_int() || value.is_bool() || value.is_null() {
             return Ok((value, Size::flat(0)));
         }
@@ -62,7 +62,12 @@ impl<'js> Values<'js> {
         }
     }
 
-    fn seal_array(&self, source: &Array<'js>, depth: usize, is_new: bool) -> Result<Weighed<'js>> {
+    fn seal_array(
+        &self,
+        source: &Array<'js>,
+        depth: usize,
+        is_new: bool,
+    ) -> Result<SizedValue<'js>> {
         let (copy, mut size) = (Array::new(self.ctx.clone())?.into_object(), Size::default());
         for (index, item) in (0..).zip(source.iter()) {
             let key = Atom::from_u32(self.ctx.clone(), index)?;
@@ -78,7 +83,7 @@ impl<'js> Values<'js> {
         source: &Object<'js>,
         depth: usize,
         is_new: bool,
-    ) -> Result<Weighed<'js>> {
+    ) -> Result<SizedValue<'js>> {
         // As in a spread, all getters run before any value is checked.
         let properties = source.own_props::<Atom<'js>, Value<'js>>(Filter::default().symbol());
         let mut entries = Vec::with_capacity(properties.len());
@@ -107,7 +112,7 @@ impl<'js> Values<'js> {
         if self.keys.contains(key) {
             return Ok(Some(0));
         }
-        if let Some(key) = self.settle(self.keys.get(key)) {
+        if let Some(key) = self.clear_exception(self.keys.get(key)) {
             return Ok(Some(ENTRY_BYTES + string_bytes(key.text.len())));
         }
         let Some(text) = key.to_value()?.into_string() else {
@@ -123,7 +128,7 @@ impl<'js> Values<'js> {
         object: Object<'js>,
         entries: Size,
         depth: usize,
-    ) -> Result<Weighed<'js>> {
+    ) -> Result<SizedValue<'js>> {
         if object.is_array() {
             object.prop(
                 PredefinedAtom::Length,
@@ -160,7 +165,7 @@ impl<'js> Values<'js> {
 pub(super) fn add_entry<'js>(
     object: &Object<'js>,
     key: Atom<'js>,
-    (item, size): Weighed<'js>,
+    (item, size): SizedValue<'js>,
     sum: &mut Size,
 ) -> Result<()> {
     // Saturating, because shared subtrees count repeatedly, so the size can double with each event.

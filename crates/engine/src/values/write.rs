@@ -6,7 +6,7 @@ use rquickjs::atom::PredefinedAtom;
 use rquickjs::{Array, Atom, Object, Value};
 
 use super::keys::needs_escapes;
-use super::{Attempt, MAX_DEPTH, Unusual, Values};
+use super::{Attempt, MAX_DEPTH, NeedsFallback, Values};
 
 /// Longer output falls back to QuickJS, where the heap limit applies.
 const MAX_BYTES: usize = 2 << 20;
@@ -14,16 +14,16 @@ const MAX_BYTES: usize = 2 << 20;
 impl<'js> Values<'js> {
     pub(super) fn write(&self, reply: Value<'js>) -> Option<String> {
         let mut out = String::with_capacity(1024);
-        self.settle(self.write_value(reply, 0, &mut out))?;
+        self.clear_exception(self.write_value(reply, 0, &mut out))?;
         Some(out)
     }
 
     fn write_value(&self, value: Value<'js>, depth: usize, out: &mut String) -> Attempt<()> {
         if depth > MAX_DEPTH || out.len() > MAX_BYTES {
-            return Err(Unusual);
+            return Err(NeedsFallback);
         }
         if let Some(number) = value.as_int() {
-            write!(out, "{number}").map_err(|_| Unusual)?;
+            write!(out, "{number}").map_err(|_| NeedsFallback)?;
         } else if let Some(truth) = value.as_bool() {
             out.push_str(if truth { "true" } else { "false" });
         } else if value.is_null() {
@@ -31,10 +31,10 @@ impl<'js> Values<'js> {
         } else if value.is_object() {
             let object = Object::from_value(value)?;
             if !self.is_ordinary(&object) || object.contains_key(PredefinedAtom::ToJSON)? {
-                return Err(Unusual);
+                return Err(NeedsFallback);
             }
             match object.is_array() {
-                true => self.write_array(object.as_array().ok_or(Unusual)?, depth, out)?,
+                true => self.write_array(object.as_array().ok_or(NeedsFallback)?, depth, out)?,
                 false => self.write_object(&object, depth, out)?,
             }
         } else if let Some(string) = value.as_string()
@@ -43,7 +43,7 @@ impl<'js> Values<'js> {
         {
             write_quoted(&text, out);
         } else {
-            let json = self.ctx.json_stringify(value)?.ok_or(Unusual)?;
+            let json = self.ctx.json_stringify(value)?.ok_or(NeedsFallback)?;
             out.push_str(&json.to_cstring()?.validate()?);
         }
         Ok(())

@@ -122,7 +122,7 @@ impl Progress {
         report
     }
 
-    pub(super) fn note_views(
+    pub(super) fn add_differing_views(
         &mut self,
         views: BTreeSet<String>,
         keeps_rows: bool,

@@ -12,7 +12,7 @@ use phalanx_journal::Journal;
 
 use super::pace::paced;
 use super::progress::{Progress, Report};
-use super::{BACKOFF, Due};
+use super::{BACKOFF, PendingCheck};
 use crate::Modules;
 use crate::comparison::Comparison;
 use crate::error::not_ready;
@@ -23,8 +23,8 @@ const PAGE_STREAMS: usize = 128;
 type Page = Vec<(StreamName, u64)>;
 
 impl Modules {
-    pub(super) async fn check_streams(&self, due: Due) -> Result<(), Failure> {
-        let Due {
+    pub(super) async fn check_streams(&self, due: PendingCheck) -> Result<(), Failure> {
+        let PendingCheck {
             term,
             active,
             baselines,
@@ -57,7 +57,7 @@ impl Modules {
                     let report = self
                         .compare_page(&comparison, shard, &page, &mut views)
                         .await?;
-                    progress.note_views(views.clone(), baseline.keeps_rows, &active);
+                    progress.add_differing_views(views.clone(), baseline.keeps_rows, &active);
                     events += page.iter().map(|(_, length)| length).sum::<u64>();
                     progress.percent = 100.min(100 * events / all_events);
                     if let Some((module, _)) = module {

@@ -7,7 +7,7 @@ use std::mem::discriminant;
 
 use serde_json::Value;
 
-use super::Words;
+use super::Identifiers;
 use crate::plan::{StateChangeExample, StateChangeKind, StateChanges, StateFieldChange};
 
 const MAX_VALUE_CHARACTERS: usize = 80;
@@ -27,11 +27,17 @@ type ShownValues = [Option<String>; 2];
 
 impl Changes {
     /// Compares the states after an event.
-    pub(crate) fn note(&mut self, words: &Words, sequence: u64, old: &Value, new: &Value) {
-        self.note_at(words, sequence, "", [Some(old), Some(new)]);
+    pub(crate) fn compare(&mut self, words: &Identifiers, sequence: u64, old: &Value, new: &Value) {
+        self.compare_at(words, sequence, "", [Some(old), Some(new)]);
     }
 
-    fn note_at(&mut self, words: &Words, sequence: u64, path: &str, values: [Option<&Value>; 2]) {
+    fn compare_at(
+        &mut self,
+        words: &Identifiers,
+        sequence: u64,
+        path: &str,
+        values: [Option<&Value>; 2],
+    ) {
         if values[0].is_some()
             && self.former.len() < MAX_FORMER_FIELDS
             && !self.former.contains(path)
@@ -45,7 +51,7 @@ impl Changes {
                     .chain(new.keys().filter(|it| !old.contains_key(*it)))
                 {
                     let name = if words.has(key) { key.as_str() } else { "*" };
-                    self.note_at(
+                    self.compare_at(
                         words,
                         sequence,
                         &format!("{path}/{name}"),
@@ -57,7 +63,7 @@ impl Changes {
             [Some(Value::Array(old)), Some(Value::Array(new))] => {
                 let path = format!("{path}/*");
                 for at in 0..old.len().max(new.len()) {
-                    self.note_at(words, sequence, &path, [old.get(at), new.get(at)]);
+                    self.compare_at(words, sequence, &path, [old.get(at), new.get(at)]);
                 }
                 return;
             }

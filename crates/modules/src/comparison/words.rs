@@ -7,12 +7,12 @@ use crate::loader::Installed;
 
 /// The words in module sources, split lazily.
 #[derive(Debug)]
-pub(crate) struct Words {
+pub(crate) struct Identifiers {
     sources: Vec<Arc<str>>,
     all: OnceLock<HashSet<String>>,
 }
 
-impl Words {
+impl Identifiers {
     /// Collects the sources of these modules, each identified by a revision and a name.
     pub(crate) fn of(modules: &[(&Installed, &str)]) -> Self {
         let sources = modules.iter().filter_map(|(installed, name)| {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use phalanx_actors::modules::manifest::{AggregateManifest, Manifest};
 use serde_json::Value;
 
-use crate::comparison::{Changes, Words};
+use crate::comparison::{Changes, Identifiers};
 use crate::compatibility::{self, ACCEPT_LOSS, Reason, ReasonCode};
 use crate::index::Index;
 use crate::loader::Installed;
@@ -48,7 +48,7 @@ impl Reviewer<'_> {
             else {
                 continue;
             };
-            let words = Words::of(&[(self.before, former_owner), (self.next, owner)]);
+            let words = Identifiers::of(&[(self.before, former_owner), (self.next, owner)]);
             let (mut former, mut changed) = declared_changes(old, new, &words);
             if let Some(states) = survey
                 .states
@@ -74,7 +74,7 @@ impl Reviewer<'_> {
                 }
                 review.plan.states.push(states.clone());
             }
-            losses.extend(self.note_readers(kind, &changed, &mut review.plan.modules));
+            losses.extend(self.find_affected_readers(kind, &changed, &mut review.plan.modules));
         }
         for loss in losses {
             match self.accepts_loss {
@@ -101,7 +101,7 @@ impl Reviewer<'_> {
 
     /// Adds the other modules that read changed state fields to `affected`. Returns a reason to refuse the deployment
     /// for each such field that is removed or changes type.
-    fn note_readers(
+    fn find_affected_readers(
         &self,
         kind: &str,
         changed: &ChangedFields,
@@ -109,7 +109,7 @@ impl Reviewer<'_> {
     ) -> Vec<Reason> {
         let mut losses = Vec::new();
         for (name, manifest) in self.next.manifests() {
-            let words = Words::of(&[(self.next, name)]);
+            let words = Identifiers::of(&[(self.next, name)]);
             let is_deployed = self.next.entry(name).revision == self.next.index.revision;
             if changed.is_empty() || is_deployed || !gets_state(manifest, kind, &words) {
                 continue;
@@ -188,12 +188,12 @@ type ChangedFields = BTreeMap<String, bool>;
 fn declared_changes(
     old: &AggregateManifest,
     new: &AggregateManifest,
-    words: &Words,
+    words: &Identifiers,
 ) -> (BTreeSet<String>, ChangedFields) {
     let [before, after] =
         [old, new].map(|it| serde_json::from_str::<Value>(&it.initial).unwrap_or_default());
     let mut initial = Changes::default();
-    initial.note(words, 0, &before, &after);
+    initial.compare(words, 0, &before, &after);
     let lost = (initial.counts(&new.name, None).fields.into_iter())
         .filter(|it| it.change.is_loss())
         .map(|it| it.path)
@@ -204,7 +204,7 @@ fn declared_changes(
 }
 
 /// Whether a module's views, publications or transactions may be given a type's state.
-fn gets_state(manifest: &Manifest, kind: &str, words: &Words) -> bool {
+fn gets_state(manifest: &Manifest, kind: &str, words: &Identifiers) -> bool {
     let views = manifest
         .views
         .iter()

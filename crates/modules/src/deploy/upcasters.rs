@@ -11,7 +11,7 @@ use phalanx_base::util::blocking;
 use serde_json::Value;
 
 use crate::Modules;
-use crate::comparison::Words;
+use crate::comparison::Identifiers;
 use crate::compatibility::lost_in_upcast;
 use crate::error::{LoadError, not_ready};
 use crate::loader::Installed;
@@ -29,7 +29,7 @@ struct Converted<'a> {
     /// The active version's definition.
     event: &'a Variant,
     /// The identifiers in the modules that read this aggregate type.
-    words: Words,
+    words: Identifiers,
 }
 
 fn converted<'a>(before: &'a Installed, next: &'a Installed) -> Vec<Converted<'a>> {
@@ -52,7 +52,7 @@ fn converted<'a>(before: &'a Installed, next: &'a Installed) -> Vec<Converted<'a
                     module: &next.active[owner],
                     aggregate,
                     event,
-                    words: Words::of(&readers),
+                    words: Identifiers::of(&readers),
                 });
             }
         }

@@ -184,7 +184,7 @@ impl Sampler<'_> {
                     "{} with the field `{path}`, which this version would ignore; keep the field while it is pending",
                     pending()
                 );
-                self.note_loss(module, subject, ReasonCode::PendingCommand.because(detail));
+                self.record_loss(module, subject, ReasonCode::PendingCommand.because(detail));
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ struct SampledValue {
 
 impl SampledValues {
     /// Notes the distinct values of one state, given its type's active and new manifest.
-    pub(super) fn note(
+    pub(super) fn record(
         &mut self,
         (old, new): (&AggregateManifest, &AggregateManifest),
         stream: &StreamName,
