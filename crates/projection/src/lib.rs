@@ -115,7 +115,7 @@ use self::store::{Backend, Store};
 /// How long a query waits for a connection.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How the read side works.
+/// The settings of the read side.
 #[derive(Debug, Clone)]
 pub struct ProjectionOptions {
     /// Where the read models are kept.
@@ -134,7 +134,7 @@ pub struct ProjectionOptions {
     pub shards: u32,
     /// The number of shards whose events are currently unavailable.
     pub missing_shards: Arc<AtomicUsize>,
-    /// Bytes of events that a projector takes in at once.
+    /// How many bytes of events a projector reads at once.
     pub batch_bytes: usize,
     /// The minimum time between commits while no query waits.
     pub commit_interval: Duration,
@@ -160,9 +160,9 @@ pub struct NodeOptions {
     /// How long views wait for the startup integrity check.
     pub check_wait: Duration,
     pub password_file: Option<PasswordFile>,
-    /// Projectors whose handlers run at once; 0 for one per core.
+    /// How many projectors may run handlers at once. 0 means one per core.
     pub workers: usize,
-    /// Rows that one grouping may cover.
+    /// The maximum number of rows that one grouping may cover.
     pub max_group_rows: u64,
     /// The memory for the rows of all rebuilds; 0 turns bulk loads off.
     pub rebuild_buffer_bytes: usize,
@@ -199,7 +199,7 @@ pub struct ProjectionDeps {
     pub feed: Arc<dyn Feed>,
     /// Reports free disk space.
     pub journal: Arc<dyn Journal>,
-    /// Reads single streams, as for dead-letter retries.
+    /// Reads individual streams, for example to retry a dead letter.
     pub streams: Arc<dyn Streams>,
     /// The wall clock.
     pub clock: Arc<dyn Clock>,
@@ -211,7 +211,8 @@ pub struct ProjectionDeps {
 pub struct Projections {
     views: Views,
     writer: WriterHandle,
-    /// Runs a file's [`CorruptionRecovery`] or a server's [`WriterElection`]. It starts builds, so it is stopped first.
+    /// Runs [`CorruptionRecovery`] for SQLite, or [`WriterElection`] for PostgreSQL. This task can start builds, so it
+    /// is the first to be stopped.
     caretaker: Option<JoinHandle<()>>,
     tasks: [JoinHandle<()>; 2],
     /// Relays connections to PostgreSQL that must trust only `sslrootcert`.

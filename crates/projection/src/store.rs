@@ -211,7 +211,7 @@ impl Store {
         })
     }
 
-    /// Runs a statement; gives the number of rows that it changed.
+    /// Runs a statement and returns the number of rows that it changed.
     pub(super) async fn run(&mut self, text: &str, values: &[Value]) -> Result<u64, StoreError> {
         Ok(self.connection()?.execute(text, values).await?)
     }
@@ -287,7 +287,7 @@ impl Store {
         Ok(())
     }
 
-    /// Makes a new build with empty tables.
+    /// Creates a new build with empty tables.
     pub(crate) async fn create(
         &mut self,
         definition: &Arc<ProjectionDefinition>,
@@ -473,7 +473,7 @@ impl Store {
         Ok(offsets)
     }
 
-    /// An error unless there is an offset for each shard.
+    /// Fails unless there is an offset for each shard.
     fn complete(&self, build: BuildId, offsets: usize) -> Result<(), StoreError> {
         if u32::try_from(offsets) == Ok(self.shards) {
             return Ok(());

@@ -132,7 +132,7 @@ fn check_refusals(http: &mut Client) {
             &format!("{most}&balance_cents[in]=101"),
             "at most 100 values",
         ),
-        ("accounts?balance_cents[in]=1,,2", "whole number"),
+        ("accounts?balance_cents[in]=1,,2", "64-bit integer"),
         ("accounts?colour[in]=red", "no column `colour`"),
         ("accounts?page[offset]=100001", "from 0 to 100000"),
         ("accounts?page[with]=owner", "no link `owner`"),
@@ -141,7 +141,7 @@ fn check_refusals(http: &mut Client) {
         ("orders?coupon[is]=null&coupon[is]=null", "twice"),
         (
             &format!("accounts?balance_cents[in]=1,3&cursor={cursor}"),
-            "not made by this query",
+            "does not belong to this query",
         ),
         ("accounts/changes?owner[in]=a", "`id[in]=`"),
         ("accounts/changes?id[is]=null", "`id[in]=`"),

@@ -64,7 +64,7 @@ fn while_postgres_is_away_commands_go_on_views_say_503_and_nothing_shows_the_pas
     let log = node.log();
     assert!(!log.contains(PASSWORD), "the log shows the password");
     let told = log
-        .matches("the database of read models cannot be used; commands go on")
+        .matches("the read-model database cannot be used; commands still work")
         .count();
     // Logged once per outage, and again each minute.
     let most = 4 + began.elapsed().as_secs() / 60;

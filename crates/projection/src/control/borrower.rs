@@ -28,7 +28,7 @@ pub(super) struct Borrower {
 }
 
 struct Filled {
-    /// The build that queries use. A deployment that stops the projectors replaces it.
+    /// The build that queries use. It is replaced when a deployment stops the projectors.
     shown: Weak<Build>,
     /// The instance that projectors use.
     copy: Arc<Build>,
@@ -48,7 +48,7 @@ impl Borrower {
     pub(super) async fn offer(&mut self, shared: &Shared, node: &str) {
         let is_informed =
             shared.missing.load(Ordering::Relaxed) == 0 && shared.feed.isolated_for().is_zero();
-        // A writer of release 0.3.0 would neither recall loans nor take reports.
+        // A writer running release 0.3.0 would neither recall loans nor collect reports.
         if Instant::now() < self.next_offer || !is_informed || !self.journal.accepts_format_4() {
             return;
         }

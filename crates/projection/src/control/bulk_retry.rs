@@ -1,7 +1,7 @@
 //! Retries or skips all dead letters of a projection.
 //!
-//! There may be any number of them, so a pass can take several calls. Invariant: a pass attempts each letter once, and
-//! none that was made after it began, so a skip leaves out at most one event of an aggregate.
+//! There may be any number of them, so a pass can take several calls. Invariant: a pass attempts each dead letter once,
+//! and ignores those created after it began. Skipping therefore drops at most one event per aggregate.
 
 use std::fmt;
 use std::time::Duration;

@@ -19,8 +19,8 @@ use crate::state::entry::Entry;
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 
 impl Views {
-    /// Holds back the views until [`Self::catch_up_with`] releases them. Those that have reached `ends`, if these
-    /// are known already, answer at once.
+    /// Keeps the views from serving queries until [`Self::catch_up_with`] releases them. If `ends` is given, views that
+    /// have already reached it serve queries immediately.
     #[doc(hidden)]
     pub fn hold_back(&self, ends: Option<&[u64]>) {
         self.0.tracks_coverage.store(true, Ordering::Relaxed);

@@ -74,7 +74,7 @@ impl CorruptionRecovery {
         self.run()
     }
 
-    /// Works until it is aborted.
+    /// Runs until aborted.
     async fn run(self) {
         match self.withholds() {
             Some(Withheld::Rebuilt) => self.release_in_time(),
@@ -269,7 +269,7 @@ async fn release(alarm: CorruptionAlarm, entry: Arc<Entry>, feed: Arc<dyn Feed>)
             () = build.catch_up(&*feed) => {}
         }
         if alarm.release(&entry, &build) {
-            phalanx_base::info!(projection = build.name, "the damaged view is rebuilt");
+            phalanx_base::info!(projection = build.name, "the damaged view has been rebuilt");
         } else if alarm.is_raised() {
             return;
         }

@@ -27,7 +27,7 @@ impl Shared {
         left > self.far_behind_events.max(ratio.saturating_mul(done))
     }
 
-    /// Whether a view answers nothing yet, and would do so sooner after a rebuild.
+    /// Whether a view is not serving queries yet, and a bulk-loaded rebuild would make it ready sooner.
     pub(super) fn needs_bulk_fill(&self, entry: &Entry) -> bool {
         let live = entry.live();
         let first_code = live.notes.lock().as_ref().map(|it| it.first_code);

@@ -24,7 +24,7 @@ pub(super) struct HistoryCheck {
     confirmed: BTreeSet<ShardId>,
     /// The sources to recheck, and when.
     pending: Option<(Sources, Instant)>,
-    /// The last fully confirmed sources, so that an idle node reads nothing.
+    /// The last sources that were fully confirmed. While they are unchanged, the log need not be read again.
     rechecked: Sources,
 }
 
@@ -40,7 +40,7 @@ impl HistoryCheck {
     ) -> Result<Option<ShardId>, StoreError> {
         let checked = Box::pin(self.try_check(feed, sources)).await;
         if checked.is_err() {
-            // Due at once, so that the next round gives the same error if nothing has changed.
+            // Recheck immediately, so that the next round returns the same error if nothing has changed.
             *self = Self {
                 pending: Some((sources.clone(), Instant::now())),
                 ..Self::default()

@@ -24,13 +24,13 @@ use crate::state::entry::Entry;
 use crate::state::loan::{Holder, Loan, Offer, SessionId, ViewCode};
 use crate::state::store_status::StoreRole;
 
-/// The time between two rounds, which compare the loans with the offers.
+/// How often the current loans are reconciled with the nodes' offers.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// How often reports are collected while a lent shard is behind and no query waits.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(25);
 
-/// A node whose borrowed shard stalls for this many rounds is temporarily excluded from the view. A failure common to
-/// all nodes thus reaches the writer, whose status shows it.
+/// If a borrowed shard stalls for this many rounds, its node is temporarily barred from projecting the view. If all
+/// nodes fail alike, the shard ends up with the writer, whose status then shows the failure.
 const STALL_ROUNDS: u32 = 20;
 const EXCLUSION_TIME: Duration = Duration::from_secs(300);
 
@@ -42,7 +42,8 @@ pub(super) struct Lender {
     excluded: HashMap<(&'static str, String), Instant>,
 }
 
-/// Rounds without progress, by lagging lent shard and its offset, then by holder.
+/// Counts the rounds in which a lent shard was behind and made no progress. Keyed by build, shard and offset, and then
+/// by the node that holds the shard.
 type Stalls = HashMap<(BuildId, ShardId, u64), HashMap<String, u32>>;
 
 impl Lender {
@@ -125,7 +126,7 @@ impl Lender {
                     projection = entry.name,
                     shard,
                     holder = holder.node,
-                    "a node does not advance its shard of a view; moving its shards to other nodes"
+                    "a node is making no progress on its shard of a view; moving its shards to other nodes"
                 );
                 self.excluded.insert(
                     (entry.name, holder.node.clone()),
@@ -260,7 +261,7 @@ impl Shared {
     /// `planning`.
     pub(super) async fn lend(&self, build: BuildId, loan: Option<Loan>) {
         let (reply, done) = tokio::sync::oneshot::channel();
-        // A supervisor that is gone drops the reply.
+        // If the supervisor has stopped, the reply channel is dropped.
         let _gone = self
             .supervisor
             .send_message(SupervisorMessage::Lend { build, loan, reply });

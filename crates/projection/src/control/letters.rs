@@ -29,7 +29,7 @@ pub struct DeadLetter {
     pub position: String,
     /// The event type; `None` if the event is unreadable.
     pub event_type: Option<String>,
-    /// When it was decided.
+    /// The event's timestamp.
     pub time: Timestamp,
     /// Why it was set aside.
     pub reason: String,
@@ -99,8 +99,8 @@ impl Views {
         })
     }
 
-    /// Retries a dead letter and its aggregate's later events; `skip` omits the failed event. The outcome applies to
-    /// all nodes and to later rebuilds.
+    /// Retries a dead letter, and then handles its aggregate's later events. With `skip`, drops the failed event
+    /// instead of retrying it. The outcome applies to all nodes and to later rebuilds.
     ///
     /// # Errors
     /// See [`OperationError`].
@@ -178,7 +178,7 @@ impl Shared {
         let _call = Waiting::new(&build.sharing.calls);
         let (reply, answer) = tokio::sync::oneshot::channel();
         let (build, message) = (build.id, message(reply));
-        // A supervisor that is gone drops the reply.
+        // If the supervisor has stopped, the reply channel is dropped.
         let _gone = (self.supervisor).send_message(SupervisorMessage::Forward {
             build,
             shard,

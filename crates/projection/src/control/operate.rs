@@ -35,8 +35,8 @@ impl Views {
         self.0.entries.get(name).ok_or(OperationError::Unknown)
     }
 
-    /// Looks up a projection to modify. Fails while the store is unavailable with an error, since it may be another
-    /// cluster's.
+    /// Looks up a projection in order to modify it. Fails while the store is unavailable because of an error, since the
+    /// database may belong to another cluster.
     fn changed(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
         let entry = self.operated(name)?;
         match self.standing() {
@@ -81,7 +81,8 @@ impl Views {
         self.replace(&self.changed(name)?, None, false).await
     }
 
-    /// Starts the next build, empty or as a copy of the live one. Fails if the build `stale` was already replaced.
+    /// Starts the next build, either empty or as a copy of the live one. If `stale` is given, fails if that build has
+    /// already been replaced.
     pub(crate) async fn replace(
         &self,
         entry: &Arc<Entry>,
@@ -283,7 +284,7 @@ impl Shared {
     }
 
     /// Replaces the live build with one that has caught up. The old build stops briefly so that the new one can reach
-    /// it. `false` if the promotion must be retried.
+    /// it. Returns `false` if the promotion must be retried.
     pub(crate) async fn promote(self: &Arc<Self>, entry: &Arc<Entry>, new: &Arc<Build>) -> bool {
         let old = entry.live();
         // From now on, queries depend on the new build's progress.
@@ -316,7 +317,7 @@ impl Shared {
                 self.discard(old).await;
                 true
             }
-            // The node stops.
+            // The node is shutting down.
             None => true,
             // The next writer continues the rebuild.
             Some(Err(_)) if !self.standing.is(StoreRole::Writing) => true,

@@ -87,11 +87,12 @@ pub(crate) struct Purger {
     log: LogThrottle,
 }
 
-/// The wait for the purge records of further shards.
+/// The state kept while waiting for other shards' purge records before a round starts.
 #[derive(Debug)]
 struct Gathering {
     since: Instant,
-    /// The commit positions at `since`. Waiting for them lets a lagging store handle all old purges in one round.
+    /// The commit positions at `since`. The purge waits until the log has been searched that far, so that a lagging
+    /// store handles all old purges in one round.
     ends: Positions,
     noted: Positions,
     changed: Instant,
@@ -179,7 +180,7 @@ impl Purger {
         Ok(())
     }
 
-    /// The position up to which a shard's purge records are noted.
+    /// The position up to which a shard has been searched for purge records.
     fn searched(&self, shared: &Shared, shard: ShardId) -> u64 {
         let builds = shared
             .entries
@@ -244,7 +245,7 @@ impl Round {
         shared: &Arc<Shared>,
         inventory: Inventory,
     ) -> Result<bool, PurgeError> {
-        // A purge of hidden streams alone leaves nothing to do.
+        // If only hidden streams were purged, there is nothing to do.
         if self.purges.concern(&self.purges.done, None) {
             let most = concurrent_rebuilds(shared, inventory.used_bytes);
             if !self.replace_builds(shared, inventory.builds, most).await? {
@@ -261,7 +262,7 @@ impl Round {
         Ok(true)
     }
 
-    /// Replaces or drops each build that the purges affect. Returns whether none is left.
+    /// Replaces or drops each build that the purges affect. Returns `true` once no such build remains.
     async fn replace_builds(
         &mut self,
         shared: &Arc<Shared>,
@@ -324,7 +325,7 @@ impl Round {
                 return Err(PurgeError::NoRoom { bytes });
             }
             crash_point!("projection::purge_before_compaction");
-            // A node that stops drops this future, which interrupts the writer.
+            // At shutdown this future is dropped along with `waiting`, which cancels the compaction.
             let waiting = Arc::new(());
             let wanted = Arc::downgrade(&waiting);
             let compacted = shared
@@ -342,8 +343,9 @@ impl Round {
     }
 }
 
-/// How many views may be rebuilt at once. Concurrent rebuilds may double the file, and rewriting it needs twice the
-/// rows' size; sequential ones reuse pages. A database server's free space is unknown.
+/// How many views may be rebuilt at once. Concurrent rebuilds can double the SQLite file, and compaction then needs
+/// twice the size of the rows on top of that. Sequential rebuilds reuse freed pages, so they are used if space is short
+/// or, as with PostgreSQL, unknown.
 fn concurrent_rebuilds(shared: &Shared, used_bytes: u64) -> usize {
     let needed = used_bytes.saturating_mul(3);
     if shared.lock_demand.is_none() && shared.room.missing_for(needed).is_none() {

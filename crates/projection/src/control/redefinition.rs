@@ -92,7 +92,7 @@ impl Views {
 }
 
 impl Shared {
-    /// Returns the builds of the views that are withdrawn.
+    /// Stops projecting the views that `next` changes or removes, and returns their builds.
     async fn withdraw(&self, next: &ProjectionRegistry) -> Vec<Arc<Build>> {
         let mut stopped = Vec::new();
         for entry in self.entries.all() {

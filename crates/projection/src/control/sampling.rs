@@ -114,7 +114,7 @@ impl Shared {
             phalanx_base::warn!(
                 projection = build.name,
                 version = build.version,
-                "this build produces different rows for a view under the same version; rebuilding it"
+                "this binary produces different rows for a view whose version is unchanged; rebuilding the view"
             );
         }
         if (build.notes.lock().as_ref()).is_some_and(|it| it.erasures != notes.erasures) {
@@ -127,7 +127,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Marks a rebuild begun by another binary to be redone, since its own sample may miss the difference.
+    /// If another binary started the running rebuild, marks it to be redone. The rebuild's own sample might not reveal
+    /// the difference that was found in `differing`.
     async fn distrust_rebuild(&self, differing: &Build) -> Result<(), ProjectorError> {
         let builds = self.entries.get(&differing.name).map(|it| it.builds());
         for next in builds.unwrap_or_default() {
@@ -185,7 +186,7 @@ impl Sampler<'_> {
         Ok(!differing.is_empty())
     }
 
-    /// Sample candidates among the events that earlier processes projected.
+    /// Returns the candidates for a sample among the events that earlier processes projected.
     async fn earlier_picks(&self, notes: &BuildNotes) -> Result<Picks, SampleError> {
         let mut picks = Picks::default();
         if let Some(sample) = &notes.sample {
@@ -212,7 +213,7 @@ impl Sampler<'_> {
         let (mut probes, mut all) = (Vec::new(), Vec::new());
         for (slot, pick) in picks.0 {
             let Some(records) = self.records(&pick).await? else {
-                // The next event of its kind takes the slot.
+                // This record is unusable. Free its slot for the next event of the same kind.
                 self.build
                     .candidates
                     .lock()
@@ -257,7 +258,8 @@ impl Sampler<'_> {
         all
     }
 
-    /// The stream's first records, then the picked one. `None` if erased, or unreadable by this binary.
+    /// Returns the stream's first records, followed by the picked record. Returns `None` if the stream was erased or
+    /// this binary cannot decode it.
     async fn records(
         &mut self,
         Pick { stream, sequence }: &Pick,
@@ -285,8 +287,8 @@ impl Sampler<'_> {
         Ok(Some(records).filter(|all| all.iter().all(|(_, it)| sources.can_decode(it))))
     }
 
-    /// Reads a stream, independently of page boundaries, from a replica that has applied every erasure that the view
-    /// has.
+    /// Reads up to `most` records of a stream. The result does not depend on page boundaries, and comes from a replica
+    /// that has applied at least the erasures that the view has applied.
     async fn read(
         &self,
         stream: &StreamName,

@@ -21,7 +21,7 @@ use crate::store::list;
 use crate::store::sqlite::check::{check_build, check_trees};
 use crate::store::sqlite::file::{connect_options, log_length, log_of};
 
-/// The WAL size limit. An already longer file may be filled to its length.
+/// The WAL size at which a scrub is aborted. If the WAL file is already larger, its current size is the limit.
 pub(crate) const LOG_BYTES: u64 = 256 << 20;
 
 /// SQLite VM steps between WAL size checks: a few milliseconds.

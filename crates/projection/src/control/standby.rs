@@ -179,7 +179,7 @@ impl Seen {
                 entry.paused.send_replace(paused);
             }
             self.show_live(shared, entry).await;
-            // After the live build, so that a concurrent reader cannot miss a promoted build.
+            // Publish the rebuild after the live build, so that a concurrent reader cannot miss a promoted build.
             if let Some(next) = self.building(definition, shared.shards) {
                 Shared::note_rebuild(entry, Arc::new(next));
             } else {
@@ -209,7 +209,8 @@ impl Seen {
                 .zip(reached)
                 .any(|(now, before)| *now < before)
         };
-        // Before the offsets: a query that awaits a position then checks for dead letters.
+        // Publish the dead-letter count before the offsets, because a query checks it as soon as its position is
+        // reached.
         let letters = self.letters.iter().find(|(build, _)| *build == stored.id);
         let letters = letters.map_or(0, |(_, letters)| *letters);
         if live.id != stored.id || went_back() {

@@ -18,7 +18,7 @@ pub enum Activity {
     Running,
     /// An operator has paused it.
     Paused,
-    /// Some of its projectors fail and are started again.
+    /// Some of its projectors are failing and being restarted.
     Failing,
     /// The served rows are of another version, or differ from a replay, and are being rebuilt.
     Outdated,
@@ -51,7 +51,7 @@ pub struct ProjectionStatus {
     pub events_per_second: f64,
     /// The number of aggregates with a dead letter.
     pub dead_letters: u64,
-    /// The rebuild that is going on.
+    /// The rebuild in progress, if any.
     pub rebuild: Option<RebuildStatus>,
     /// The progress of each shard.
     pub shards: Vec<ShardStatus>,
@@ -64,7 +64,7 @@ pub struct RebuildStatus {
     pub version: u32,
     /// How much of the journal has been read, from 0 to 100.
     pub percent: f64,
-    /// Events of the journal that are left.
+    /// The number of events left to read.
     pub events_left: u64,
     /// How fast it reads, on average.
     pub events_per_second: f64,
@@ -78,7 +78,7 @@ pub struct RebuildStatus {
 /// The progress of a shard.
 #[derive(Debug, Clone, Serialize)]
 pub struct ShardStatus {
-    /// Its number.
+    /// The shard's id.
     pub shard: ShardId,
     /// Position number of the last event in the rows.
     pub reached: u64,

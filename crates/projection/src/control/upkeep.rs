@@ -145,7 +145,8 @@ impl Shared {
         Some((build, need))
     }
 
-    /// Stores notes through a projector, so that they cannot race with a deployment dropping the build.
+    /// Stores changes to `BuildNotes` through a projector, so that they cannot race with a deployment dropping the
+    /// build.
     pub(super) async fn store_notes(
         &self,
         build: &Build,
@@ -187,8 +188,8 @@ impl Views {
         match need {
             Need::RetryAll { code } => {
                 self.0.retry_letters(&build, false).await?;
-                // Exempt rows from release 0.3.0 (no `code`): it did not log skips, so a rebuild would restore their
-                // dead letters.
+                // Rows written by release 0.3.0 (which have no `code`) are exempt. That release did not log skips, so a
+                // rebuild would bring back the skipped dead letters.
                 let is_marked = |notes: &BuildNotes| notes.has_retries && notes.code.is_some();
                 let rebuild = build.notes.lock().as_ref().is_some_and(is_marked);
                 let keeps_rows = entry.definition().kept_rows() >= Some(code);
@@ -206,7 +207,7 @@ impl Views {
             Need::Rebuild => {
                 phalanx_base::info!(
                     projection = entry.name,
-                    "a replay would give the view different rows"
+                    "rebuilding a view because replaying its events would produce different rows"
                 );
                 self.replace(entry, Some(build.id), false).await?;
             }

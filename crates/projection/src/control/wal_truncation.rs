@@ -44,7 +44,7 @@ pub(crate) async fn keep_short(shared: &Shared, path: &Path, log_bytes: u64) {
     }
 }
 
-/// Truncates the WAL; `false` if that fails, as under a long read.
+/// Truncates the WAL. Returns `false` if that fails, for example during a long read.
 pub(super) async fn truncate_wal(shared: &Shared) -> bool {
     let checkpoint = |truncate| {
         let asked = shared

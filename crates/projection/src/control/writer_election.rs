@@ -50,7 +50,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After releasing the writer lock, a node waits this long before competing again.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
-/// How long the writer lock must have been free until a node with older projections takes it.
+/// How long the writer lock must have been free before a node with older projections takes it.
 const OLDER_VERSION_DELAY: Duration = Duration::from_secs(30);
 
 /// How long an operation waits for the writer lock.
@@ -83,7 +83,7 @@ pub(crate) struct WriterElection {
     /// The database's encoding, if it cannot store every text.
     narrow_encoding: Option<String>,
     streak: FailureStreak,
-    /// Until when the writer lock is left to others.
+    /// This node does not compete for the writer lock before this time.
     rest_until: Instant,
     next_reach: Instant,
     /// Whether projectors run.
@@ -118,7 +118,7 @@ impl FailureStreak {
             self.unsolved = true;
             phalanx_base::warn!(
                 reason,
-                "the database of read models cannot be used; commands go on, but views are not \
+                "the read-model database cannot be used; commands still work, but views are not \
                  updated"
             );
         }
@@ -133,7 +133,7 @@ impl FailureStreak {
                 .is_none_or(|last| last.elapsed() > BACKOFF_RESET_AFTER / 5)
         {
             self.unsolved = false;
-            phalanx_base::info!("the database of read models is available again");
+            phalanx_base::info!("the read-model database is available again");
         }
     }
 }
@@ -209,8 +209,8 @@ impl WriterElection {
         let encoding = narrow_encoding(&mut connection).await?;
         if let Some(encoding) = encoding.as_ref().filter(|_| self.narrow_encoding.is_none()) {
             phalanx_base::warn!(
-                "the database of read models has the encoding {encoding}, and a text that it cannot \
-                 store stops all views; use a database with the encoding UTF8"
+                "the read-model database uses the encoding {encoding}, so any text that it cannot \
+                 store will stop all views; use a database with UTF8 encoding"
             );
         }
         self.narrow_encoding = encoding;
@@ -223,7 +223,8 @@ impl WriterElection {
             None => self.connect().await?,
         };
         let seen = poll_metadata(&mut connection).await;
-        // Reconnect after a failure, or from a PostgreSQL standby: the next connection may reach the primary.
+        // Drop the connection if the poll failed or the server is a PostgreSQL standby. A new connection may reach the
+        // primary.
         let is_reusable = match &seen {
             Ok(seen) => !seen.is_in_recovery,
             Err(error) => is_unmade(error),
@@ -232,7 +233,7 @@ impl WriterElection {
         match (seen, &self.narrow_encoding) {
             // Refuse a narrow encoding only for a new store: existing tables work while their text fits.
             (Err(error), Some(encoding)) if is_unmade(&error) => Err(StoreError::Away(format!(
-                "it has the encoding {encoding}; create one with the encoding UTF8"
+                "its encoding is {encoding}; create a database with UTF8 encoding"
             ))),
             (seen, _) => seen,
         }
@@ -282,7 +283,7 @@ impl WriterElection {
         let seen = self.poll_metadata().await?;
         // Detect lost commits now, rather than at the next write.
         if !written.iter().all(|(id, at)| seen.reached(*id).covers(at)) {
-            let reason = "it has lost rows that this node has written";
+            let reason = "the database has lost rows that this node wrote";
             return Err(StoreError::Away(reason.to_owned()));
         }
         self.history.trust(&seen.sources());
@@ -378,7 +379,7 @@ impl WriterElection {
         Ok(())
     }
 
-    /// Tries to take the writer lock; with it, begins to write.
+    /// Tries to take the writer lock, and becomes the writer if that succeeds.
     async fn reach(&mut self, wanted: bool) -> Result<(), StoreError> {
         self.next_reach = Instant::now() + IDLE_POLL_INTERVAL;
         if wanted {
@@ -522,7 +523,7 @@ impl Shared {
         let reason = self.standing.now().reason;
         Err(OperationError::Away {
             reason: reason.unwrap_or_else(|| {
-                "another node writes and has not released the writer lock".to_owned()
+                "another node holds the writer lock and has not released it".to_owned()
             }),
         })
     }

@@ -12,11 +12,11 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_base::timeline::{STANDBY_GAP, record_at};
 
-/// Short, since a waiting projector handles no messages.
+/// Kept short, because a projector handles no messages while it waits.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waits until every shard has committed all rounds that any of them has now. Returns `false` if that takes too
-/// long, or a shard is unreadable or promoted.
+/// Waits until every shard has committed the newest copy round that any shard has now. Returns `false` on a timeout, or
+/// if a shard is unreadable or has been promoted.
 pub(super) async fn wait_until_complete(feed: &dyn Feed, shards: Range<ShardId>) -> bool {
     let waiting = async {
         let newest = all_reach(feed, shards.clone(), 0).await?;
@@ -55,7 +55,7 @@ async fn progress_at(feed: &dyn Feed, shard: ShardId, mut position: u64) -> Opti
         if kind == PHASE_TYPE || !kind.starts_with('_') {
             return phase::copy_progress(&record);
         }
-        // The standby records its own membership between batches.
+        // Skip internal records, such as the membership changes that a standby writes between batches.
         position = record.first_position.saturating_sub(1);
     }
     Some(0)

@@ -3,8 +3,8 @@
 //! Each *turn* merges the events committed at its start, plus older ones that peers then report, so idle shards block
 //! nothing. The offsets of all shards move in one transaction, so a restart continues the same order.
 //!
-//! A shard that cannot be read is waited for briefly. If its events then come too late, the build is noted as needing a
-//! rebuild. Invariant: at most one read per shard is buffered.
+//! A shard that cannot be read is waited for briefly. If its events then come too late, the build is marked as needing
+//! a rebuild. Invariant: at most one read per shard is buffered.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -53,11 +53,12 @@ pub(super) struct Inputs {
     turn: Option<Instant>,
     ends: Ends,
     awaits_replicas: bool,
-    /// The event time reached while skipping a shard. That shard's older events are out of order.
+    /// The event time that the merge reached while it was skipping a shard. If that shard later delivers older events,
+    /// they are out of order.
     passed_us: Option<i64>,
-    /// Whether [`Note::MergedOnStandby`] is stored or in `notes`.
+    /// Whether [`Note::MergedOnStandby`] has already been stored, or is queued in `notes`.
     has_merged_on_standby: bool,
-    /// Notes to store with the next offsets.
+    /// Metadata changes to store with the next offsets.
     notes: Vec<Note>,
     /// Purge records read under a loan, to store with the next offsets.
     pub(super) purges: Purges,
@@ -78,9 +79,10 @@ enum Ends {
 #[derive(Debug, Default)]
 struct Outage {
     since: Option<Instant>,
-    /// After a failed read, when to try the next.
+    /// When to retry after a failed read.
     retry_at: Option<Instant>,
-    /// `Some` once the merge skips the shard; `true` if it may have unread committed events.
+    /// Set once the merge has started to skip this shard. The value is `true` if the shard may have committed events
+    /// that were not read.
     left_out: Option<bool>,
 }
 
@@ -115,7 +117,7 @@ impl Inputs {
             )),
             inputs: shards.clone().zip(&stored).map(input).collect(),
             outages: shards.clone().map(|_| Outage::default()).collect(),
-            // The skipped shards are not stored, so assume all.
+            // The store does not record which shards were skipped, so assume that all were.
             was_left_out: vec![passed_us.is_some(); count],
             context,
             build,
@@ -149,7 +151,7 @@ impl Inputs {
         self.leave_turn();
     }
 
-    /// The next turn must confirm its own end positions.
+    /// Ends the current turn. The next turn cannot rely on the end positions that this one confirmed.
     fn leave_turn(&mut self) {
         self.turn = None;
         if self.ends == Ends::Confirmed {
@@ -157,7 +159,7 @@ impl Inputs {
         }
     }
 
-    /// Whether a full disk blocks progress. Sets that failure on each lagging shard.
+    /// Whether a full disk blocks progress. If so, records that as the failure of each lagging shard.
     pub(super) fn lacks_room(&self) -> bool {
         let Self { context, build, .. } = self;
         let Some(reason) = (!context.is_shared)
@@ -404,7 +406,8 @@ impl Inputs {
         moves.filter(|moved| moved.to > moved.from).collect()
     }
 
-    /// Returns the notes to store with [`Self::moves`], and treats those offsets as stored.
+    /// Returns the metadata changes to commit along with [`Self::moves`], and from then on treats those offsets as
+    /// stored.
     pub(super) fn storing(&mut self) -> Vec<Note> {
         self.stored = self.inputs.iter().map(Input::taken).collect();
         std::mem::take(&mut self.notes)
@@ -462,7 +465,7 @@ impl Outage {
             phalanx_base::warn!(
                 projection = build.name,
                 shard,
-                "a view continues without a shard that cannot be read; it is rebuilt if this puts events out of order"
+                "a view is continuing without an unreadable shard; it will be rebuilt if this puts events out of order"
             );
         }
         self.left_out = self.left_out.max(Some(has_events));
@@ -470,7 +473,7 @@ impl Outage {
     }
 }
 
-/// Ends when one of the futures does; never if there is none.
+/// Completes when any of the futures does. Never completes if there are none.
 pub(super) fn any<'a>(
     futures: impl Iterator<Item = impl Future<Output = ()> + Send + 'a>,
 ) -> BoxFuture<'a, ()> {

@@ -21,10 +21,11 @@ pub(super) struct Input {
     records: VecDeque<Record>,
     /// The grouping of `records`.
     units: VecDeque<Unit>,
-    /// The merge ends at this position. Later records may have causes that other shards do not show yet.
+    /// The merge stops at this position, because later records may depend on events that are not yet visible in other
+    /// shards.
     pub(super) goal: u64,
-    /// The merge must reach this position. It goes further only for records older than one that another shard
-    /// must still deliver.
+    /// The merge must get at least this far. Beyond it, a record is merged only if it is older than a record that
+    /// another shard still has to merge.
     pub(super) due: u64,
     /// The newest record that was read, wanted or not.
     pub(super) last: Option<RecordMark>,
@@ -37,7 +38,7 @@ struct Unit {
     /// transaction.
     first_position: u64,
     time_us: i64,
-    /// At least one.
+    /// The number of records, which is at least one.
     records: usize,
 }
 
@@ -53,7 +54,7 @@ impl Input {
         }
     }
 
-    /// Queues the wanted records of a read.
+    /// Queues the records that `is_wanted` accepts.
     pub(super) fn push(&mut self, records: Vec<Record>, is_wanted: impl Fn(&Record) -> bool) {
         self.last = records.last().map(RecordMark::of);
         let (mut groups, mut first_position) = (Tracker::default(), 0);
@@ -88,7 +89,7 @@ impl Input {
         self.units.is_empty() && self.reader.position() < self.goal
     }
 
-    /// Whether the merge cannot end yet.
+    /// Whether this shard still has records that must be merged before the merge can end.
     pub(super) fn is_due(&self) -> bool {
         self.taken() < self.due.min(self.goal)
     }
@@ -115,15 +116,15 @@ impl Input {
         self.units.front().map(|next| next.time_us)
     }
 
-    /// The time of the next record within the goal.
+    /// The time of the next record, unless that record lies beyond `goal`.
     pub(super) fn next_time_us(&self) -> Option<i64> {
         let next = self.units.front()?;
         (next.first_position <= self.goal).then_some(next.time_us)
     }
 }
 
-/// Passes each `Unit`'s records to `take`, oldest first, until a shard needs a read or none is due. If `take`
-/// fails, those records stay queued.
+/// Passes each `Unit`'s records to `take`, oldest first. Stops when a shard needs another read, or when no shard has
+/// records left that must be merged. If `take` fails, the records passed to it stay queued.
 pub(super) fn take_oldest<E>(
     inputs: &mut [Input],
     mut take: impl FnMut(ShardId, &[Record]) -> Result<(), E>,

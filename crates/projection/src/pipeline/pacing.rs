@@ -15,7 +15,7 @@ pub(super) const CHUNK_EVENTS: usize = 256;
 const SLICE: Duration = Duration::from_micros(1);
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// When a batch must stop pausing. The interval's last fifth is left for catching up.
+/// The times at which a paced batch must stop pausing. The last fifth of the commit interval is left for catching up.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Deadlines {
     pub(super) projector: Instant,

@@ -136,8 +136,9 @@ async fn plan_builds<'d>(
     Ok(planned)
 }
 
-/// Whether an interrupted rebuild can continue. A Rust view restarts under another binary, whose handlers may
-/// differ. A module's view continues if a sample can reveal changes in its Rust sources.
+/// Whether an interrupted rebuild can be resumed. If the binary has changed, a Rust view starts over, because its
+/// handlers may differ. A module's view resumes if it has a sample that would reveal changes in the Rust aggregates it
+/// reads.
 async fn can_resume(
     store: &mut Store,
     build: &StoredBuild,

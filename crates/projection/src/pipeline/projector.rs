@@ -55,7 +55,8 @@ const COMPARISON_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BATCH_TIME: Duration = Duration::from_millis(50);
 const MAX_BATCH_READS: usize = 32;
 
-/// The events that are decoded and handled at once. Slow handlers get fewer, so that a batch can end in time.
+/// The number of events that are decoded and handled at once. It is reduced for slow handlers, so that a batch can end
+/// in time.
 const FIRST_CHUNK_EVENTS: usize = 16;
 const MAX_CHUNK_EVENTS: usize = 1024;
 
@@ -63,14 +64,15 @@ const MAX_CHUNK_EVENTS: usize = 1024;
 pub(crate) enum ProjectorMessage {
     /// There may be something to do.
     Wake,
-    /// Retries an aggregate's dead letter by id; `None` if it is gone.
+    /// Retries an aggregate's dead letter by id. Replies with `None` if it no longer exists.
     Retry {
         stream: StreamName,
         letter: i64,
         skip: bool,
         reply: Reply<Option<Retried>>,
     },
-    /// Deletes the rows of `streams`: the shard's remaining aggregates purged up to `through`.
+    /// Deletes the rows of `streams`. These are the aggregates in the shard that were purged up to `through` and may
+    /// still have rows.
     Erase {
         streams: Vec<StreamName>,
         through: Position,
@@ -91,7 +93,7 @@ pub(crate) enum ProjectorError {
     Store(#[from] Arc<StoreError>),
     #[error("the view's code cannot be run now: {0}")]
     Unavailable(String),
-    /// The events after a dead letter are unreadable; `handled` were applied first.
+    /// The events after a dead letter could not be read. `handled` is the number of events applied before that.
     #[error("{reason}; nothing more was changed")]
     Unreachable { reason: String, handled: u64 },
     #[error("failed to record the retry cluster-wide: {0}")]
@@ -384,7 +386,7 @@ impl ProjectorState {
         Ok(())
     }
 
-    /// Replays the retry logged at this position, if this build has its dead letter.
+    /// Replays the retry that was logged at this position, if this build has the corresponding dead letter.
     async fn repeat(
         &mut self,
         retry: Retry,
@@ -458,7 +460,7 @@ impl ProjectorState {
     ) -> Result<(), ProjectorError> {
         let build = Arc::clone(&self.set.build);
         if build.is_outdated() {
-            // The note tells the other nodes of a shared store.
+            // Store the frozen state, so that other nodes sharing the store see it.
             self.store_notes(vec![Note::Frozen]).await?;
             phalanx_base::info!(projection = build.name, %position, reason, "an outdated view is frozen");
         } else {

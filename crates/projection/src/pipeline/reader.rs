@@ -51,8 +51,8 @@ impl ShardReader {
         self.cursor.position()
     }
 
-    /// Reads about `max_bytes`, or one larger transaction. Returns nothing while a remote fetch is pending, or the
-    /// feed may still show purged aggregates. May omit records outside `types`.
+    /// Reads about `max_bytes`, or more if a single transaction is larger. Returns no records while a remote fetch is
+    /// pending, or while the feed may still contain purged aggregates. May omit records whose type is not in `types`.
     pub(super) async fn read(
         &mut self,
         feed: &dyn Feed,

@@ -28,8 +28,8 @@ const MAX_BATCH_RECORDS: usize = 512;
 /// A page ends once it reaches this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-const CANNOT_SKIP: &str = "a view of a state cannot leave an event out; the dead letter is resolved when the state \
-                           gives a valid row, after a later event or with changed code";
+const CANNOT_SKIP: &str = "a state view cannot skip an event; the dead letter is resolved once the state \
+                           produces a valid row, after a later event or a code change";
 
 /// How an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -60,7 +60,8 @@ pub(crate) struct StreamPage {
 }
 
 impl StreamPage {
-    /// Reads from sequence number `from` on, up to position `until`, wherever there is a replica of the shard.
+    /// Reads a page of the stream from any replica of its shard, starting at sequence number `from` and ending no later
+    /// than position `until`.
     pub(crate) async fn read(
         streams: &dyn Streams,
         (shard, stream): (ShardId, &StreamName),
@@ -108,7 +109,7 @@ pub(super) struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    /// `skip` omits the failed event. `set` must have no pending changes.
+    /// With `skip`, the failed event is dropped instead of retried. `set` must have no pending changes.
     pub(super) fn new(
         set: &'a mut WorkingSet,
         (stream, letter): (StreamName, StoredDeadLetter),
@@ -161,7 +162,7 @@ impl<'a> Attempt<'a> {
             if refused.is_some() || page.is_last {
                 return self.conclude(done, refused).await;
             }
-            // If the attempt ends here, the letter points at the next event.
+            // If the attempt ends here, the dead letter points at the next event.
             let mut letter = StoredDeadLetter {
                 sequence_number: page.next_sequence,
                 position: (page.records.last())

@@ -20,12 +20,13 @@ use tokio::time::Instant;
 
 use crate::state::build::Build;
 
-/// The size of one `Pass` per shard, in total.
+/// The total size of the cached pages, assuming one `Pass` per shard.
 const WINDOW_BYTES: usize = 16 << 20;
 /// A projector's longest wait for slower readers. The allowance refills while it is not waiting.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// New readers do not start at older cached pages, which may show aggregates erased since.
+/// A new reader does not start from a cached page older than this, because the page may contain aggregates that have
+/// since been erased.
 const MAX_JOIN_AGE: Duration = Duration::from_secs(2);
 
 /// A store's shared caches of log pages.
@@ -39,7 +40,7 @@ pub(crate) struct Passes {
 
 #[derive(Debug, Default)]
 struct Pass {
-    /// Without gaps, the oldest first.
+    /// Consecutive pages, oldest first.
     pages: Mutex<VecDeque<Arc<Page>>>,
     members: Mutex<Vec<Weak<Member>>>,
     /// Where the next page begins. It changes only under the lock of `pages`.
@@ -117,7 +118,7 @@ impl Pass {
         }
     }
 
-    /// Whether a page after `position` would evict one that another reader needs.
+    /// Whether caching the page after `position` would evict a page that another reader still needs.
     fn is_full_at(&self, position: u64, max_pages: usize) -> bool {
         let (pages, members) = (self.pages.lock(), self.members.lock());
         let mut members = members.iter().filter_map(Weak::upgrade);
@@ -250,7 +251,7 @@ impl PassReader {
                 }
             };
             member.position.store(cursor.position(), Ordering::Relaxed);
-            // Leave the `Pass` near the log's end: its last reader frees the pages.
+            // Stay in the `Pass` only while far behind. Its cached pages are freed when the last reader leaves.
             if self.shares(feed, cursor) {
                 self.joined.insert(shard, Arc::clone(&member));
             }

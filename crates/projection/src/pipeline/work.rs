@@ -34,7 +34,8 @@ pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
     }
 }
 
-/// The backlog above which a rebuild loads in bulk. Less is not worth staging, unless the buffer is small.
+/// The backlog above which a rebuild uses a bulk load. A smaller backlog is not worth staging. The threshold is lower
+/// if the buffer is small.
 pub(crate) fn far_behind_events(buffer_bytes: usize) -> u64 {
     match buffer_bytes {
         0 => u64::MAX,
@@ -42,7 +43,7 @@ pub(crate) fn far_behind_events(buffer_bytes: usize) -> u64 {
     }
 }
 
-/// What is stored together for one build.
+/// The changes to one build that are committed atomically.
 #[derive(Debug, Default)]
 pub(crate) struct Update {
     /// The offset move for each shard that advanced.
@@ -210,13 +211,13 @@ pub(crate) enum LoanWork {
     Offers {
         reply: oneshot::Sender<BTreeMap<SessionId, Offer>>,
     },
-    /// The build must have no loan, and no projector in the lent shards.
+    /// Lends shards to other nodes. The build must not already have a loan, or a running projector in those shards.
     Lend {
         build: Arc<Build>,
         loan: Loan,
         reply: oneshot::Sender<()>,
     },
-    /// Ends the loan, and publishes everything that its holders committed.
+    /// Ends a build's shard loan, and publishes everything that the borrowing nodes committed.
     Recall {
         build: Arc<Build>,
         reply: oneshot::Sender<()>,
@@ -337,7 +338,7 @@ impl WriterHandle {
         Ok(())
     }
 
-    /// Whether a purge record was noted since the last call.
+    /// Whether a purge record has been stored since the last call.
     pub(crate) fn take_purge_notice(&self) -> bool {
         self.purge_notice.swap(false, Ordering::AcqRel)
     }

@@ -150,7 +150,7 @@ impl WorkingSet {
         Ok((if refused.is_some() { job.next } else { count }, refused))
     }
 
-    /// Runs a job until it ends or an event fails. Returns any failure's reason.
+    /// Runs a job until it ends or an event fails. If one fails, also returns the reason.
     async fn run(&self, mut job: Job) -> Result<(Job, Option<String>), ProjectorError> {
         let is_slow = self.busy > QUICK_TIME || job.left() > QUICK_EVENTS;
         let mut turn: Option<Turn> = None;

@@ -45,15 +45,17 @@ use crate::store::sqlite::disk_quota::DiskQuota;
 
 /// The maximum number of requests received between two commits.
 const MAX_GROUP: usize = 256;
-/// The most rows in a small batch.
+/// A batch with at most this many rows counts as small.
 const SMALL_ROWS: usize = 256;
 
 /// The longest wait for batches from projectors that woke together.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
 
-/// Without waiting queries or subscribers, SQLite commits are spaced by this multiple of their duration.
+/// Unless a query or subscriber is waiting, the time between SQLite commits is this multiple of the last commit's
+/// duration.
 const TIME_PER_COMMIT_TIME: u32 = 16;
-/// Caps on commit spacing, in commit intervals and in time. Spacing is never below one interval.
+/// Upper limits on the time between commits, as a number of commit intervals and as a duration. That time is never less
+/// than one interval.
 const MAX_INTERVALS: u32 = 4;
 const MAX_SPACING: Duration = Duration::from_millis(60);
 
@@ -335,7 +337,8 @@ impl Writer {
         result.map_err(Arc::new)
     }
 
-    /// Until when the transaction of these batches may pause; `None` if that would hold up other work.
+    /// The time until which the transaction for these batches may be throttled. Returns `None` if throttling would
+    /// delay other work.
     fn paced_until(&self, batches: &[Batch]) -> Option<Instant> {
         let all = batches.iter().chain(&self.pending);
         // `None` sorts first.

@@ -27,7 +27,7 @@ use crate::state::error::ViewError;
 use crate::store::database::Connection;
 use crate::store::dead_letters;
 
-/// The most rows that are read for one principal, so that nobody holds up the others.
+/// The maximum number of rows read per principal, so that one principal cannot delay the others.
 pub const MAX_CLAIM_ROWS: u32 = 4096;
 
 /// Limits the aggregates replayed in memory per shard. Beyond it, lookups fail until the view advances.
@@ -35,7 +35,7 @@ const MAX_OVERLAY_OWNERS: u32 = 10_000;
 /// Log bytes per read when searching for changed aggregates.
 const SEARCH_BYTES: usize = 256 << 10;
 
-/// By principal; `None` for one with too many values or rows.
+/// Each principal's claim values, or `None` if the principal has too many values or rows.
 pub type ClaimValues = BTreeMap<String, Option<BTreeSet<String>>>;
 
 fn away(reason: impl ToString) -> ViewError {
@@ -48,7 +48,7 @@ fn owner_type(definition: &ProjectionDefinition) -> &'static str {
     definition.aggregate_types().next().unwrap_or_default()
 }
 
-/// Whether `live` is outdated, and `present` can compute its missing changes in memory.
+/// Whether `live` is outdated, and the changes that it lacks can be computed in memory with the current definition.
 fn takes_overlay(live: &Build, present: &ProjectionDefinition) -> bool {
     live.is_outdated()
         && live.version <= present.version
@@ -132,7 +132,8 @@ impl Views {
         overlay
             .shards
             .resize_with(live.shards.len(), ShardOverlay::default);
-        // Read offsets first: any newer dead letter then lies after them, where `search_owners` finds its event.
+        // Read the offsets before the dead letters. If a dead letter is added afterwards, its event lies beyond these
+        // offsets, where `search_owners` finds it.
         let reached = live.positions();
         let set_aside = Box::pin(self.set_aside_owners(entry, live)).await?;
         let mut offsets = Vec::new();
@@ -183,7 +184,7 @@ impl Views {
         while part.searched < head.number {
             if part.owners.len() >= MAX_OVERLAY_OWNERS as usize {
                 return Err(away(
-                    "the view is outdated, and lacks the changes of too many aggregates",
+                    "the view is outdated, and too many aggregates have changed since it was last updated",
                 ));
             }
             let records = feed.fetch_types(&mut cursor, &types, SEARCH_BYTES).await;
@@ -214,7 +215,7 @@ impl Views {
         let table = definition.tables.first().ok_or(ViewError::Unknown)?;
         let columns = source.columns(table).map_err(away)?;
         let workspace = match self.0.on_demand.fold(definition, owner, end).await {
-            // An event fails and will become a dead letter, so grant nothing.
+            // One of the events failed and will become a dead letter, so grant nothing.
             Err(ViewError::Store(_)) => return Ok(Vec::new()),
             folded => folded?,
         };
@@ -225,7 +226,7 @@ impl Views {
             .collect())
     }
 
-    /// Without an overlay, the view must have caught up.
+    /// Reads the claim's values for each principal. Without an overlay, fails unless the view has caught up.
     async fn read_claim(
         &self,
         entry: &Arc<Entry>,
@@ -234,7 +235,8 @@ impl Views {
         mut fresh: Freshness,
         overlay: Option<&Overlay>,
     ) -> Result<ClaimValues, ViewError> {
-        // A single position would count as a client's own write, which fails if it is a dead letter.
+        // Add a dummy position. A lone position would be treated as the client's own write, and the query would fail if
+        // that event were dead-lettered.
         fresh.after.push(Position {
             shard: 0,
             number: 0,
@@ -248,7 +250,7 @@ impl Views {
         let (reader, build) = (&mut session.reader, session.builds.get(&source.view)?);
         let present = entry.definition();
         let kind = owner_type(build.definition.as_ref().unwrap_or(&present));
-        // A session of PostgreSQL is in a transaction already.
+        // A PostgreSQL session is already in a transaction.
         if !self.is_shared() {
             self.run(reader.connection(), "BEGIN").await?;
         }
@@ -275,7 +277,8 @@ impl Views {
         Ok(found)
     }
 
-    /// The rows of these principals, up to one more than the limit. `kind` is the type of their aggregates.
+    /// Reads the rows of these principals, stopping at `MAX_CLAIM_ROWS + 1`. `kind` is the type of the aggregates that
+    /// own the rows.
     async fn memberships(
         &self,
         connection: Connection<'_>,

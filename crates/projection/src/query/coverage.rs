@@ -62,11 +62,11 @@ impl Views {
         }
         let events = self.lag(build, &Reached::now(build)).events;
         let cause = if *entry.paused.borrow() {
-            format!("it lacks {events} events, and its projection is paused")
+            format!("it is {events} events behind, and its projection is paused")
         } else if let Some(failure) = build.shards.iter().find_map(Progress::failure) {
-            format!("it lacks {events} events, and its projection fails: {failure}")
+            format!("it is {events} events behind, and its projection is failing: {failure}")
         } else if events > 0 {
-            format!("it lacks {events} events")
+            format!("it is {events} events behind")
         } else {
             "the node is waiting for the shards' leaders to confirm their last positions".to_owned()
         };
@@ -78,7 +78,7 @@ impl Views {
 }
 
 impl ViewError {
-    /// In place of [`Self::NoRow`], when the rows are stale.
+    /// The error to return instead of [`Self::NoRow`] when the rows are stale.
     #[doc(hidden)]
     pub fn stale(view: &str) -> Self {
         Self::Away {

@@ -41,7 +41,7 @@ pub enum ViewLocation {
     Elsewhere,
 }
 
-/// What a node tells other members of its stores. It travels as JSON: never rename a field.
+/// A node's description of its stores, sent to other members as JSON. Never rename a field.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StoreReport {
     pub views: BTreeMap<String, ViewReport>,

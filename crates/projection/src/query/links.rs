@@ -26,7 +26,7 @@ pub enum LinkGrants {
 }
 
 impl LinkGrants {
-    /// Between nodes only.
+    /// This header is used only between nodes.
     const HEADER: &str = "phalanx-links";
 
     /// Encodes the grants as a header for a forwarded query.

@@ -32,7 +32,7 @@ use crate::state::error::ViewError;
 #[serde(deny_unknown_fields)]
 pub struct LiveQuery {
     pub view: String,
-    /// For a single row.
+    /// Set if the query is for a single row.
     pub key: Option<String>,
     pub pairs: Vec<(Cow<'static, str>, Cow<'static, str>)>,
     pub rows: Option<RowFilter>,
@@ -46,7 +46,7 @@ pub struct LiveResult {
     pub body: Vec<u8>,
     pub cursor: LiveCursor,
     pub interest: Interest,
-    /// Release 0.4.0 does not send it.
+    /// Absent in messages from release 0.4.0.
     #[serde(default)]
     pub is_outdated: bool,
 }
@@ -104,7 +104,7 @@ impl Views {
             }))
     }
 
-    /// The body, its cursor, and whether its rows are outdated.
+    /// Returns the response body, its cursor, and whether the rows are outdated.
     async fn read_live(&self, query: &LiveQuery) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
         let LiveQuery { view, pairs, .. } = query;
         let (fresh, rows) = (&Freshness::default(), query.rows.as_ref());

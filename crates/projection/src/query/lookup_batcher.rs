@@ -27,7 +27,7 @@ pub(crate) type Answer = Result<LookedUp, ViewError>;
 
 #[derive(Debug)]
 pub struct LookedUp {
-    /// The members of the row's JSON object, if the reader has such a row.
+    /// The members of the row's JSON object, if the row exists and the reader may see it.
     pub members: Option<Vec<u8>>,
     pub lag: Lag,
     pub is_outdated: bool,
@@ -40,7 +40,7 @@ pub(crate) struct LookupOptions {
     /// The events that must be in the row.
     pub(super) after: Vec<Position>,
     pub(super) visible: Option<RowFilter>,
-    /// Whether to give the offsets of the row's snapshot, which costs its batch a transaction.
+    /// Whether to return the offsets of the row's snapshot. If so, the whole batch has to run in a transaction.
     pub(super) wants_offsets: bool,
 }
 
@@ -66,7 +66,7 @@ struct Queue {
     is_served: bool,
 }
 
-/// The statements for the build that answered last.
+/// The cached SQL statements of the build that served the last lookup.
 pub(crate) type Known = Option<(BuildId, TableSql)>;
 
 impl LookupBatcher {
@@ -97,7 +97,7 @@ impl LookupBatcher {
         answer.await.unwrap_or_else(lost)
     }
 
-    /// Takes the next batch. An empty one marks the queue as unserved.
+    /// Takes the next batch. If it is empty, records that no task is draining the queue any more.
     fn next(&self) -> Vec<PendingLookup> {
         let mut queue = self.queue.lock();
         // Cancelled lookups would delay the others until those give up too.

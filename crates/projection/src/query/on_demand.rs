@@ -1,4 +1,4 @@
-//! Views that store no rows: a row is made of its aggregate's events when it is read.
+//! Views that store no rows. Each row is computed from its aggregate's events when it is read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::state::reader_activity::CATCH_UP_TIMEOUT;
 #[derive(Debug)]
 pub(crate) struct OnDemand {
     views: RwLock<BTreeMap<&'static str, Arc<ProjectionDefinition>>>,
-    /// Differs between nodes, and after each deployment.
+    /// A value that is unique to this node and changes with each deployment.
     epoch: AtomicU64,
     /// The minimum position to read to in each shard, since local replicas may lag. `None` until known.
     ends: watch::Sender<Option<Vec<u64>>>,
@@ -62,7 +62,7 @@ impl OnDemand {
         self.ends.send_replace(ends.map(<[u64]>::to_vec));
     }
 
-    /// Follows the positions given to [`Self::require`].
+    /// Subscribes to the positions passed to [`Self::require`].
     pub(crate) fn ends(&self) -> watch::Receiver<Option<Vec<u64>>> {
         self.ends.subscribe()
     }
@@ -135,7 +135,7 @@ impl OnDemand {
                 return Ok((
                     job,
                     Some(format!(
-                        "the view fails at event {event} of this aggregate: {reason}"
+                        "the view failed at event {event} of this aggregate: {reason}"
                     )),
                 ));
             }

@@ -27,7 +27,7 @@ pub(super) const MAX_PAGE_BYTES: usize = 4 << 20;
 /// The cap on a page's `total`.
 pub const MAX_TOTAL: u32 = 100_000;
 
-/// Rows whose linked rows are in memory at a time.
+/// Linked rows are loaded for this many rows of a page at a time.
 const LINK_BATCH_ROWS: usize = 32;
 
 /// What a reader may see. The default is everything.
@@ -49,7 +49,7 @@ pub struct CountedPage {
 }
 
 impl CountedPage {
-    /// The body of an answer.
+    /// Serializes the page as a response body.
     pub fn to_json(&self) -> Vec<u8> {
         let lag = self.page.lag.to_json(self.dead_letters, self.is_outdated);
         let mut tail = json!({"next_cursor": self.page.next_cursor, "lag": lag});
@@ -105,7 +105,7 @@ impl Views {
             links.push(LinkedRows::new(self, builds, table, link, grants)?);
         }
 
-        // A session of PostgreSQL is in a transaction already.
+        // A PostgreSQL session is already in a transaction.
         let wants_total = selection.options.wants_total();
         let needs_transaction = !self.is_shared()
             && (wants_cursor || wants_total || !links.is_empty() || selection.needs_spellings());
@@ -214,7 +214,7 @@ impl Views {
         take: &mut (dyn FnMut(Vec<Value>) -> bool + Send),
     ) -> Result<(), ViewError> {
         let (table, dialect) = (view_table(build)?, self.dialect());
-        // One more row says whether there is a next page.
+        // Read one extra row to find out whether there is a next page.
         let limit = Value::from(selection.limit + 1);
         let offset = selection.offset().map(Value::from);
         let (mut text, mut bound) = selection.statement(table, dialect, build.id);
@@ -326,7 +326,7 @@ struct PageWriter<'a> {
     layout: Layout<'a>,
     json: Vec<u8>,
     count: u32,
-    /// The last row short enough for a cursor, and the length of `json` after it.
+    /// The last row whose sort values fit in a cursor, and the length of `json` after that row.
     last: Option<(Vec<Value>, usize)>,
     /// Whether a row was left for the next page.
     is_cut: bool,

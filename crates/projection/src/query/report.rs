@@ -43,7 +43,7 @@ pub enum ReportKind {
 }
 
 impl ReportKind {
-    /// `None` for a page.
+    /// Returns `None` if the query asks for an ordinary page.
     pub fn of(pairs: &Pairs<'_>) -> Option<Self> {
         pairs.iter().find_map(|(name, _)| match &**name {
             name if GROUP.contains(&name) => Some(Self::Groups),
@@ -143,7 +143,7 @@ impl Items {
 }
 
 impl Views {
-    /// The body of the answer to a grouping or a walk. Dropping the future stops the query.
+    /// Runs a grouping or a graph walk, and returns the response body. Dropping the future stops the query.
     #[doc(hidden)]
     pub async fn report(
         &self,
@@ -155,7 +155,7 @@ impl Views {
         Ok(self.read_report(view, pairs, fresh, rows).await?.0)
     }
 
-    /// The body, its cursor, and whether its rows are outdated.
+    /// Returns the response body, its cursor, and whether the rows are outdated.
     pub(super) async fn read_report(
         &self,
         view: &str,
@@ -195,7 +195,7 @@ impl Views {
         let table = view_table(build)?;
         selection.visible = rows.map(|filter| filter.predicate(table));
 
-        // A session of PostgreSQL is in a transaction already, and does not sort large results in memory.
+        // A PostgreSQL session is already in a transaction, and does not sort large results in memory.
         if !self.is_shared() {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }

@@ -14,16 +14,16 @@ use crate::state::build::{BuildId, stored_as};
 use crate::state::changes::{Noted, Visibility};
 use crate::store::sql::placeholders;
 
-/// The rows that match any of these. It travels between nodes as JSON.
+/// Accepts the rows that match any of these column filters. Sent between nodes as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowFilter(pub Vec<ColumnFilter>);
 
-/// The rows whose column has one of the values, or is a text with one of the prefixes.
+/// Matches the rows in which `column` equals one of `values` or starts with one of `prefixes`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ColumnFilter {
     pub column: String,
-    /// Written as in a query.
+    /// The values, in the same text form as in a query string.
     pub values: Vec<String>,
     pub prefixes: Vec<String>,
     /// The column is a list, of which one item must match. Release 0.3.0 refuses a filter with this field.
@@ -46,7 +46,8 @@ struct Condition {
 }
 
 impl RowFilter {
-    /// A column that the table lacks or hides matches no row, nor does a value of another type.
+    /// Resolves the filter against `table`. A missing or hidden column matches no row, and neither does a value of the
+    /// wrong type.
     pub(crate) fn predicate(&self, table: &Table) -> Predicate {
         let conditions = self.0.iter().filter_map(|filter| filter.condition(table));
         Predicate(conditions.collect())
@@ -99,7 +100,7 @@ impl Condition {
 }
 
 impl Predicate {
-    /// As an SQL expression. Its values are appended to `bound`.
+    /// Renders the predicate as an SQL expression, and appends its parameters to `bound`.
     pub(crate) fn sql<'a>(
         &'a self,
         table: &Table,
@@ -190,7 +191,7 @@ pub(super) fn any_of(terms: &[String]) -> String {
     }
 }
 
-/// The least text above all that have this prefix; `None` if there is none.
+/// The smallest string that sorts after every string with this prefix, if there is one.
 pub(super) fn upper_bound(prefix: &str) -> Option<String> {
     let mut text = prefix.to_owned();
     while let Some(last) = text.pop() {

@@ -28,16 +28,16 @@ use crate::store::sql::placeholders;
 
 /// The default page size.
 pub(super) const DEFAULT_LIMIT: u32 = 50;
-/// Rows of a page, at most.
+/// The maximum number of rows in a page.
 pub const MAX_LIMIT: u32 = 1000;
-/// Bytes of a cursor, at most: it has to fit into the first line of a request, with the rest of the query.
+/// The maximum length of a cursor. It has to fit in the HTTP request line along with the rest of the query.
 const MAX_CURSOR_BYTES: usize = 4096;
-/// Values of one `[in]` or `[any]` filter, at most.
+/// The maximum number of values in one `[in]` or `[any]` filter.
 pub const MAX_IN_VALUES: usize = 100;
 /// The maximum number of filters prefixed like `and1.`.
 const MAX_PREFIXED: usize = 32;
-/// Marks a filter that stands for the reader's permission, which may change between pages. Cursors do not depend on it.
-/// Like any filter it only narrows, so a client gains nothing by sending it.
+/// Marks a filter that expresses the reader's permissions. These may change between pages, so cursors do not depend on
+/// it. Like any filter it can only narrow the result, so a client gains nothing by sending it.
 pub const GRANTED_PREFIX: &str = "granted.";
 
 /// How a column is compared with one value.
@@ -145,7 +145,9 @@ impl Selection {
         for (parameter, value) in pairs {
             let name = without_prefix(parameter);
             if name != parameter && prefixed.insert(parameter) && prefixed.len() > MAX_PREFIXED {
-                let reason = format!("a query takes at most {MAX_PREFIXED} filters with a prefix");
+                let reason = format!(
+                    "a query takes at most {MAX_PREFIXED} filters with a prefix such as `and1.`"
+                );
                 return Err(refused(parameter, reason));
             }
             // Some generated clients send an array by repeating its parameter.
@@ -194,7 +196,7 @@ impl Selection {
             let after = after.ok_or_else(|| {
                 refused(
                     "cursor",
-                    "the cursor was not made by this query of this view",
+                    "the cursor does not belong to this query; use it with the same view, filters and sort order",
                 )
             })?;
             selection.after = Some(after);
@@ -225,7 +227,7 @@ impl Selection {
             .chain(listed)
     }
 
-    /// What a cursor must have in common with the query that it continues.
+    /// A hash of the query, which a cursor must match in order to continue it.
     fn fingerprint(&self, table: &Table, version: u32) -> u32 {
         let mut text = format!(
             "{} {version} {:?} {:?}",
@@ -292,7 +294,7 @@ impl Selection {
         surely || !cannot && self.cursor_after(row).len() <= MAX_CURSOR_BYTES
     }
 
-    /// The error for a page in which no row fits a cursor.
+    /// The error for a page in which every row's sort values are too long for a cursor.
     pub(crate) fn endless(&self) -> ViewError {
         let most = MAX_CURSOR_BYTES / 2;
         refused(
@@ -309,7 +311,7 @@ impl Selection {
         self.options.offset.filter(|_| self.after.is_none())
     }
 
-    /// `FROM` and `WHERE` for the rows of all pages, and the values that it binds.
+    /// Returns the `FROM` and `WHERE` clauses that select all matching rows, and their parameters.
     pub(super) fn matching(&self, table: &Table, build: BuildId) -> (String, Vec<&Value>) {
         let (mut conditions, mut bound) = (Vec::new(), Vec::new());
         for filter in &self.filters {
@@ -341,7 +343,7 @@ impl Selection {
         (format!("FROM {from} WHERE {conditions}"), bound)
     }
 
-    /// The statement that counts the rows of all pages, and the values that it binds before the limit.
+    /// Returns the SQL that counts all matching rows, and its parameters. The caller binds the limit last.
     pub(super) fn count_statement(&self, table: &Table, build: BuildId) -> (String, Vec<&Value>) {
         let (matching, bound) = self.matching(table, build);
         let text = format!("SELECT count(*) FROM (SELECT 1 {matching} LIMIT ? + 0) AS counted");

@@ -17,7 +17,8 @@ use crate::state::error::ViewError;
 use crate::store::dead_letters;
 
 impl Views {
-    /// Whether the rows lack an event that the view has reached, or an earlier one of its transaction.
+    /// Whether a dead letter has kept the event at `position`, or an earlier event of the same transaction, out of the
+    /// rows.
     pub(super) async fn is_set_aside(
         &self,
         entry: &Entry,

@@ -19,7 +19,7 @@ use crate::store::fields::Fields;
 /// How long a query waits for a shard's first rows to be checked against this node's log.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection for statements that may run for long, and the builds that they may read.
+/// A connection for long-running statements, and the builds that they may read.
 #[derive(Debug)]
 pub(super) struct Session<'a> {
     pub(super) reader: Interruptible,
@@ -118,8 +118,8 @@ impl Views {
         })
     }
 
-    /// The offsets of a further build in the snapshot of a shared database. They must cover what this node had seen
-    /// before the snapshot began.
+    /// Reads an additional build's offsets from the PostgreSQL snapshot. Fails if they are behind `seen`, the offsets
+    /// that this node knew before the snapshot began.
     async fn offsets(
         &self,
         reader: &mut Reader,
@@ -144,7 +144,8 @@ impl Views {
         reached: &Reached,
     ) -> Result<Offsets, ViewError> {
         let mut offsets = Offsets(reached.clone().into_offsets());
-        // Take the maximum: SQLite may have advanced since, but its stored offsets may omit ignored events.
+        // Use the higher of the two offsets. SQLite may have advanced since `reached` was read, but its stored offsets
+        // may not yet cover events that the view ignores.
         if !self.is_shared() {
             let stored = Box::pin(self.stored_offsets(connection, build)).await?;
             offsets.advance_to(&Offsets(stored));
@@ -203,8 +204,8 @@ impl Views {
         Ok(())
     }
 
-    /// Another cluster may have filled a database that was empty when this node last looked. The node publishes
-    /// a shard's position only after comparing the histories.
+    /// Waits until this node publishes `first`, which it does only after checking the rows against its own log. Another
+    /// cluster may have filled the database since this node last saw it empty.
     async fn await_confirmation(&self, entry: &Entry, first: Position) -> Result<(), ViewError> {
         let _hurry = self.0.writer.hurry();
         let waited = tokio::time::timeout(CONFIRM_TIMEOUT, entry.wait(first)).await;

@@ -89,7 +89,7 @@ impl Views {
             let known: Vec<&str> = entries.iter().map(|it| it.name).collect();
             let known = known.join(", ");
             return Err(refused(format!(
-                "the statement names none of the views: {known}"
+                "the statement names none of the views; the available views are: {known}"
             )));
         }
         Ok(named)
@@ -106,8 +106,9 @@ impl Views {
         sources.map(define).collect::<Vec<String>>().join(", ")
     }
 
-    /// The name and the `SELECT` of each table of a build that is among these words: the view, `VIEW_TABLE` for its
-    /// private tables, and `VIEW_COLUMN` for the items of a list. Another view's own name has precedence.
+    /// Returns the name and `SELECT` of each of the build's tables that `words` mentions. The possible names are the
+    /// view's own, `VIEW_TABLE` for a private table, and `VIEW_COLUMN` for a list column's items. If another view has
+    /// the same name, that view takes precedence.
     fn sql_tables(&self, build: &Build, words: &BTreeSet<String>) -> Vec<(String, String)> {
         let Some((view, others)) = build.tables.split_first() else {
             return Vec::new();

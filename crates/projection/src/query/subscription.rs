@@ -41,7 +41,7 @@ pub enum Reset {
     Begin,
     /// The changes since its cursor are no longer retained.
     TooOld,
-    /// The rows were built again.
+    /// The view was rebuilt.
     Rebuilt,
     /// The subscriber did not keep up, or rows were changed out of order.
     Lost,
@@ -276,7 +276,7 @@ impl ChangeSubscription {
 
     /// Waits, without polling, until there may be another notification.
     pub async fn wait(&mut self) {
-        // Senders live as long as the build and its entry; a build that is gone was swapped.
+        // The senders live as long as the build and its entry. If the build has been dropped, it was swapped out first.
         tokio::select! {
             Ok(()) = self.of.news.changed() => {}
             Ok(()) = self.swaps.changed() => {}

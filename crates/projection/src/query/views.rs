@@ -92,21 +92,21 @@ pub(crate) struct Shared {
     pub(crate) supervisor: ractor::ActorRef<crate::pipeline::supervisor::SupervisorMessage>,
 }
 
-/// What must be in the rows of an answer, and how long to wait for it.
+/// The log positions that a response must reflect, and how long to wait for them.
 #[derive(Debug, Clone, Default)]
 pub struct Freshness {
     /// The positions that the rows must include, at most one per shard.
     pub after: Vec<Position>,
-    /// How long the view may take to get there.
+    /// How long to wait for the view to reach `after`.
     pub wait: Duration,
 }
 
 /// A query's deadlines.
 #[derive(Debug)]
 pub(super) struct Deadlines {
-    /// For the requested positions.
+    /// The deadline for reaching the requested positions.
     until: Instant,
-    /// For any events deferred while views had no readers.
+    /// The deadline for applying events that were deferred while views had no readers.
     catch_up_until: Option<Instant>,
 }
 
@@ -145,7 +145,7 @@ impl Views {
         Ok(counted.page)
     }
 
-    /// The row of a key.
+    /// Looks up a row by its key.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -165,7 +165,7 @@ impl Views {
         }
     }
 
-    /// [`Self::row`], but a missing row is no error, even if the view is stale.
+    /// Like [`Self::row`], but a missing row is not an error, even if the view is stale.
     #[doc(hidden)]
     pub async fn look_up(
         &self,
@@ -349,7 +349,7 @@ impl Views {
                 }
                 sqlx::Error::PoolTimedOut => self.away(),
                 error => {
-                    phalanx_base::debug!(%error, "a query of a view failed");
+                    phalanx_base::debug!(%error, "a view query failed");
                     ViewError::Away {
                         reason: error.to_string(),
                     }
@@ -368,7 +368,7 @@ impl Views {
                 self.damage(&StoreError::Sql(error))
             }
             error => {
-                phalanx_base::error!(%error, "a query of a view failed");
+                phalanx_base::error!(%error, "a view query failed");
                 ViewError::Store(error.to_string())
             }
         }
@@ -415,7 +415,7 @@ impl Views {
         lag
     }
 
-    /// The lag of an answer that is folded from the log.
+    /// The lag of a response that is computed directly from the log.
     pub(super) fn lag_of_log(&self) -> Lag {
         let behind = self.0.feed.isolated_for().max(self.source_lag());
         Lag {
@@ -444,7 +444,7 @@ impl Views {
         Deadlines {
             until,
             catch_up_until: catch_up.map(|at| {
-                // A query without a wait still gets the catch-up time.
+                // Even a query with a wait of zero is given time for the view to apply deferred events.
                 if fresh.wait.is_zero() {
                     at
                 } else {
@@ -474,7 +474,7 @@ impl Views {
         self.await_coverage(entry.name, deadlines.until).await;
     }
 
-    /// Waits until the view has reached every position, which costs nothing while it waits.
+    /// Waits, without polling, until the view has reached every position.
     pub(super) async fn reach(
         &self,
         entry: &Entry,
@@ -541,7 +541,7 @@ impl Views {
     }
 }
 
-/// The table that is the view.
+/// The build's first table, which holds the view's rows.
 pub(crate) fn view_table(build: &Build) -> Result<&Table, ViewError> {
     build.tables.first().ok_or(ViewError::Unknown)
 }

@@ -51,7 +51,7 @@ pub(crate) struct Build {
     /// Whether the view's present definition has another version, or other columns.
     is_former: bool,
     pub(crate) shards: Vec<Progress>,
-    /// Which rows have changed lately.
+    /// The recently changed rows.
     pub(crate) changes: Arc<Changes>,
     /// Events handled since the process began.
     pub(crate) handled: AtomicU64,
@@ -60,7 +60,7 @@ pub(crate) struct Build {
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
     pub(crate) sharing: Sharing,
-    /// The committed notes, loaded with the offsets before a projector starts.
+    /// The committed metadata, loaded with the offsets before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
     /// Claims computed in memory while this build is outdated.
@@ -84,9 +84,9 @@ pub(crate) struct Build {
 /// Events that a view lacks because the binary was too old to read them.
 #[derive(Debug, Default)]
 pub(crate) struct TooNew {
-    /// The number of dead letters for such events.
+    /// The number of dead letters whose events were too new to read.
     pub(crate) letters: AtomicU64,
-    /// Whether this process has retried those dead letters.
+    /// Whether this process has retried the dead letters counted in `letters`.
     pub(crate) is_retried: AtomicBool,
     /// The event before which a time-ordered build has stopped.
     pub(crate) stop: Mutex<Option<Position>>,
@@ -114,8 +114,8 @@ impl Build {
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
-    /// Loads a stored build, with `definition` or a former version of it, whichever made its rows. `attempts` counts
-    /// the dead-letter retries that changed them.
+    /// Loads a stored build, and pairs it with the definition that wrote its rows: `definition` or an earlier version.
+    /// `attempts` is the number of dead-letter retries that have changed the rows.
     pub(crate) fn stored(
         mut stored: StoredBuild,
         definition: &Arc<ProjectionDefinition>,
@@ -221,12 +221,13 @@ impl Build {
         self.beside.load(Ordering::Relaxed)
     }
 
-    /// Whether the build serves queries only after catching up in every shard.
+    /// Whether this is a rebuild, which serves queries only after it has caught up in every shard.
     pub(crate) fn is_rebuild(&self) -> bool {
         self.rebuild.load(Ordering::Relaxed)
     }
 
-    /// Whether a bulk load is allowed: only this node writes the build, and no swap awaits a position.
+    /// Whether a bulk load is allowed. It must be a rebuild that only this node writes, and no swap may be waiting for
+    /// it to reach a position.
     pub(crate) fn may_buffer(&self) -> bool {
         self.is_rebuild()
             && self.paused_limits().is_none()
@@ -266,7 +267,7 @@ impl Build {
         self.shards.get(usize::try_from(shard).ok()?)
     }
 
-    /// Waits until the rows show all that was committed at some moment of this call.
+    /// Reads each shard's commit position, and waits until the rows have reached it.
     pub(crate) async fn catch_up(&self, feed: &dyn Feed) {
         // Wait until peers have reported the commit position of each shard without a local replica.
         while !feed.unreadable_shards().is_empty() {
@@ -390,7 +391,7 @@ impl Progress {
         self.buffered.load(Ordering::Relaxed) > self.reached()
     }
 
-    /// Notes that everything up to `position` is in the rows, and wakes the waiters.
+    /// Records that everything up to `position` is in the rows, and wakes the waiters.
     pub(crate) fn advance(&self, position: u64) {
         self.reached.send_if_modified(|reached| {
             let grows = position > *reached;
@@ -399,7 +400,7 @@ impl Progress {
         });
     }
 
-    /// Waits until `position` is in the rows. Costs nothing while it waits.
+    /// Waits, without polling, until the rows reflect `position`.
     pub(crate) async fn wait(&self, position: u64) {
         let _waiting = Waiting::new(&self.waiting);
         let mut reached = self.reached.subscribe();

@@ -30,8 +30,8 @@ const MAX_ROWS: usize = 8192;
 /// The limit on text bytes in the window's keys and tracked values.
 const MAX_KEY_BYTES: usize = 1 << 20;
 
-/// Eras reserved per dead-letter retry. One is used whenever an offset moves unexpectedly. That needs no storing:
-/// after a restart, a cursor from before the move is too old anyway.
+/// The number of eras reserved per dead-letter retry. The era advances by one whenever an offset moves unexpectedly.
+/// Such increments need not be stored, because after a restart a cursor from before the move is too old anyway.
 const ERAS: u64 = 1 << 20;
 
 /// The last change of a row in a transaction.
@@ -183,7 +183,7 @@ impl Changes {
         }
     }
 
-    /// Notes the values of these columns with every change from now on.
+    /// Records the values of these columns with every change from now on.
     pub(crate) fn track(&self, columns: &[usize]) {
         let mut tracked = self.tracked.lock();
         for column in columns {
@@ -202,8 +202,7 @@ impl Changes {
         !self.tracked.lock().is_empty()
     }
 
-    /// Notes a committed transaction: the rows of the view that it has changed, and the offsets that it
-    /// moved.
+    /// Records a committed transaction's row changes and offset moves.
     pub(crate) fn note<'a>(
         &self,
         build: BuildId,
@@ -221,7 +220,7 @@ impl Changes {
             .collect()
     }
 
-    /// Like [`Self::note`], for entries from `describe`, possibly on another node.
+    /// Like [`Self::note`], but takes the output of `describe`, which may have run on another node.
     pub(crate) fn append(&self, build: BuildId, mut noted: Vec<Noted>, moves: &[OffsetMove]) {
         noted.sort_by_key(|noted| (noted.position.shard, noted.position.number));
         let mut window = self.window.lock();
@@ -241,7 +240,7 @@ impl Changes {
             window.advance(moved.shard, moved.from, moved.to);
         }
         window.start_over();
-        // Cursors must stay valid over a restart.
+        // Restore the era, so that cursors stay valid across a restart.
         window.era = era;
     }
 
@@ -309,8 +308,8 @@ impl Changes {
         })
     }
 
-    /// [`Self::read`] for a subscriber who sees only some rows. An event whose rows are all hidden is listed without
-    /// any. Also `None` at a change of [unknown](Visibility::Unknown) visibility.
+    /// Like [`Self::read`], for a subscriber who sees only some rows. If all of an event's rows are hidden, the event
+    /// is listed with no rows. Also returns `None` if a change's visibility is [unknown](Visibility::Unknown).
     pub(crate) fn read_as(
         &self,
         cursor: &mut ChangeCursor,
@@ -435,7 +434,7 @@ fn text_bytes(value: &Value) -> usize {
 }
 
 impl ChangeCursor {
-    /// Notes that everything of a shard up to this event was seen.
+    /// Advances the cursor to `position` in that position's shard.
     pub(crate) fn see(&mut self, position: Position) {
         let slot = usize::try_from(position.shard).ok();
         if let Some(seen) = slot.and_then(|slot| self.seen.get_mut(slot)) {

@@ -27,7 +27,7 @@ pub(crate) struct Rebuild {
     pub(crate) task: Option<AbortHandle>,
 }
 
-/// Why a view answers nothing for now.
+/// Why a view temporarily serves no queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Withheld {
     /// The SQLite file is being checked for corruption.
@@ -41,7 +41,7 @@ impl Withheld {
     pub(crate) fn reason(self) -> &'static str {
         match self {
             Self::Checked => "the read models are being checked for damage",
-            Self::Rebuilt => "the read models were damaged and are being built again",
+            Self::Rebuilt => "the read models were damaged and are being rebuilt",
         }
     }
 }
@@ -103,11 +103,12 @@ pub(crate) struct Entry {
     pub(crate) list_slot: Semaphore,
     live: watch::Sender<Arc<Build>>,
     withheld: watch::Sender<Option<Withheld>>,
-    /// The live build's coverage. That build changes only under this lock. `None` unless coverage is tracked.
+    /// The live build's coverage, or `None` if coverage is not tracked. `live` is replaced only while this channel's
+    /// lock is held.
     coverage: watch::Sender<Option<Coverage>>,
     pub(crate) rebuild: Mutex<Option<Rebuild>>,
     pub(crate) paused: watch::Sender<bool>,
-    /// Events per second lately, as the bits of a float.
+    /// The recent rate in events per second, stored as the bits of a float.
     pub(crate) rate: AtomicU64,
     /// Pending lookups by key.
     pub(crate) rows: LookupBatcher,
@@ -199,7 +200,7 @@ impl Entry {
         });
     }
 
-    /// Notes that a build has caught up, unless another one is live by now.
+    /// Marks the view as caught up, unless `build` is no longer its live build.
     pub(crate) fn mark_whole(&self, build: &Arc<Build>) -> bool {
         self.coverage.send_if_modified(|coverage| {
             !build.is_unknown()
@@ -272,8 +273,8 @@ impl Entry {
         });
     }
 
-    /// [`Self::show`] for a deployment. An unchanged build id keeps its coverage, even if `live` has lower offsets
-    /// because loading the former code took time.
+    /// Like [`Self::show`], but for a deployment. If the build id is unchanged, the coverage is kept. This holds even
+    /// if `live` has lower offsets, which happens when loading the former code takes time.
     pub(crate) fn show_redefined(&self, live: Arc<Build>) {
         if live.id != self.live().id {
             return self.show(live);

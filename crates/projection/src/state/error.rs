@@ -32,7 +32,7 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// A database error.
-    #[error("the store of read models: {0}")]
+    #[error("the read-model store failed: {0}")]
     Sql(#[from] sqlx::Error),
     /// A read of the journal failed.
     #[error(transparent)]
@@ -46,7 +46,7 @@ pub enum StoreError {
         expected: u64,
     },
     /// A handler still requests rows that were just loaded.
-    #[error("rows are still missing after they were read: {rows}")]
+    #[error("a handler still requests rows that were just loaded: {rows}")]
     Unread {
         /// Tables and keys.
         rows: String,
@@ -68,7 +68,7 @@ pub enum StoreError {
         what: String,
     },
     /// The database cannot be used now, or not by this node.
-    #[error("the database of read models cannot be used now: {0}")]
+    #[error("the read-model database cannot be used now: {0}")]
     Away(String),
     /// The database holds another cluster's or history's read models.
     #[error("the read models in the database belong to another cluster: {0}")]
@@ -99,7 +99,7 @@ pub enum ViewError {
     /// There is no such view.
     #[error("this node has no such view; /v1/projections lists them")]
     Unknown,
-    /// The query is wrong.
+    /// The query is invalid.
     #[error("{reason}")]
     Query {
         /// Which parameter.
@@ -115,7 +115,7 @@ pub enum ViewError {
         /// How far the view is behind.
         lag: Lag,
     },
-    /// The view does not show an eventbecause of a dead letter.
+    /// A dead letter keeps the requested event out of the view.
     #[error(
         "the view does not show the event at {position}: it, or an earlier event of its \
          aggregate or transaction, was set aside as a dead letter. \
@@ -129,7 +129,7 @@ pub enum ViewError {
         /// How far the view is behind otherwise.
         lag: Lag,
     },
-    /// There is no row of this key.
+    /// There is no row with this key.
     #[error("the view has no row with this key")]
     NoRow {
         /// How far the view is behind.
@@ -171,7 +171,7 @@ pub enum OperationError {
     #[error("the projection has no dead letter with this number")]
     NoLetter,
     /// A rebuild is already running.
-    #[error("the projection is being rebuilt already")]
+    #[error("the projection is already being rebuilt")]
     Rebuilding,
     /// The database of read models is unavailable.
     #[error("the operation is not possible now: {reason}")]

@@ -14,8 +14,8 @@ use super::build::Build;
 pub struct Lag {
     /// Committed events that are not in the rows yet, as far as this node has heard of them.
     pub events: u64,
-    /// The age of the oldest unapplied event. At least the duration of this node's isolation and, in responses, a
-    /// standby cluster's lag behind its source.
+    /// The age of the oldest unapplied event. It is never less than the time for which this node has been isolated. In
+    /// a standby cluster's responses, it is also never less than the cluster's lag behind its source.
     pub seconds: f64,
 }
 

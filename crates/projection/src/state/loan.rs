@@ -19,7 +19,8 @@ use super::purges::Purges;
 use super::sample::{Pick, Slot};
 use super::stored::OffsetMove;
 
-/// A random name of a node's write session. A loan ends with that session, whose last commit may be in doubt.
+/// A random id for a node's write session. A loan ends when the session does, because the outcome of the session's last
+/// commit may be unknown.
 pub(crate) type SessionId = i64;
 
 /// Identifies a view's code: equal values produce equal rows.

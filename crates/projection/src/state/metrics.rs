@@ -120,7 +120,7 @@ pub fn show_store(store: &str, part: StoreRole) {
         counter!(CHECKS_TOTAL, "result" => result).increment(0);
     }
     let up = !matches!(part, StoreRole::Away | StoreRole::Starting);
-    // The series of the default store were released without a label.
+    // The default store's series have no label, for compatibility with earlier releases.
     let labels = Vec::from_iter((store != DEFAULT_STORE).then(|| ("store", store.to_owned())));
     gauge!(STORE_UP, &labels).set(f64::from(u8::from(up)));
     gauge!(STORE_WRITING, &labels).set(f64::from(u8::from(part == StoreRole::Writing)));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::purges::Positions;
 use super::sample::Sample;
 
-/// Stored as JSON: never rename a field. Releases up to 0.3.0 stored no notes.
+/// A build's metadata. It is stored as JSON, so never rename a field. Release 0.3.0 and earlier did not store it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BuildNotes {
@@ -27,19 +27,19 @@ pub(crate) struct BuildNotes {
     /// Shards were merged by time on a standby cluster, possibly before older events arrived.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_merged_on_standby: bool,
-    /// A replay would give other rows.
+    /// Replaying the log would produce different rows.
     pub(crate) needs_rebuild: bool,
-    /// The code that made its rows is gone, or has met an event that it cannot read.
+    /// The code that wrote the build's rows is no longer available, or has reached an event that it cannot read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_frozen: bool,
-    /// For a scoped view: the rows of aggregates purged up to here are deleted.
+    /// For a scoped view, the positions up to which the rows of purged aggregates have been deleted.
     pub(crate) erased: Positions,
     /// Identifies the view code at the build's creation.
     pub(crate) first_code: Option<u64>,
     /// The time zone database version at the build's creation, such as `2026a`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) zones: Option<String>,
-    /// Counts [`Note::Forget`].
+    /// The number of [`Note::Forget`] changes applied so far.
     pub(crate) erasures: u64,
     /// Stored under a key of its own, which non-writer nodes do not poll.
     #[serde(skip)]
@@ -72,7 +72,7 @@ impl RuntimeVersion {
     }
 }
 
-/// A change to the notes. Stored in reports.
+/// A change to `BuildNotes`. It is also serialized as part of a loan holder's `Report`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Note {
     Code(u64),

@@ -85,7 +85,7 @@ impl Purges {
         found
     }
 
-    /// The same purges, all of them done.
+    /// Returns a copy in which every purge is marked as done.
     pub(crate) fn completed(&self) -> Self {
         Self {
             done: self.noted.clone(),

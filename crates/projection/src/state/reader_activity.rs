@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// Views count as unread after this long without a query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the first query may wait for deferred events. Far more than one second's events need.
+/// How long the first query may wait for deferred events. Applying one second's worth of events takes far less.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Tracks recent queries and open change subscriptions. Cheap to clone.
@@ -76,7 +76,7 @@ impl ReaderActivity {
         }
     }
 
-    /// Notes that a live query asks for changes.
+    /// Records that a live query has polled for changes.
     pub(crate) fn poll(&self) {
         self.record_read();
         let last_read_ms = self.0.last_read_ms.load(Ordering::Relaxed);

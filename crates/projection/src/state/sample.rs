@@ -24,7 +24,7 @@ pub(crate) type Digests = [u64; 3];
 /// Stored as JSON, nested types included: never rename a field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// The binary that computed the sample. `code` identifies its view code.
+    /// Identifies the binary that computed the sample. `code` identifies the view code that it ran.
     pub(crate) program: u64,
     pub(crate) code: Option<u64>,
     /// The view's source aggregate types that are written in Rust.

@@ -75,7 +75,7 @@ impl StoreStatusCell {
         });
     }
 
-    /// Notes that this node does not write any more, and why, if that is known.
+    /// Records that this node is no longer the writer, with the reason if it is known.
     pub(crate) fn lost(&self, reason: Option<String>) {
         self.change(|stand| {
             if stand.state == StoreRole::Writing {

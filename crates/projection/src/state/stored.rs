@@ -50,8 +50,8 @@ pub(crate) struct StoredBuild {
 }
 
 impl StoredBuild {
-    /// Whether `definition` has this build's version and compatible tables. It may have become scoped
-    /// since.
+    /// Whether `definition` has this build's version and compatible tables. The view may have become scoped since the
+    /// build was created.
     pub(crate) fn is_filled_by(&self, definition: &ProjectionDefinition) -> bool {
         let lacks_only_scope = || {
             let unscoped: Vec<_> = definition.tables.iter().map(Table::without_scope).collect();
@@ -78,7 +78,7 @@ pub(crate) struct OffsetMove {
 pub(crate) struct RecordMark {
     /// The position of its first event.
     pub(crate) position: u64,
-    /// When it was decided.
+    /// The record's timestamp.
     pub(crate) time_us: i64,
 }
 

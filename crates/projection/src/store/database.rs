@@ -209,7 +209,7 @@ impl Reader {
         }
     }
 
-    /// Prepares for a statement that may run for long.
+    /// Makes the reader interruptible, for a statement that may take a long time.
     pub(crate) async fn interruptible(mut self) -> Result<Interruptible, sqlx::Error> {
         if let Self::Sqlite(connection, checkout) = &mut self
             && checkout.abandoned.is_none()
@@ -302,7 +302,7 @@ impl Connection<'_> {
         }
     }
 
-    /// All rows that a statement gives, read as these types.
+    /// Runs a statement and returns all its rows, decoded as the given types.
     pub(crate) async fn rows<'v>(
         &mut self,
         text: impl Into<Arc<str>>,

@@ -48,7 +48,7 @@ const TYPES: [ColumnType; 10] = [
     ColumnType::Integer,
 ];
 
-/// Aggregates that one statement looks up.
+/// The number of aggregates looked up per statement.
 const LOOKUP_STREAMS: usize = 64;
 
 /// Separates type and id in a stored stream name, since PostgreSQL rejects the usual NUL. Types never contain it, so

@@ -32,7 +32,7 @@ impl Fields {
     pub(crate) fn text(&mut self) -> Result<String, sqlx::Error> {
         match self.0.next() {
             Some(Value::Text(text)) => Ok(text.as_ref().to_owned()),
-            other => Err(unexpected("a text", other.as_ref())),
+            other => Err(unexpected("text", other.as_ref())),
         }
     }
 
@@ -50,5 +50,5 @@ pub(crate) fn number(number: u64) -> Value {
 }
 
 fn unexpected(wanted: &str, found: Option<&Value>) -> sqlx::Error {
-    sqlx::Error::Decode(format!("{wanted} was expected, not {found:?}").into())
+    sqlx::Error::Decode(format!("expected {wanted}, found {found:?}").into())
 }

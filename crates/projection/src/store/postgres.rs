@@ -30,7 +30,7 @@ use sqlx::postgres::{
 };
 use sqlx::{AssertSqlSafe, Decode, Encode, Postgres, Row as _, Type};
 
-/// The columns that every table of PostgreSQL has already.
+/// The system columns that every PostgreSQL table has.
 const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];
 
 /// PostgreSQL's limits on the columns of a table and of an index.
@@ -237,7 +237,9 @@ impl Decode<'_, Postgres> for Micros {
     fn decode(value: PgValueRef<'_>) -> Result<Self, BoxDynError> {
         match value.format() {
             PgValueFormat::Binary => Ok(Self(<i64 as Decode<'_, Postgres>>::decode(value)?)),
-            PgValueFormat::Text => Err("a timestamp was given as text".into()),
+            PgValueFormat::Text => {
+                Err("expected a timestamp in binary format, but received text".into())
+            }
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::state::stored::StoredBuild;
 /// The `phalanx_store` key of the [`Purges`].
 const PURGES: &str = "purges";
 
-/// What a purge needs to know of a store.
+/// The store's purge progress, builds and size, from which a purge decides its next step.
 #[derive(Debug)]
 pub(crate) struct Inventory {
     pub(crate) purges: Purges,
@@ -54,7 +54,7 @@ pub(super) async fn read_json<T: DeserializeOwned + Default>(
 fn damaged(key: &str, error: &serde_json::Error) -> StoreError {
     StoreError::Damaged {
         table: "phalanx_store".to_owned(),
-        what: format!("the note `{key}`: {error}"),
+        what: format!("the entry `{key}` is invalid: {error}"),
     }
 }
 

@@ -29,7 +29,7 @@ const CHUNKS: [usize; 4] = [128, 16, 4, 1];
 /// another statement.
 const READS: [usize; 8] = [128, 64, 32, 16, 8, 4, 2, 1];
 
-/// Rows per PostgreSQL statement, whose text fits any count.
+/// The maximum number of rows per PostgreSQL statement. The SQL text is the same for any number of rows.
 const ARRAY: usize = 1000;
 
 pub(crate) fn column_types(table: &Table) -> Vec<ColumnType> {
@@ -42,7 +42,7 @@ pub(crate) fn column_list<'a>(columns: impl IntoIterator<Item = &'a Column>) -> 
     names.collect::<Vec<String>>().join(", ")
 }
 
-/// The select list that shows a table to SQL: its visible columns, with floats as numbers.
+/// The select list through which SQL queries see a table: its visible columns, with floats as numbers.
 pub(crate) fn shown_columns(table: &Table) -> String {
     let shown = |column: &Column| {
         let name = quoted(&column.name);
@@ -223,7 +223,7 @@ impl TableSql {
         Ok(())
     }
 
-    /// Sorts changes by the statement that they need.
+    /// Groups changes by the kind of SQL statement that they need.
     fn sorted<'a>(
         &self,
         changes: &[Change<'a>],
@@ -393,7 +393,7 @@ impl TableSql {
 /// A row and its checksum.
 type Summed<'a> = (&'a [Value], Value);
 
-/// Changes by the statement that they need.
+/// Changes, grouped by the kind of SQL statement that they need.
 #[derive(Debug, Default)]
 struct Sorted<'a> {
     removed: Vec<&'a Key>,

@@ -39,7 +39,7 @@ pub(crate) fn encode(value: &Value, out: &mut String) {
     };
 }
 
-/// Appends the number of values, and each of them. A removed row has none.
+/// Appends the number of values, followed by the values. A deleted row has no values.
 pub(crate) fn encode_row(row: Option<&[Value]>, out: &mut String) {
     let row = row.unwrap_or_default();
     encode(&Value::Integer(row.len() as i64), out);
@@ -96,7 +96,7 @@ fn unreadable() -> StoreError {
     }
 }
 
-/// A change that no subscriber sees, and that thus needs no position.
+/// Builds a `Change` with a dummy position, which is safe because no subscriber sees it.
 pub(crate) fn change<'a>(
     table: usize,
     key: &'a Key,
@@ -174,7 +174,8 @@ impl StagedTable {
         Box::pin(self.sql.write(store.connection()?, added, tally)).await
     }
 
-    /// Deletes and returns the first slice, or an empty string if staging never completed.
+    /// Deletes and returns the first slice. If staging never completed, the slice is still deleted, but an empty string
+    /// is returned.
     pub(crate) async fn take(
         &mut self,
         store: &mut Store,

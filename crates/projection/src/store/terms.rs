@@ -24,10 +24,10 @@ use crate::state::error::StoreError;
 /// Words are truncated to this length, to fit PostgreSQL's index.
 const MAX_WORD_CHARS: usize = 64;
 
-/// Terms that are collected before they are written.
+/// The number of terms to collect before writing them.
 const BATCH_TERMS: usize = 4096;
 
-/// The terms under which a text is found.
+/// The terms under which a text is indexed.
 fn stored_terms(text: &str) -> BTreeSet<String> {
     let runs = runs(text);
     let terms = runs
@@ -200,7 +200,7 @@ impl Terms {
 
     fn terms(&self, row: &[Value]) -> BTreeSet<String> {
         match row.get(self.column) {
-            // `Rows::put` lets nothing but an array of strings into a list.
+            // `Rows::put` ensures that a list column holds an array of strings.
             Some(Value::Text(text)) if self.is_list => {
                 serde_json::from_str(text).unwrap_or_default()
             }

@@ -240,7 +240,7 @@ async fn filters_find_their_rows_and_count_them(mut world: World) {
         ("author[search]=a", "not declared searchable"),
         ("score=NaN", "finite"),
         (many.as_str(), "at most 256"),
-        (other.as_str(), "not made by this query"),
+        (other.as_str(), "does not belong to this query"),
     ] {
         let refused = refusal(try_page(views, query, &world.now(), Access::default()).await);
         assert!(refused.contains(reason), "{query}: {refused}");

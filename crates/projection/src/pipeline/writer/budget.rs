@@ -1,7 +1,7 @@
 //! Divides the memory budget among bulk loads.
 //!
-//! Bulk loads that do not fit together take turns. Run concurrently, each would be flushed many times, in
-//! transactions cut short by the others' reads.
+//! Bulk loads that do not fit in memory together take turns. If they ran concurrently, each would be flushed many
+//! times, in transactions cut short by the others' reads.
 
 use super::bulk_load::{BulkLoad, Phase};
 
@@ -27,8 +27,8 @@ pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     }
 }
 
-/// The index of the bulk load to flush next. An evicted one waits after staging while memory is contended, unless a
-/// request needs its stored rows.
+/// The index of the bulk load to flush next. While memory is contended, an evicted load is staged but not yet applied,
+/// unless a request needs its rows to be stored.
 pub(super) fn next_flush(loads: &[BulkLoad], budget: usize) -> Option<usize> {
     let is_contended = used(loads) > budget / 4;
     loads.iter().position(|load| match load.phase {

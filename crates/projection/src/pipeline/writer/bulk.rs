@@ -21,7 +21,8 @@ use crate::store::sqlite::commit_digest;
 
 /// A flush commits its transaction after this time, or once other work waits.
 const TRANSACTION_TIME: Duration = Duration::from_millis(250);
-/// Longer while views have no readers, because each commit rewrites most pages of an index on scattered values.
+/// Replaces `TRANSACTION_TIME` while views have no readers. Longer transactions are cheaper, because each commit
+/// rewrites most pages of any index on scattered values.
 const UNREAD_TRANSACTION_TIME: Duration = Duration::from_secs(4);
 /// The longest pause between flush transactions, which lets live projectors read and commit.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
@@ -129,7 +130,7 @@ impl Writer {
         while self.pending.iter().any(|it| it.build.id == build.id) {
             Box::pin(self.commit_next()).await;
         }
-        // After an error the batch takes the usual path, which reports it.
+        // If the ledger cannot be loaded, the batch takes the normal write path, which reports the error.
         if let Ok((ledger, store)) = self.ledger(build).await {
             let load = BulkLoad::begin(build, store.dialect(), &ledger.offsets, ends);
             self.loads.push(load);
@@ -156,7 +157,7 @@ impl Writer {
         }
     }
 
-    /// When [`Self::advance_loads`] is due at the latest.
+    /// The latest time at which [`Self::advance_loads`] must next be called.
     pub(super) fn loads_due(&self) -> Option<Instant> {
         if budget::next_flush(&self.loads, self.options.buffer_bytes).is_some() {
             return Some(self.flush_at);

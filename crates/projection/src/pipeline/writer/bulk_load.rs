@@ -44,7 +44,8 @@ pub(super) struct BulkLoad {
     /// The last committed phase.
     pub(super) phase: Phase,
     pub(super) rows: RowBuffer,
-    /// By shard, from the stored offset to the buffered one. Empty if an earlier writer began the bulk load.
+    /// For each shard, the move from the stored offset to the buffered one. Empty if an earlier writer began the bulk
+    /// load.
     pub(super) moves: Vec<OffsetMove>,
     /// The build's requests that wait for the end of the flush.
     pub(super) held: Vec<Work>,

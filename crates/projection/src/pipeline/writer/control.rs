@@ -74,7 +74,7 @@ impl Writer {
             } => {
                 let ids: Vec<_> = stopped.iter().map(|build| build.id).collect();
                 let served: Vec<_> = stopped.iter().map(|build| build.name.to_string()).collect();
-                // By name: a rebuild that was abandoned earlier is not among the stopped builds.
+                // Match by name, because a rebuild that was abandoned earlier is not in `stopped`.
                 self.loads.retain(|it| !served.contains(&it.build.name));
                 Box::pin(self.note_passed(stopped)).await;
                 self.ledgers.retain(|build, _| !ids.contains(build));

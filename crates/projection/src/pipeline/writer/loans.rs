@@ -51,7 +51,8 @@ impl Writer {
         }
     }
 
-    /// A failure gives up the writer lock, and the next writer recalls all loans.
+    /// Replies with a successful result. On failure, gives up the writer lock instead, and the next writer recalls all
+    /// loans.
     async fn answer<T>(&mut self, reply: oneshot::Sender<T>, result: Result<T, StoreError>) {
         match result {
             Ok(done) => drop(reply.send(done)),

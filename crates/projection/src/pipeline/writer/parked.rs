@@ -1,7 +1,8 @@
 //! Tells which aggregates of a build have a dead letter, in constant memory.
 //!
-//! The letters stay in the store. A bitmap of hashed stream names rules out most aggregates, and the store
-//! is asked about the rest. Invariant: the bit of every aggregate with a letter is set, in the shards that this node fills.
+//! The dead letters stay in the store. A bitmap of hashed stream names rules out most aggregates, and the store is
+//! asked about the rest. Invariant: the bit of every aggregate with a letter is set, in the shards that this node
+//! fills.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -25,7 +26,7 @@ pub(crate) struct Parked {
     bitmap: Vec<u64>,
     /// The number of dead letters and, in SQLite, the sum of their checksums.
     pub(crate) digest: TableDigest,
-    /// How many are for events too new to read.
+    /// The number of dead letters whose events are too new for this binary to read.
     too_new: u64,
 }
 

@@ -71,7 +71,7 @@ impl RowBuffer {
         }
     }
 
-    /// Removes the first rows of a table. The slice has the table's index, and then each key and its row.
+    /// Removes a table's first rows and encodes them as a slice: the table's index, followed by each key and its row.
     pub(super) fn pop_slice(&mut self) -> Option<String> {
         let table = self.tables.iter().position(|rows| !rows.is_empty())?;
         let (mut slice, mut count) = (String::new(), 0);

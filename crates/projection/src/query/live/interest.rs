@@ -22,7 +22,7 @@ use crate::state::error::ViewError;
 pub struct Term(u64);
 
 impl Term {
-    /// A wildcard that every changed row has.
+    /// A wildcard that matches every changed row.
     pub(super) const ANY: Self = Self(0);
 
     pub(super) fn of_aggregate(id: &str) -> Self {
@@ -39,7 +39,7 @@ impl Interest {
         self.0.is_empty()
     }
 
-    /// Every change that [matches](Self::matches) has one of these.
+    /// The terms to index this query by. Every change that [matches](Self::matches) has at least one of them.
     pub fn index_terms(&self) -> &[Term] {
         self.0.first().map_or(&[Term::ANY], Vec::as_slice)
     }
@@ -111,7 +111,7 @@ fn conditions(table: &Table, query: &LiveQuery) -> Vec<Alternatives> {
         ReportKind::of(std::slice::from_ref(pair)).is_none()
             && !matches!(&*pair.0, "sort" | "limit" | "cursor")
     });
-    // Running the query reports what is wrong with it.
+    // Ignore an invalid query here. The error is reported when the query runs.
     let Ok(selection) = Selection::parse(table, 0, &filters) else {
         return Vec::new();
     };

@@ -52,7 +52,8 @@ impl fmt::Display for Offsets {
     }
 }
 
-/// The bounds of a result. They differ only if it joins views whose offsets differ.
+/// Lower and upper bounds on the log positions that a result reflects. They differ only if the query joins views whose
+/// offsets differ.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct LiveCursor {
     /// The result reflects every event up to here.

@@ -40,7 +40,7 @@ pub struct Health {
     pub dead_letters: u64,
     pub is_paused: bool,
     pub is_stale: bool,
-    /// Release 0.4.0 does not send it.
+    /// Absent in messages from release 0.4.0.
     #[serde(default)]
     pub is_outdated: bool,
 }
@@ -94,7 +94,7 @@ impl Views {
         let mut own = None;
         for view in views {
             let entry = self.entry(view)?;
-            // Changes are noted before their offsets are published, so the offsets are read first.
+            // Changes are recorded before their offsets are published, so the offsets are read first.
             let (build, reached) = self.shown(&entry)?;
             let from = since.filter(|_| own.is_none()).map(|mark| mark.next);
             let recent = build.changes.since(from);
@@ -169,7 +169,8 @@ impl Views {
         })
     }
 
-    /// The aggregates with events between these offsets; `None` if one read per shard cannot cover them.
+    /// Returns the aggregates that have events between these offsets, or `None` if finding them would take more than
+    /// one read per shard.
     async fn written(&self, from: &Offsets, to: &Offsets) -> Option<BTreeSet<Term>> {
         let mut terms = BTreeSet::new();
         for (shard, (from, to)) in (0..).zip(from.0.iter().zip(&to.0)) {

@@ -67,7 +67,7 @@ pub(super) struct Measure {
     pub(super) field: Field,
 }
 
-/// A measure over some rows. Sums come with the number of their values.
+/// The value of a measure over a set of rows. A sum also records how many values were added.
 #[derive(Debug, Clone, PartialEq, PartialOrd)]
 pub(super) enum Total {
     Null,
@@ -185,7 +185,7 @@ impl Measure {
         };
     }
 
-    /// The result, without the number of values.
+    /// The final value of the measure, without the count that accompanies a sum.
     fn result(&self, total: &Total) -> Total {
         match (self.function, total) {
             (Function::Avg, Total::Integer(sum, count)) => {
@@ -208,14 +208,14 @@ impl Measure {
     /// Refuses a result that its column's type cannot hold.
     pub(super) fn check(&self, total: &Total) -> Result<(), ViewError> {
         let range = match self.result(total) {
-            Total::Integer(sum, _) if i64::try_from(sum).is_err() => "an integer",
-            Total::Float(sum, _) if !sum.is_finite() => "a float",
+            Total::Integer(sum, _) if i64::try_from(sum).is_err() => "integer",
+            Total::Float(sum, _) if !sum.is_finite() => "float",
             _ => return Ok(()),
         };
         let name = &self.field.name;
         Err(refused(
             SELECT,
-            format!("the sum of `{name}` overflows {range} of 64 bits"),
+            format!("the sum of `{name}` overflows a 64-bit {range}"),
         ))
     }
 

@@ -65,7 +65,7 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// Takes a row of the grouping's statement.
+    /// Adds one result row of the grouping's SQL statement.
     pub(super) fn add(&mut self, row: Vec<Value>) -> Result<(), Stop> {
         let Grouping {
             dimensions,
@@ -90,7 +90,7 @@ impl<'a> Tally<'a> {
             let parts = self.parts(dimension, value)?;
             if keys.len() * parts.len() > MAX_GROUPS_PER_ROW {
                 let reason = format!(
-                    "the lists of one row put it into more than {MAX_GROUPS_PER_ROW} groups"
+                    "a single row's list items would put it in more than {MAX_GROUPS_PER_ROW} groups"
                 );
                 return Err(refused(BY, reason).into());
             }

@@ -14,7 +14,7 @@ use crate::state::build::Build;
 use crate::state::error::ViewError;
 use crate::store::database::Connection;
 
-/// Hops of a walk, at most.
+/// The maximum number of hops in a walk.
 pub const MAX_DEPTH: u32 = 32;
 /// The maximum edges per walk. Each can become an SQL parameter in the next hop.
 pub(super) const MAX_EDGES: u32 = 10_000;
@@ -55,8 +55,12 @@ impl Walk {
             ));
         }
         let start = single(pairs, "walk[from]")?;
-        let start =
-            start.ok_or_else(|| refused("walk[from]", "a walk needs its start in `walk[from]`"))?;
+        let start = start.ok_or_else(|| {
+            refused(
+                "walk[from]",
+                "a walk needs a starting point in `walk[from]`",
+            )
+        })?;
         let depth = single(pairs, "walk[depth]")?.map_or(Some(1), |text| text.parse().ok());
         let depth = depth
             .filter(|depth| (1..=MAX_DEPTH).contains(depth))
@@ -74,8 +78,8 @@ impl Walk {
         })
     }
 
-    /// Writes the edges by depth, and then by key. Returns whether edges remain beyond [`MAX_DEPTH`], which no query
-    /// can ask for.
+    /// Writes the edges, ordered by depth and then by key. Returns whether the walk reached [`MAX_DEPTH`] with edges
+    /// still to follow.
     pub(super) async fn run(
         &self,
         views: &Views,

@@ -8,7 +8,7 @@ use phalanx_actors::projection::Table;
 use super::{filtered_column, refused};
 use crate::state::error::ViewError;
 
-/// Rows that `page[offset]` skips, at most. The store reads each of them.
+/// The maximum `page[offset]`. The store has to read every row that it skips.
 pub const MAX_OFFSET: u32 = 100_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,7 +22,8 @@ pub(crate) struct PageOptions {
 }
 
 impl PageOptions {
-    /// Parses a `page[...]` parameter; `false` for any other. `fields` and `with` may repeat.
+    /// Parses a `page[...]` parameter, or returns `false` if `name` is not one. `page[fields]` and `page[with]` may be
+    /// repeated.
     pub(super) fn add(
         &mut self,
         table: &Table,

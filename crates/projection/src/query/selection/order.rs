@@ -13,7 +13,7 @@ use crate::store::sql::{placeholders, read_columns};
 const MAX_PARTED_OFFSET: u32 = 10_000;
 
 impl Selection {
-    /// The statement, and the values that it binds before the limit.
+    /// Returns the page's SQL and its parameters. The caller binds the limit after them.
     pub(crate) fn statement(
         &self,
         table: &Table,
@@ -119,7 +119,8 @@ impl Selection {
         text.push(')');
     }
 
-    /// The one descending sort column, if an index ends with it and the filters fix the columns before it.
+    /// If the query sorts by a single descending column, returns that column, provided that an index ends with it and
+    /// the filters fix the index's other columns.
     fn descending_by_index(&self, table: &Table) -> Option<usize> {
         let [(column, true), (_, false)] = self.sort[..] else {
             return None;
@@ -155,8 +156,9 @@ impl Selection {
             .then_some(column)
     }
 
-    /// A union that contains a descending page: the cursor's remaining ties, rows above the page's lowest value, the
-    /// first ties of that value, and the first nulls.
+    /// Builds a union that is sure to contain the page for a descending sort. Its parts are the remaining rows that tie
+    /// with the cursor, the rows above the page's lowest value, the first rows with that value, and the first rows with
+    /// a null.
     fn parts<'a>(
         &'a self,
         table: &Table,

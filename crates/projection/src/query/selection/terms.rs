@@ -29,7 +29,7 @@ pub(super) struct Terms {
     required: BTreeSet<(String, Value)>,
     /// Whether a search has only punctuation, and so matches no row.
     is_unmatchable: bool,
-    /// By column, the items that its list must not have.
+    /// For each list column, the items that it must not contain.
     lacking: BTreeMap<String, BTreeSet<Value>>,
     pub(super) words: Vec<Word>,
 }
@@ -49,7 +49,7 @@ impl fmt::Debug for Terms {
 }
 
 impl Terms {
-    /// Parses a list or search filter, which may repeat; `false` for other parameters.
+    /// Parses a list or search filter, which may be repeated. Returns `false` for any other parameter.
     pub(super) fn add(
         &mut self,
         table: &Table,
@@ -96,20 +96,21 @@ impl Terms {
             }
         }
         if self.words.len() > MAX_WORDS {
-            let reason =
-                format!("`[match]` takes at most {MAX_WORDS} words and pairs of characters");
+            let reason = format!(
+                "`[match]` takes at most {MAX_WORDS} words (or character pairs, in scripts without spaces)"
+            );
             return Err(refused(name, reason));
         }
         if self.required.len() + self.lacking.values().flatten().count() > MAX_TERMS {
             let reason = format!(
-                "a query takes at most {MAX_TERMS} list items, search words and pairs of characters"
+                "a query takes at most {MAX_TERMS} list items and search words (or character pairs, in scripts without spaces)"
             );
             return Err(refused(name, reason));
         }
         Ok(true)
     }
 
-    /// As SQL conditions. Their values are appended to `bound`.
+    /// Renders the filters as SQL conditions, and appends their parameters to `bound`.
     pub(super) fn sql<'a>(
         &'a self,
         table: &Table,

@@ -37,14 +37,14 @@ pub(crate) fn parse_value(
     let is_float = comparable(table, column, parameter)? == ColumnKind::Float;
     let column_type = table.columns.get(column).map(|c| c.column_type);
     let (value, expected) = match column_type.unwrap_or(ColumnType::Text) {
-        ColumnType::Text => (Some(Value::from(text)), "a text"),
+        ColumnType::Text => (Some(Value::from(text)), "text"),
         ColumnType::Integer if is_float => {
             let stored = text.parse().ok().and_then(float_to_stored);
             (stored.map(Value::from), "a finite number")
         }
         ColumnType::Integer => {
             let number: Option<i64> = text.parse().ok().filter(|_| !text.starts_with('+'));
-            (number.map(Value::from), "a whole number of 64 bits")
+            (number.map(Value::from), "a 64-bit integer")
         }
         ColumnType::Boolean => {
             let yes = match text {
@@ -78,7 +78,7 @@ fn parse_time(text: &str) -> Option<jiff::Timestamp> {
     })
 }
 
-/// Reads a key as it stands in a path; `None` when no row can have it.
+/// Parses a key from a URL path. Returns `None` if no row could have that key.
 pub(crate) fn parse_key(table: &Table, text: &str) -> Option<Value> {
     parse_value(table, table.key_at(), "key", text).ok()
 }

@@ -19,7 +19,8 @@ use crate::state::error::ViewError;
 use crate::store::database::Connection;
 use crate::store::terms::variants::{base, lacks_variants, plain, plain_term};
 
-/// Limits on words per query and, without stored variants, spellings per word. Each spelling binds up to two values.
+/// The maximum number of words per query. For views without stored variants, `MAX_SPELLINGS` limits the spellings per
+/// word. Each spelling binds up to two values.
 pub(super) const MAX_WORDS: usize = 32;
 const MAX_SPELLINGS: usize = 256;
 
@@ -29,13 +30,13 @@ static ACCENTED: LazyLock<Vec<(char, Option<char>)>> = LazyLock::new(|| {
     all.filter(|(it, base)| *base != Some(*it)).collect()
 });
 
-/// A word that a row must have. Its `Debug` text, before its spellings are found, goes into cursors.
+/// A word that a row must contain. Cursors depend on its `Debug` output, taken before `spellings` is filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Word {
     pub(super) column: String,
     letters: Vec<char>,
     is_prefix: bool,
-    /// For a prefix, each spelling with its exclusive upper bound.
+    /// The word's spellings. If the word is a prefix, each one is paired with its exclusive upper bound.
     spellings: Vec<(Value, Option<Value>)>,
 }
 
@@ -49,7 +50,7 @@ impl Word {
         }
     }
 
-    /// As an SQL condition on a term. Its values are appended to `bound`.
+    /// Renders the word as an SQL condition on the term column, and appends its parameters to `bound`.
     pub(super) fn sql<'a>(&'a self, bound: &mut Vec<&'a Value>) -> String {
         let (term, mut conditions) = (quoted(TERM_COLUMN), Vec::new());
         for (spelling, end) in &self.spellings {
@@ -122,7 +123,7 @@ impl Word {
     }
 }
 
-/// The forms of a letter, and the accents that may stand before it.
+/// The characters that can come next in a stored spelling: `letter`, its accented forms, and any combining accent.
 fn continuations(letter: Option<char>) -> BTreeSet<char> {
     let accented = ACCENTED
         .iter()
@@ -137,7 +138,8 @@ impl Selection {
 }
 
 impl Views {
-    /// Completes a selection's `[match]` filters, in the snapshot in which it will run.
+    /// Looks up the spellings of each word in the `[match]` filters. `connection` must be in the snapshot that the
+    /// query will use.
     pub(crate) async fn find_spellings(
         &self,
         mut connection: Connection<'_>,

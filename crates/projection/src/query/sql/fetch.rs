@@ -13,7 +13,7 @@ use crate::query::snapshot::Builds;
 use crate::store::database::{self, Connection, answered};
 use crate::store::postgres;
 
-/// Rows of a result, at most.
+/// The maximum number of rows in a result.
 const MAX_ROWS: usize = 10_000;
 /// The maximum result size.
 const MAX_BYTES: usize = 4 << 20;
@@ -56,7 +56,7 @@ impl FetchError {
     }
 }
 
-/// A result so far.
+/// The rows collected so far.
 #[derive(Debug, Default)]
 struct Collected {
     result: SqlRows,
@@ -235,7 +235,7 @@ fn postgres_value(row: &PgRow, at: usize) -> Option<SqlValue> {
     })
 }
 
-/// A `numeric`, as `sum` and `avg` give: an integer if it is one of 64 bits, and otherwise the nearest float.
+/// Decodes a `numeric`, as returned by `sum` and `avg`, to a 64-bit integer if possible, or else to the nearest float.
 ///
 /// It consists of 16-bit words: the number of digits, the weight of the first, the sign, the scale, and the digits in
 /// base 10,000.

@@ -12,7 +12,7 @@ use serde::de::{DeserializeOwned, Error as _, IntoDeserializer, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, forward_to_deserialize_any};
 use serde_json::Error;
 
-/// A bound value, or one of a result.
+/// A bound parameter, or a value in a result row.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum SqlValue {
     Null,
@@ -246,7 +246,7 @@ impl<'de> Deserializer<'de> for Cell<'de> {
         self.structured(visitor)
     }
 
-    /// From a variant's name, or from JSON.
+    /// Accepts either a variant's name or JSON.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         name: &'static str,

@@ -9,7 +9,7 @@ use phalanx_actors::projection::Dialect;
 
 use super::rows::SqlValue;
 
-/// Bytes of a statement, at most.
+/// The maximum length of a statement.
 const MAX_BYTES: usize = 64 << 10;
 
 /// Why a statement is refused before the database sees it.
@@ -129,7 +129,8 @@ impl<'a> Statement<'a> {
             .collect()
     }
 
-    /// The text with the dialect's placeholders and quotes, and the values in the order of their first use.
+    /// Rewrites the statement with the dialect's placeholders and quotes. Also returns the values to bind, in order of
+    /// first use.
     pub(super) fn render<'v>(
         &self,
         dialect: Dialect,

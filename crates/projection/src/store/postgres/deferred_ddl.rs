@@ -87,11 +87,11 @@ impl DeferredDdl {
         match &self.task {
             Task::Show { view, .. } => phalanx_base::warn!(
                 view, %error, detail, remedy,
-                "a view for SQL tools shows old rows; HTTP views are not affected"
+                "a view for SQL tools cannot be updated yet and shows old rows; HTTP queries are not affected"
             ),
             Task::Hide { view } => phalanx_base::warn!(
                 view, %error, detail, remedy,
-                "the view of an unregistered projection cannot be dropped yet; a purge waits for it"
+                "the SQL view of an unregistered projection cannot be dropped yet; purges cannot finish until it is"
             ),
             Task::Remove { tables, .. } => phalanx_base::warn!(
                 ?tables, %error, detail, remedy,
@@ -122,13 +122,13 @@ fn remedy(code: Option<&str>) -> &'static str {
     }
 }
 
-/// These statements with the short lock timeout.
+/// Prefixes the statements with a short lock timeout.
 pub(crate) fn without_waiting(statements: &str) -> String {
     format!("SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; {statements}")
 }
 
 impl Store {
-    /// Schedules pointing the view for SQL tools at a build. No-op for SQLite.
+    /// Schedules DDL that points the projection's SQL view at `build`. No-op for SQLite.
     pub(crate) fn show_later(&mut self, build: &Build) {
         let (Backend::Server(server), Some(table)) = (&mut self.backend, build.tables.first())
         else {
@@ -142,7 +142,7 @@ impl Store {
         }));
     }
 
-    /// Removes the view for SQL tools of a projection that is not registered. No-op for SQLite.
+    /// Schedules dropping the SQL view of a projection that is no longer registered. No-op for SQLite.
     pub(crate) fn hide_later(&mut self, name: &str) {
         let hides = |ddl: &DeferredDdl| matches!(&ddl.task, Task::Hide { view } if view == name);
         if let Backend::Server(server) = &mut self.backend
@@ -167,7 +167,8 @@ impl Store {
         }
     }
 
-    /// Runs due DDL until the first failure, so that read models wait for at most one lock.
+    /// Runs the DDL that is due. Stops at the first failure, so that read models are delayed by at most one lock
+    /// timeout.
     pub(crate) async fn run_deferred_ddl(&mut self) {
         while let Some(mut ddl) = self.next_deferred_ddl() {
             if let Err(error) = Box::pin(self.attempt(&ddl.task)).await {

@@ -1,9 +1,9 @@
 //! Records which history the rows in a shared database come from, and compares it with this node's.
 //!
-//! Positions alone cannot tell: a data directory that was emptied or copied back uses them again for other
-//! events. So each commit also notes the newest record of each shard that it has read. Histories that share a
-//! record share all before it. Earlier releases fingerprint only a shard's first record. Their writes leave
-//! the newer fingerprint valid.
+//! Positions alone cannot tell: a data directory that was emptied or copied back uses them again for other events. So
+//! each commit also fingerprints the newest record of each shard that it has read. Histories that share a record share
+//! all before it. Earlier releases fingerprint only a shard's first record. Their writes leave the newer fingerprint
+//! valid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(crate) struct Source {
     mark: Option<RecordMark>,
 }
 
-/// Only shards with a nonzero offset.
+/// Contains only the shards that have a nonzero offset.
 pub(crate) type Sources = BTreeMap<ShardId, Source>;
 
 fn last_of(shard: ShardId) -> String {
@@ -122,7 +122,8 @@ impl Store {
         Ok(sources(offsets, &notes))
     }
 
-    /// Notes the newest record of each shard, in the transaction that moves the offsets. No-op for SQLite.
+    /// Stores the fingerprint of each shard's newest record, in the transaction that moves the offsets. No-op for
+    /// SQLite.
     pub(crate) async fn note_marks(&mut self, moves: &[OffsetMove]) -> Result<(), StoreError> {
         let Connection::Postgres(connection) = self.connection()? else {
             return Ok(());

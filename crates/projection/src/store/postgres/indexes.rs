@@ -49,7 +49,7 @@ impl Indexes {
         };
         let indexes = (1..).zip(table.sql_indexes()).map(|(number, names)| Index {
             name: index_name(stored_as, number),
-            // Includes the key, which ends the index unless an earlier release created it.
+            // Always count the key. It is the index's last column, unless an earlier release created the index.
             columns: (names.iter().filter(|name| **name != table.key))
                 .chain([&table.key])
                 .filter_map(|name| place(name))

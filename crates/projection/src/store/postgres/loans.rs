@@ -21,9 +21,9 @@ use crate::store::{Backend, Store};
 
 const COMMIT_LOCK_KEY: i64 = 0x7068_616c_616e_7802;
 
-/// After this silence a node's offer is void, and the server ends its open transaction.
+/// If a node is silent for this long, its offer expires and the server ends its open transaction.
 const HOLDER_TIMEOUT_MS: u32 = 5000;
-/// Outlasts a hung loan holder's transaction.
+/// Long enough for the server to end a hung loan holder's transaction first.
 const LOCK_TIMEOUT_MS: u32 = 3 * HOLDER_TIMEOUT_MS;
 
 /// Reports consumed per transaction.

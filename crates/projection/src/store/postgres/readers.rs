@@ -63,7 +63,8 @@ impl ReaderPool {
             session.is_reusable = false;
         }
         Err(StoreError::Away(
-            "the server has older rows than this node has seen, as after a failover".to_owned(),
+            "the server has older rows than this node has seen, possibly because of a failover"
+                .to_owned(),
         ))
     }
 
@@ -76,7 +77,7 @@ impl ReaderPool {
             }
             // The pool retries refused connections, and then reports the same error as when all are in use.
             Err(sqlx::Error::PoolTimedOut) if self.pool.size() == 0 => {
-                return Err(std::io::Error::other("no connection could be opened in time").into());
+                return Err(std::io::Error::other("timed out opening a connection").into());
             }
             acquired => acquired?,
         };

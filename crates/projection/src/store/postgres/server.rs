@@ -32,8 +32,8 @@ use crate::store::{Backend, FORMAT, Store};
 /// Names the writer lock among the advisory locks of the database.
 const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;
 
-/// What an operator can do about the rows of another cluster or history.
-const REMEDY: &str = "Name another database or, if no other cluster uses this one, run \
+/// Advice for an operator whose database holds the rows of another cluster or history.
+const REMEDY: &str = "Use another database or, if no other cluster uses this one, run \
                       `DROP SCHEMA phalanx CASCADE` in it to rebuild the views";
 
 /// A shared database and this node's role in it.
@@ -124,7 +124,7 @@ impl fmt::Display for Owner {
     }
 }
 
-/// A schema-qualified name, as for `to_regclass`.
+/// A schema-qualified name, in the form that `to_regclass` expects.
 pub(crate) fn qualified(name: &str) -> String {
     format!("{SCHEMA}.{}", quoted(name))
 }
@@ -136,7 +136,7 @@ pub(crate) fn first_of(shard: ShardId) -> String {
 
 pub(crate) fn foreign(found: &str, owner: &str) -> StoreError {
     StoreError::Foreign(format!(
-        "they belong to `{found}`, and this node to `{owner}` (format, cluster, shards). {REMEDY}"
+        "they belong to `{found}`, but this node belongs to `{owner}` (format, cluster, shards). {REMEDY}"
     ))
 }
 
@@ -148,12 +148,12 @@ pub(crate) fn another_history(shard: ShardId) -> StoreError {
 
 pub(crate) fn ahead(shard: ShardId, own: u64, stored: u64) -> StoreError {
     StoreError::Foreign(format!(
-        "they hold shard {shard} up to position {stored}, but its log ends at {own} here, as after a data \
+        "they hold shard {shard} up to position {stored}, but its log ends at {own} on this node, possibly because a data \
          directory was emptied or copied back. {REMEDY}"
     ))
 }
 
-/// Whether an error says that the tables have not been made yet.
+/// Whether an error means that the tables have not been created yet.
 pub(crate) fn is_unmade(error: &StoreError) -> bool {
     match error {
         // An unknown table or schema.
@@ -195,12 +195,12 @@ impl Store {
         }
     }
 
-    /// An error unless this node may change rows.
+    /// Fails unless this node may change rows.
     pub(crate) fn may_write(&self) -> Result<(), StoreError> {
         match &self.backend {
-            Backend::Server(server) if !server.holds_lock => {
-                Err(StoreError::Away("another node writes".to_owned()))
-            }
+            Backend::Server(server) if !server.holds_lock => Err(StoreError::Away(
+                "this node does not hold the writer lock".to_owned(),
+            )),
             _ => Ok(()),
         }
     }
@@ -214,8 +214,8 @@ impl Store {
 
     /// Tries to take the writer lock. After an error the connection must be dropped.
     ///
-    /// A node with older projections than those stored needs `patient`, meaning that it has waited long enough for
-    /// a newer node.
+    /// If this node's projections are older than the stored ones, it gets the lock only if `patient` is set. That means
+    /// it has waited long enough for a newer node to take the lock.
     pub(crate) async fn try_acquire_writer_lock<'d>(
         &mut self,
         feed: &dyn Feed,
@@ -227,7 +227,7 @@ impl Store {
         // A PostgreSQL standby has separate advisory locks, which would exclude no writer.
         if self.query_bool("SELECT pg_is_in_recovery()", &[]).await? {
             return Err(StoreError::Away(
-                "the server is a read-only standby; the store's URL must lead to the primary"
+                "the server is a read-only standby; the store's URL must point to the primary"
                     .to_owned(),
             ));
         }
@@ -268,7 +268,7 @@ impl Store {
         }
     }
 
-    /// Creates missing schema objects; returns why this node must not write yet, if so.
+    /// Creates any missing schema objects. If this node must not write yet, returns the reason.
     async fn hindrance<'d>(
         &mut self,
         feed: &dyn Feed,
@@ -302,7 +302,7 @@ impl Store {
             });
             if let (Some(newer), false) = (newer, patient) {
                 return Ok(Some(format!(
-                    "version {} of `{}` is stored and this node has {}",
+                    "the database has version {} of `{}`, but this node has only version {}",
                     newer.version, newer.name, definition.version
                 )));
             }
@@ -310,7 +310,8 @@ impl Store {
         Ok(None)
     }
 
-    /// Compares this node's history with that of the rows; returns any reason to wait.
+    /// Compares this node's log with the history that the stored rows came from. If this node must wait before writing,
+    /// returns the reason.
     async fn compare(
         &mut self,
         feed: &dyn Feed,
@@ -322,12 +323,14 @@ impl Store {
             let (committed, stored) = (feed.committed_position(*shard), source.end);
             if committed < stored {
                 return Ok(Some(format!(
-                    "shard {shard} ends at {committed} here, and the read models are at {stored}"
+                    "this node has shard {shard} only up to position {committed}, but the read models are at {stored}"
                 )));
             }
         }
         if let Some(shard) = unconfirmed(feed, sources).await?.keys().next() {
-            return Ok(Some(format!("shard {shard} cannot be read here yet")));
+            return Ok(Some(format!(
+                "shard {shard} cannot be read on this node yet"
+            )));
         }
         for end in ends {
             let noted = self.note(&first_of(end.shard)).await?;

@@ -182,7 +182,7 @@ async fn in_time<T>(step: impl Future<Output = Result<T, sqlx::Error>>) -> Resul
     match tokio::time::timeout(CONNECT_TIMEOUT, step).await {
         Ok(done) => Ok(done?),
         Err(_) => Err(StoreError::Away(format!(
-            "no answer within {CONNECT_TIMEOUT:?}"
+            "the server did not respond within {CONNECT_TIMEOUT:?}"
         ))),
     }
 }

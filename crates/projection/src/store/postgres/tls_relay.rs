@@ -37,7 +37,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub(crate) struct TlsRelay(JoinHandle<()>);
 
 impl TlsRelay {
-    /// Starts a relay if these options need one, and gives the options to connect with.
+    /// Starts a relay if these options need one, and returns the options to connect with.
     pub(crate) fn start(
         options: &PgConnectOptions,
     ) -> io::Result<(PgConnectOptions, Option<Self>)> {
@@ -59,7 +59,8 @@ impl Drop for TlsRelay {
     }
 }
 
-/// On Linux a name in the abstract namespace, which needs no writable file system and leaves nothing behind.
+/// On Linux, returns a name in the abstract socket namespace, which needs no writable file system and leaves nothing
+/// behind.
 fn socket_directory() -> io::Result<PathBuf> {
     let name = format!("phalanx-{:016x}", rand::random::<u64>());
     if cfg!(target_os = "linux") {
@@ -90,7 +91,7 @@ fn is_own_process(local: &UnixStream) -> bool {
     peer.is_some_and(|pid| u32::try_from(pid) == Ok(std::process::id()))
 }
 
-/// Carries one connection until either side ends it. sqlx learns of an error by the end of its connection.
+/// Relays one connection until either side closes it. If relaying fails, sqlx sees its connection close.
 async fn relay(mut local: UnixStream, upstream: Arc<Upstream>) -> io::Result<u64> {
     let (mut from_local, mut to_local) = local.split();
     match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(upstream.connect())).await? {
@@ -103,7 +104,7 @@ async fn relay(mut local: UnixStream, upstream: Arc<Upstream>) -> io::Result<u64
         }
         Err(error) => {
             to_local.write_all(&error_response(&error)).await?;
-            // Closing now could fail sqlx's first write, and it would never read the reason.
+            // Closing now could make sqlx's first write fail, and it would then never read the error.
             tokio::io::copy(&mut from_local, &mut tokio::io::sink()).await
         }
     }

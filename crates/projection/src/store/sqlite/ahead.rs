@@ -8,8 +8,8 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use super::file::{self, connect_options};
 use crate::state::error::StartError;
 
-/// `log_end` returns a local replica's last position. Call this before appending events, which would reuse
-/// positions that the file has already applied.
+/// Discards the file if any of its offsets is beyond the end of the log. `log_end` returns a local replica's last
+/// position. Call this before appending events, which would reuse positions that the file has already applied.
 pub async fn discard_if_ahead(
     path: &Path,
     log_end: impl Fn(ShardId) -> Option<u64>,

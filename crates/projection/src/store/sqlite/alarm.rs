@@ -13,7 +13,7 @@ use crate::state::entry::Entry;
 use crate::state::error::StoreError;
 use crate::state::metrics;
 
-/// Where damage is reported. Cheap to clone.
+/// The alarm that is raised when the SQLite file is corrupt. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct CorruptionAlarm(Arc<AlarmState>);
 
@@ -62,7 +62,7 @@ impl CorruptionAlarm {
         is_gone
     }
 
-    /// Notes that a file was thrown away at the start because of damage.
+    /// Records that a corrupt file was discarded at startup.
     pub(crate) fn found_at_start(&self) {
         self.0.at_start.store(true, Ordering::Relaxed);
         metrics::damaged();

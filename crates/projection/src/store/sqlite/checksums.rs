@@ -46,7 +46,7 @@ impl RowChecksums {
         }
         let key = row.get(self.key_at).unwrap_or(&Value::Null);
         Err(self.damaged(&format!(
-            "the row of key {key:?} does not match its checksum"
+            "the row with key {key:?} does not match its checksum"
         )))
     }
 
@@ -58,7 +58,7 @@ impl RowChecksums {
     }
 }
 
-/// A checksum as it is stored: SQLite has signed numbers only.
+/// Converts a checksum for storage, since SQLite's integers are signed.
 pub(crate) fn stored(sum: u64) -> Value {
     Value::Integer(sum.cast_signed())
 }

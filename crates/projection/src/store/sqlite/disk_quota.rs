@@ -71,7 +71,7 @@ impl DiskQuota {
         }
     }
 
-    /// Why a build must not grow now, if so.
+    /// Returns the reason if the build must not grow now.
     pub(crate) fn lack(&self, build: &Build) -> Option<String> {
         self.with_current(|seen| {
             let rows = if build.is_beside() {

@@ -55,7 +55,7 @@ pub(crate) fn log_length(log: &Path) -> u64 {
     std::fs::metadata(log).map_or(0, |log| log.len())
 }
 
-/// A file, and where its damage is reported.
+/// The SQLite file, and the alarm that is raised if it is corrupt.
 #[derive(Debug, Clone)]
 pub(crate) struct FileBackend {
     pub(crate) path: PathBuf,
@@ -89,7 +89,7 @@ pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
 }
 
 impl Store {
-    /// Opens or makes the file for a journal.
+    /// Opens or creates the file for a journal.
     pub(crate) async fn open(path: &Path, journal: &str, shards: u32) -> Result<Self, StoreError> {
         let backend = FileBackend {
             path: path.to_owned(),
@@ -122,13 +122,13 @@ impl Store {
         Self::renew(&backend, shards).await
     }
 
-    /// Throws a file away and makes a new one.
+    /// Discards the file and creates a new one.
     async fn renew(backend: &FileBackend, shards: u32) -> Result<Self, StoreError> {
         discard(&backend.path).await?;
         let store = Self::try_open(backend, shards).await?;
         store.ok_or(StoreError::Build {
             build: 0,
-            reason: "a new file belongs to another journal".to_owned(),
+            reason: "the newly created file belongs to another journal".to_owned(),
         })
     }
 
@@ -165,7 +165,7 @@ impl Store {
         Ok(was_busy.transpose()? == Some(0))
     }
 
-    /// Sets by how much a file's page cache exceeds its usual size.
+    /// Sets SQLite's page cache to its usual size plus `bytes`.
     pub(crate) async fn set_extra_cache(&mut self, bytes: usize) {
         let text = format!("PRAGMA cache_size = {}", cache_size(bytes));
         if !self.is_shared()

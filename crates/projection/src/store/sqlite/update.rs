@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use phalanx_actors::projection::{Columns, SUM_COLUMN, Table, quoted};
 
-/// Rows that one statement changes. The end of each statement wakes the writer from SQLite's thread, which costs
-/// more than changing a row.
+/// The row counts for which statements are prepared. Rows are batched because waking the writer after each statement
+/// costs more than changing a row.
 const CHUNKS: [usize; 5] = [256, 64, 16, 4, 1];
 
-/// Values that one statement binds, at most (`SQLITE_MAX_VARIABLE_NUMBER`).
+/// The maximum number of values that one statement can bind (`SQLITE_MAX_VARIABLE_NUMBER`).
 pub(crate) const MAX_VARIABLES: usize = 32_766;
 
 /// The maximum number of column sets with cached statements. Projections use few.

@@ -1,6 +1,6 @@
 //! Rewrites the file, so that no page keeps bytes of deleted rows.
 //!
-//! `secure_delete` would not do: it leaves what was deleted before it was turned on, and costs every commit.
+//! `secure_delete` would not do: it leaves what was deleted before it was turned on, and slows down every commit.
 
 use std::path::Path;
 use std::sync::Weak;
@@ -10,8 +10,8 @@ use crate::store::database::{Connection, INTERRUPT_STEPS};
 use crate::store::{Backend, Store};
 
 impl Store {
-    /// Needs twice the used size of the file on its disk: for a temporary copy, and for the write-ahead log. The old
-    /// pages stay until that log is truncated. Dropping the `Arc` behind `wanted` cancels it.
+    /// Compacts the file. This needs free disk space of twice its used size, for a temporary copy and for the
+    /// write-ahead log. The old pages stay until that log is truncated. Dropping the `Arc` behind `wanted` cancels it.
     pub(crate) async fn vacuum(&mut self, wanted: Weak<()>) -> Result<(), StoreError> {
         let Backend::File(backend) = &self.backend else {
             return Ok(());

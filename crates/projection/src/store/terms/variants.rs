@@ -15,7 +15,7 @@ const UNTYPED: [char; 9] = [
     '\'', '’', 'ʻ', 'ʼ', '\u{ad}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}',
 ];
 
-/// Whether a searchable view's tables lack spelling variants, as up to release 0.4.0.
+/// Whether a searchable view's tables lack spelling variants, as those built by release 0.4.0 or earlier do.
 pub(crate) fn lacks_variants(tables: &[Table]) -> bool {
     let is_searchable = |view: &Table| view.shown().any(|it| view.is_searchable(&it.name));
     tables.first().is_some_and(is_searchable) && !tables.iter().any(Table::has_variants)

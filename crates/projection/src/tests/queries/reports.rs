@@ -241,8 +241,14 @@ async fn a_sum_is_exact_or_refused(world: World) {
         .await;
     assert_eq!(digits, json!([1.0 + f64::EPSILON]));
     for (query, cause) in [
-        ("id[lt]=2&group[select]=sum:cents", "overflows an integer"),
-        ("id[lt]=2&group[select]=sum:score", "overflows a float"),
+        (
+            "id[lt]=2&group[select]=sum:cents",
+            "overflows a 64-bit integer",
+        ),
+        (
+            "id[lt]=2&group[select]=sum:score",
+            "overflows a 64-bit float",
+        ),
         ("group[select]=count", "more than 3 rows"),
         ("group[by]=id&limit=1", "projections.max_group_rows"),
     ] {
@@ -286,7 +292,7 @@ async fn bad_reports_are_refused_with_the_cause(world: World) {
         ("group[by]=owner&walk[from]=a", "does not take"),
         ("walk[from]=a&page[count]=true", "does not take"),
         ("walk[from]=a", "two columns"),
-        ("walk[edge]=group,walk", "its start"),
+        ("walk[edge]=group,walk", "a starting point"),
         ("walk[edge]=walk,group&walk[from]=a", "an index"),
         ("walk[edge]=id,score&walk[from]=1", "same type"),
         ("walk[edge]=id,cents&walk[from]=1&walk[depth]=33", "1 to 32"),
@@ -372,6 +378,9 @@ async fn a_match_ignores_accents_and_completes_its_last_word(world: World) {
             .await,
         json!([2])
     );
-    site.assert_refused(&format!("owner[match]=jo&cursor={cursor}"), "not made by")
-        .await;
+    site.assert_refused(
+        &format!("owner[match]=jo&cursor={cursor}"),
+        "does not belong to",
+    )
+    .await;
 }
