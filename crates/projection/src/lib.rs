@@ -213,7 +213,7 @@ pub struct Projections {
     writer: WriterHandle,
     /// Runs [`CorruptionRecovery`] for SQLite, or [`WriterElection`] for PostgreSQL. This task can start builds, so it
     /// is the first to be stopped.
-    caretaker: Option<JoinHandle<()>>,
+    store_task: Option<JoinHandle<()>>,
     tasks: [JoinHandle<()>; 2],
     /// Relays connections to PostgreSQL that must trust only `sslrootcert`.
     _relay: Option<TlsRelay>,
@@ -275,11 +275,11 @@ impl Projections {
         };
         let lock_demand = server.as_ref().map(|_| Arc::<LockDemand>::default());
         let reader_activity = ReaderActivity::new(server.is_some());
-        let room = Arc::new(DiskQuota::new(Arc::clone(&deps.journal), &options.path));
+        let disk_quota = Arc::new(DiskQuota::new(Arc::clone(&deps.journal), &options.path));
         let writing = WriterOptions {
             buffer_bytes: node.rebuild_buffer_bytes,
             feed: Arc::clone(&deps.feed),
-            room: Arc::clone(&room),
+            disk_quota: Arc::clone(&disk_quota),
             interval: options.commit_interval,
             reader_activity: reader_activity.clone(),
         };
@@ -308,7 +308,7 @@ impl Projections {
             workers: workers.clone(),
             cache_rows: options.cache_rows,
             missing_shards: Arc::clone(&options.missing_shards),
-            room: Arc::clone(&room),
+            disk_quota: Arc::clone(&disk_quota),
             writer: handle.clone(),
             batch_bytes: options.batch_bytes,
             standing: standing.clone(),
@@ -338,7 +338,7 @@ impl Projections {
             readers,
             list_slots,
             live_slots: LiveSlots::new(options.read_connections),
-            room,
+            disk_quota,
             standing,
             alarm: alarm.clone(),
             lock_demand,
@@ -350,16 +350,16 @@ impl Projections {
         }));
         let shared = &views.0;
         shared.on_demand.replace(on_demand);
-        let mut caretaker = None;
+        let mut store_task = None;
         if let Some(alarm) = alarm {
             let checks = options.check_at_start && was_there;
             let recovery = corruption_recovery(shared, alarm, &options, checks, node.check_wait);
             // `begin` withholds the views before any query can run.
-            caretaker = Some(tasks.spawn("view-scrub", recovery.begin()));
+            store_task = Some(tasks.spawn("view-scrub", recovery.begin()));
         }
         shared.fill_all(planned);
         if let Some(server) = server {
-            caretaker = Some(tasks.spawn(
+            store_task = Some(tasks.spawn(
                 "view-writer-election",
                 writer_election(shared, server, &options, owner, deps.journal).run(),
             ));
@@ -373,7 +373,7 @@ impl Projections {
         Ok(Self {
             views,
             writer: handle,
-            caretaker,
+            store_task,
             tasks: [writing_task, gauges],
             _relay: relay,
         })
@@ -387,8 +387,8 @@ impl Projections {
 
     /// Stops the projectors, then the writer once it has stored their batches.
     pub async fn stop(self) {
-        if let Some(caretaker) = &self.caretaker {
-            caretaker.abort();
+        if let Some(store_task) = &self.store_task {
+            store_task.abort();
         }
         let supervisor = &self.views.0.supervisor;
         // Children of an actor stop with it; an error means that it has ended already.
@@ -436,7 +436,7 @@ async fn open_file(
         // The file's metadata is corrupt: rebuild it.
         Err(error) if is_damage(&error) => {
             phalanx_base::error!(%error, "failed to read the stored state of the read models");
-            file::condemn(&options.path);
+            file::mark_corrupt(&options.path);
             Box::pin(try_file(registry, options)).await
         }
         opened => opened,

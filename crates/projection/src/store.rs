@@ -142,7 +142,7 @@ impl Store {
     }
 
     pub(crate) async fn begin(&mut self) -> Result<(), StoreError> {
-        self.ensure().await?;
+        self.ensure_connected().await?;
         let text = match self.dialect() {
             Dialect::Sqlite => "BEGIN IMMEDIATE",
             Dialect::Postgres => "BEGIN",
@@ -195,7 +195,7 @@ impl Store {
 
     async fn open_seal(&mut self, build: BuildId) -> Result<CommitDigest, StoreError> {
         let sealed = commit_digest::open(&mut self.connection()?, build).await?;
-        self.complete(build, sealed.offsets.len())?;
+        self.require_all_offsets(build, sealed.offsets.len())?;
         Ok(sealed)
     }
 
@@ -342,8 +342,9 @@ impl Store {
             self.run(text, &[id.into(), shard.into()]).await?;
         }
         if !self.is_shared() {
-            let what = commit_digest::what(definition.name, definition.version, &tables);
-            let sealed = CommitDigest::empty(self.shards, what);
+            let metadata_checksum =
+                commit_digest::metadata_checksum(definition.name, definition.version, &tables);
+            let sealed = CommitDigest::empty(self.shards, metadata_checksum);
             commit_digest::close(&mut self.connection()?, &[(id, sealed)]).await?;
         }
         self.set_horizon(id).await?;
@@ -469,12 +470,12 @@ impl Store {
             .map(|row| Fields::of(row).number())
             .collect();
         let offsets = offsets?;
-        self.complete(build, offsets.len())?;
+        self.require_all_offsets(build, offsets.len())?;
         Ok(offsets)
     }
 
     /// Fails unless there is an offset for each shard.
-    fn complete(&self, build: BuildId, offsets: usize) -> Result<(), StoreError> {
+    fn require_all_offsets(&self, build: BuildId, offsets: usize) -> Result<(), StoreError> {
         if u32::try_from(offsets) == Ok(self.shards) {
             return Ok(());
         }
@@ -530,7 +531,7 @@ impl Store {
 
     /// Stores whether a projection is paused.
     pub(crate) async fn set_paused(&mut self, name: &str, paused: bool) -> Result<(), StoreError> {
-        self.ensure().await?;
+        self.ensure_connected().await?;
         let text = if paused {
             "INSERT INTO phalanx_paused VALUES (?) ON CONFLICT (projection) DO NOTHING"
         } else {
@@ -577,7 +578,7 @@ pub(crate) async fn list(mut connection: Connection<'_>) -> Result<Vec<StoredBui
     let build = |row: Vec<Value>| {
         let mut fields = Fields::of(row);
         let id = fields.integer()?;
-        let (name, version) = (fields.text()?, fields.small()?);
+        let (name, version) = (fields.text()?, fields.number_u32()?);
         let (state, tables) = (fields.text()?, fields.text()?);
         let tables = serde_json::from_str(&tables).map_err(|error| StoreError::Build {
             build: id,

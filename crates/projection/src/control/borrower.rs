@@ -10,7 +10,7 @@ use std::time::Duration;
 use phalanx_actors::replay::ports::Journal;
 use tokio::time::Instant;
 
-use super::standby::Seen;
+use super::standby::PolledMetadata;
 use crate::pipeline::work::LoanWork;
 use crate::query::views::Shared;
 use crate::state::build::Build;
@@ -69,7 +69,7 @@ impl Borrower {
     }
 
     /// Starts and stops projectors to match the loans.
-    pub(super) async fn follow(&mut self, shared: &Shared, seen: &Seen) {
+    pub(super) async fn follow(&mut self, shared: &Shared, seen: &PolledMetadata) {
         // Do not wait for a deployment: that would delay the next poll, which queries await.
         let Ok(_alone) = shared.planning.try_lock() else {
             return;
@@ -90,7 +90,7 @@ impl Borrower {
                 lent.swap_remove(at);
                 self.filled.push(filled);
             } else {
-                shared.leave(filled.copy.id).await;
+                shared.stop_projectors(filled.copy.id).await;
             }
         }
         for (entry, shown, loan, borrowed) in lent {
@@ -107,7 +107,11 @@ impl Borrower {
     }
 
     /// The builds with shards lent to this session, if this node has matching view code.
-    fn lent(&self, shared: &Shared, seen: &Seen) -> Vec<(Arc<Entry>, Arc<Build>, Loan, Borrowed)> {
+    fn lent(
+        &self,
+        shared: &Shared,
+        seen: &PolledMetadata,
+    ) -> Vec<(Arc<Entry>, Arc<Build>, Loan, Borrowed)> {
         let mut lent = Vec::new();
         for entry in shared.entries.all() {
             let mut builds = entry.builds();
@@ -133,7 +137,7 @@ impl Borrower {
 
     pub(super) async fn stop(&mut self, shared: &Shared) {
         for filled in std::mem::take(&mut self.filled) {
-            shared.leave(filled.copy.id).await;
+            shared.stop_projectors(filled.copy.id).await;
         }
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::purge;
 use super::scrubber::{LOG_BYTES, scrub};
-use super::wal_truncation::keep_short;
+use super::wal_truncation::limit_wal_size;
 use crate::pipeline::plan::Planned;
 use crate::pipeline::work::Control;
 use crate::query::views::Shared;
@@ -77,7 +77,7 @@ impl CorruptionRecovery {
     /// Runs until aborted.
     async fn run(self) {
         match self.withholds() {
-            Some(Withheld::Rebuilt) => self.release_in_time(),
+            Some(Withheld::Rebuilt) => self.release_when_caught_up(),
             Some(Withheld::Checked) => {
                 self.check_at_start().await;
                 self.alarm.set_checking(false);
@@ -91,7 +91,7 @@ impl CorruptionRecovery {
                 () = self.alarm.raised() => {}
                 () = self.scrub() => continue,
                 () = self.wait_until_file_gone() => continue,
-                () = keep_short(&self.shared, &self.path, LOG_BYTES) => continue,
+                () = limit_wal_size(&self.shared, &self.path, LOG_BYTES) => continue,
                 never = purge::run(&self.shared) => match never {},
             }
             self.withhold(Withheld::Rebuilt);
@@ -104,7 +104,7 @@ impl CorruptionRecovery {
             tokio::time::sleep(pause).await;
             last = Some(Instant::now());
             match self.start_over().await {
-                Ok(()) => self.release_in_time(),
+                Ok(()) => self.release_when_caught_up(),
                 Err(error) => {
                     phalanx_base::error!(
                         %error,
@@ -209,7 +209,7 @@ impl CorruptionRecovery {
     /// Throws the file away and begins to fill a new one.
     async fn start_over(&self) -> Result<(), StoreError> {
         let _alone = self.shared.planning.lock().await;
-        if !self.shared.leave_all().await {
+        if !self.shared.stop_all_projectors().await {
             return Err(StoreError::Stopping);
         }
         // No query is under way from here on, and none begins before the new file is there.
@@ -245,7 +245,7 @@ impl CorruptionRecovery {
     }
 
     /// Releases each view once it reaches the current commit positions.
-    fn release_in_time(&self) {
+    fn release_when_caught_up(&self) {
         for entry in self.shared.entries.all() {
             let (alarm, feed) = (self.alarm.clone(), Arc::clone(&self.shared.feed));
             Tasks::current().spawn("view-release", release(alarm, entry, feed));

@@ -53,7 +53,7 @@ impl Shared {
             .store(replacement.is_some(), Ordering::Relaxed);
         if let Some(next) = replacement {
             // Queries now wait for the rebuild.
-            next.beside.store(false, Ordering::Relaxed);
+            next.background.store(false, Ordering::Relaxed);
         }
     }
 }

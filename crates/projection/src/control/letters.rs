@@ -105,7 +105,7 @@ impl Views {
     /// # Errors
     /// See [`OperationError`].
     pub async fn retry(&self, name: &str, id: i64, skip: bool) -> Result<Retried, OperationError> {
-        let entry = self.operated(name)?;
+        let entry = self.find_projection(name)?;
         self.0.begin_to_write().await?;
         let build = entry.live();
         if !build.has_own_code() {

@@ -31,14 +31,14 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Views {
-    pub(super) fn operated(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
+    pub(super) fn find_projection(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
         self.0.entries.get(name).ok_or(OperationError::Unknown)
     }
 
     /// Looks up a projection in order to modify it. Fails while the store is unavailable because of an error, since the
     /// database may belong to another cluster.
-    fn changed(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
-        let entry = self.operated(name)?;
+    fn find_projection_to_modify(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
+        let entry = self.find_projection(name)?;
         match self.standing() {
             StoreStatus {
                 state: StoreRole::Starting | StoreRole::Away,
@@ -54,7 +54,7 @@ impl Views {
     /// # Errors
     /// See [`OperationError`].
     pub async fn set_paused(&self, name: &str, paused: bool) -> Result<(), OperationError> {
-        let entry = self.changed(name)?;
+        let entry = self.find_projection_to_modify(name)?;
         let name = entry.name;
         let stored = self.0.writer.ask(|reply| Control::Pause {
             name,
@@ -78,7 +78,8 @@ impl Views {
     /// # Errors
     /// See [`OperationError`].
     pub async fn rebuild(&self, name: &str) -> Result<(), OperationError> {
-        self.replace(&self.changed(name)?, None, false).await
+        self.replace(&self.find_projection_to_modify(name)?, None, false)
+            .await
     }
 
     /// Starts the next build, either empty or as a copy of the live one. If `stale` is given, fails if that build has
@@ -126,7 +127,7 @@ impl Views {
 
     /// The live build, if its store is readable.
     pub(super) fn readable(&self, name: &str) -> Result<Arc<Build>, OperationError> {
-        let entry = self.operated(name)?;
+        let entry = self.find_projection(name)?;
         self.require_store()?;
         Ok(entry.live())
     }
@@ -217,8 +218,8 @@ impl Shared {
             version = build.version,
             "rebuilding"
         );
-        let is_beside = !entry.live().is_frozen();
-        build.beside.store(is_beside, Ordering::Relaxed);
+        let is_background = !entry.live().is_frozen();
+        build.background.store(is_background, Ordering::Relaxed);
         build.rebuild.store(true, Ordering::Relaxed);
         self.fill(entry, &build);
         let (shared, entry) = (Arc::downgrade(self), Arc::clone(entry));
@@ -266,20 +267,20 @@ impl Shared {
     }
 
     /// Stops the projectors of a build. `false` if the node is stopping.
-    pub(super) async fn leave(&self, build: BuildId) -> bool {
+    pub(super) async fn stop_projectors(&self, build: BuildId) -> bool {
         let (reply, left) = tokio::sync::oneshot::channel();
-        let told = (self.supervisor).send_message(SupervisorMessage::Leave { build, reply });
+        let told = (self.supervisor).send_message(SupervisorMessage::StopBuild { build, reply });
         told.is_ok() && left.await.is_ok()
     }
 
     /// Stops all projectors and rebuilds. `false` if the node is stopping.
-    pub(super) async fn leave_all(&self) -> bool {
+    pub(super) async fn stop_all_projectors(&self) -> bool {
         let (reply, left) = tokio::sync::oneshot::channel();
         self.entries
             .all()
             .iter()
             .for_each(|entry| entry.abandon_rebuild());
-        let told = (self.supervisor).send_message(SupervisorMessage::LeaveAll { reply });
+        let told = (self.supervisor).send_message(SupervisorMessage::StopAllBuilds { reply });
         told.is_ok() && left.await.is_ok()
     }
 
@@ -288,7 +289,7 @@ impl Shared {
     pub(crate) async fn promote(self: &Arc<Self>, entry: &Arc<Entry>, new: &Arc<Build>) -> bool {
         let old = entry.live();
         // From now on, queries depend on the new build's progress.
-        new.beside.store(false, Ordering::Relaxed);
+        new.background.store(false, Ordering::Relaxed);
         new.rebuild.store(false, Ordering::Relaxed);
         // The old build keeps running while the new one flushes its last bulk load and catches up again.
         for _ in 0..2 {
@@ -296,7 +297,7 @@ impl Shared {
                 new.wait(new.handled().max(old.reached())).await;
             }
         }
-        if !self.leave(old.id).await {
+        if !self.stop_projectors(old.id).await {
             return true;
         }
         for (new, old) in new.shards.iter().zip(&old.shards) {

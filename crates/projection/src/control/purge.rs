@@ -321,7 +321,9 @@ impl Round {
     async fn compact(&mut self, shared: &Shared, used_bytes: u64) -> Result<(), PurgeError> {
         let is_file = shared.lock_demand.is_none();
         if !self.is_compacted {
-            if is_file && let Some(bytes) = shared.room.missing_for(used_bytes.saturating_mul(2)) {
+            if is_file
+                && let Some(bytes) = shared.disk_quota.missing_for(used_bytes.saturating_mul(2))
+            {
                 return Err(PurgeError::NoRoom { bytes });
             }
             crash_point!("projection::purge_before_compaction");
@@ -348,7 +350,7 @@ impl Round {
 /// or, as with PostgreSQL, unknown.
 fn concurrent_rebuilds(shared: &Shared, used_bytes: u64) -> usize {
     let needed = used_bytes.saturating_mul(3);
-    if shared.lock_demand.is_none() && shared.room.missing_for(needed).is_none() {
+    if shared.lock_demand.is_none() && shared.disk_quota.missing_for(needed).is_none() {
         usize::MAX
     } else {
         1
@@ -434,7 +436,7 @@ impl Views {
     #[doc(hidden)]
     #[must_use]
     pub fn has_file_readers(&self) -> bool {
-        !self.is_shared() && !self.0.reader_activity.is_gone()
+        !self.is_shared() && !self.0.reader_activity.is_idle()
     }
 
     /// Each shard's last purge completed in this store; 0 if none, or if the store is unavailable.

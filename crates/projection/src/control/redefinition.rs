@@ -106,7 +106,7 @@ impl Shared {
             }
         }
         for build in &stopped {
-            self.leave(build.id).await;
+            self.stop_projectors(build.id).await;
         }
         stopped
     }

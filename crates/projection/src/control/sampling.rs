@@ -40,7 +40,7 @@ pub(super) enum SampleError {
     #[error("failed to read a sampled stream: {reason}")]
     Unreadable { reason: String },
     #[error("an aggregate was erased while the sample was taken")]
-    Overtaken,
+    ConcurrentErasure,
     #[error(transparent)]
     Journal(#[from] JournalError),
     #[error("the view's code cannot be run now: {0}")]
@@ -118,7 +118,7 @@ impl Shared {
             );
         }
         if (build.notes.lock().as_ref()).is_some_and(|it| it.erasures != notes.erasures) {
-            return Err(SampleError::Overtaken);
+            return Err(SampleError::ConcurrentErasure);
         }
         build
             .candidates

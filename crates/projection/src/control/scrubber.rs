@@ -33,7 +33,7 @@ struct Limits {
     log: PathBuf,
     log_bytes: u64,
     /// The scrub was cancelled.
-    left: AtomicBool,
+    cancelled: AtomicBool,
     /// The WAL exceeded its limit.
     outgrown: AtomicBool,
 }
@@ -43,7 +43,7 @@ impl Limits {
         let mut limits = Self {
             log: log_of(path),
             log_bytes,
-            left: AtomicBool::new(false),
+            cancelled: AtomicBool::new(false),
             outgrown: AtomicBool::new(false),
         };
         limits.log_bytes = log_length(&limits.log).max(log_bytes);
@@ -54,7 +54,7 @@ impl Limits {
         if log_length(&self.log) > self.log_bytes {
             self.outgrown.store(true, Ordering::Relaxed);
         }
-        !self.left.load(Ordering::Relaxed) && !self.outgrown.load(Ordering::Relaxed)
+        !self.cancelled.load(Ordering::Relaxed) && !self.outgrown.load(Ordering::Relaxed)
     }
 }
 
@@ -63,7 +63,7 @@ struct Scrubbing(Arc<Limits>);
 
 impl Drop for Scrubbing {
     fn drop(&mut self) {
-        self.0.left.store(true, Ordering::Relaxed);
+        self.0.cancelled.store(true, Ordering::Relaxed);
     }
 }
 
@@ -100,10 +100,10 @@ pub(crate) async fn scrub_within(
 
 async fn check_parts(connection: &mut Connection<'_>) -> Result<u64, StoreError> {
     let mut rows = 0;
-    for build in list(connection.again()).await? {
+    for build in list(connection.reborrow()).await? {
         connection.execute("BEGIN", &[]).await?;
         // The build may have been dropped meanwhile.
-        let mut builds = list(connection.again()).await?.into_iter();
+        let mut builds = list(connection.reborrow()).await?.into_iter();
         let build = builds.find(|now| now.id == build.id && now.state != BuildState::Dropped);
         if let Some(build) = build {
             rows += check_build(connection, &build).await?;
@@ -115,7 +115,7 @@ async fn check_parts(connection: &mut Connection<'_>) -> Result<u64, StoreError>
     for row in connection.rows(text, &[], &[ColumnType::Text]).await? {
         let table = Fields::of(row).text()?;
         connection.execute("BEGIN", &[]).await?;
-        if is_there(connection, &table).await? {
+        if table_exists(connection, &table).await? {
             let text = format!("PRAGMA integrity_check({})", quoted(&table));
             check_trees(connection, &table, text).await?;
         }
@@ -126,7 +126,7 @@ async fn check_parts(connection: &mut Connection<'_>) -> Result<u64, StoreError>
 
 const SCHEMA: &str = "sqlite_schema";
 
-async fn is_there(connection: &mut Connection<'_>, table: &str) -> Result<bool, StoreError> {
+async fn table_exists(connection: &mut Connection<'_>, table: &str) -> Result<bool, StoreError> {
     let text = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?";
     let types = [ColumnType::Integer];
     let found = connection.rows(text, &[table.into()], &types).await?;

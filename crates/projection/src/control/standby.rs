@@ -30,7 +30,7 @@ use crate::store::{list, notes_of};
 
 /// The result of one poll.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct PolledMetadata {
     /// When the poll began.
     began: Instant,
     builds: Vec<StoredBuild>,
@@ -38,7 +38,7 @@ pub(crate) struct Seen {
     letters: Vec<(BuildId, u64)>,
     pub(crate) paused: Vec<String>,
     pub(crate) writer: Option<String>,
-    pub(crate) wish: Option<String>,
+    pub(crate) lock_requester: Option<String>,
     owner: Option<String>,
     /// The remaining `phalanx_store` entries, including each shard's history fingerprints.
     notes: BTreeMap<String, String>,
@@ -47,19 +47,21 @@ pub(crate) struct Seen {
 }
 
 /// Polls the database's metadata.
-pub(crate) async fn poll_metadata(connection: &mut PgConnection) -> Result<Seen, StoreError> {
+pub(crate) async fn poll_metadata(
+    connection: &mut PgConnection,
+) -> Result<PolledMetadata, StoreError> {
     let began = Instant::now();
     // Read builds before offsets. A build created in between appears in the next poll; one dropped
     // in between has no offsets.
     let builds = list(Connection::Postgres(connection)).await?;
-    let mut seen = Seen {
+    let mut seen = PolledMetadata {
         began,
         builds,
         offsets: BTreeMap::new(),
         letters: Vec::new(),
         paused: Vec::new(),
         writer: None,
-        wish: None,
+        lock_requester: None,
         owner: None,
         notes: BTreeMap::new(),
         is_in_recovery: false,
@@ -90,7 +92,7 @@ pub(crate) async fn poll_metadata(connection: &mut PgConnection) -> Result<Seen,
             "paused" => seen.paused.push(text),
             "recovery" => seen.is_in_recovery = true,
             "writer" => seen.writer = Some(text),
-            "wish" => seen.wish = Some(text),
+            "wish" => seen.lock_requester = Some(text),
             "owner" => seen.owner = Some(text),
             _ => {
                 seen.notes.insert(what, text);
@@ -100,7 +102,7 @@ pub(crate) async fn poll_metadata(connection: &mut PgConnection) -> Result<Seen,
     Ok(seen)
 }
 
-impl Seen {
+impl PolledMetadata {
     /// Fails if the database belongs to another cluster or history; its rows are then not served.
     pub(crate) fn check(&self, owner: &str, ends: &[ShardEnd]) -> Result<(), StoreError> {
         if let Some(found) = self.owner.as_ref().filter(|found| *found != owner) {

@@ -57,7 +57,7 @@ impl Shared {
             if entry.live().is_frozen() {
                 // Queries wait for the rebuild now.
                 for build in entry.builds() {
-                    build.beside.store(false, Ordering::Relaxed);
+                    build.background.store(false, Ordering::Relaxed);
                 }
             }
             if self.need(&entry).is_none() || entry.is_in_upkeep.swap(true, Ordering::AcqRel) {

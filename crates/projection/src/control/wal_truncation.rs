@@ -24,11 +24,11 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(30);
 const LOW_SPACE_DIVISOR: u64 = 8;
 
 /// Truncates the WAL whenever it exceeds `log_bytes`, until the future is dropped.
-pub(crate) async fn keep_short(shared: &Shared, path: &Path, log_bytes: u64) {
+pub(crate) async fn limit_wal_size(shared: &Shared, path: &Path, log_bytes: u64) {
     let log = log_of(path);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let is_short = shared.room.is_short();
+        let is_short = shared.disk_quota.is_short();
         let most = if is_short {
             log_bytes / LOW_SPACE_DIVISOR
         } else {

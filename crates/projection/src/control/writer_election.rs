@@ -29,7 +29,7 @@ use super::borrower::Borrower;
 use super::history_check::HistoryCheck;
 use super::lender::Lender;
 use super::purge::Purger;
-use super::standby::{Seen, poll_metadata};
+use super::standby::{PolledMetadata, poll_metadata};
 use crate::pipeline::plan::Planned;
 use crate::pipeline::work::Control;
 use crate::query::views::Shared;
@@ -38,7 +38,7 @@ use crate::state::entry::Rebuild;
 use crate::state::error::{OperationError, StoreError};
 use crate::state::lag::Reached;
 use crate::state::store_status::StoreRole;
-use crate::store::postgres::server::{Owner, ShardEnd, WriterLock, is_unmade};
+use crate::store::postgres::server::{Owner, ShardEnd, WriterLock, is_schema_missing};
 use crate::store::postgres::session::{Connector, narrow_encoding};
 
 /// How often the writer polls for other nodes' requests.
@@ -84,10 +84,10 @@ pub(crate) struct WriterElection {
     narrow_encoding: Option<String>,
     streak: FailureStreak,
     /// This node does not compete for the writer lock before this time.
-    rest_until: Instant,
-    next_reach: Instant,
+    yield_lock_until: Instant,
+    next_lock_attempt: Instant,
     /// Whether projectors run.
-    fills: bool,
+    runs_projectors: bool,
     /// Since when the writer lock has been free while this node was ineligible.
     free_since: Option<Instant>,
 }
@@ -97,8 +97,8 @@ pub(crate) struct WriterElection {
 struct FailureStreak {
     failures: u32,
     last: Option<Instant>,
-    told: Option<Instant>,
-    unsolved: bool,
+    last_logged: Option<Instant>,
+    is_ongoing: bool,
 }
 
 impl FailureStreak {
@@ -113,9 +113,13 @@ impl FailureStreak {
         }
         self.last = Some(now);
         self.failures += 1;
-        if !self.unsolved || self.told.is_none_or(|told| now - told > LOG_INTERVAL) {
-            self.told = Some(now);
-            self.unsolved = true;
+        if !self.is_ongoing
+            || self
+                .last_logged
+                .is_none_or(|last_logged| now - last_logged > LOG_INTERVAL)
+        {
+            self.last_logged = Some(now);
+            self.is_ongoing = true;
             phalanx_base::warn!(
                 reason,
                 "the read-model database cannot be used; commands still work, but views are not \
@@ -127,12 +131,12 @@ impl FailureStreak {
 
     /// Logs the recovery once failures have stopped for a while.
     fn succeeded(&mut self) {
-        if self.unsolved
+        if self.is_ongoing
             && self
                 .last
                 .is_none_or(|last| last.elapsed() > BACKOFF_RESET_AFTER / 5)
         {
-            self.unsolved = false;
+            self.is_ongoing = false;
             phalanx_base::info!("the read-model database is available again");
         }
     }
@@ -162,9 +166,9 @@ impl WriterElection {
             connection: None,
             narrow_encoding: None,
             streak: FailureStreak::default(),
-            rest_until: now,
-            next_reach: now,
-            fills: false,
+            yield_lock_until: now,
+            next_lock_attempt: now,
+            runs_projectors: false,
             free_since: None,
         }
     }
@@ -178,7 +182,7 @@ impl WriterElection {
     async fn compete(mut self) {
         loop {
             let writes = self.shared.standing.is(StoreRole::Writing);
-            if self.fills && !writes {
+            if self.runs_projectors && !writes {
                 // The writer lock was lost between rounds.
                 self.step_down().await;
             }
@@ -217,7 +221,7 @@ impl WriterElection {
         Ok(connection)
     }
 
-    async fn poll_metadata(&mut self) -> Result<Seen, StoreError> {
+    async fn poll_metadata(&mut self) -> Result<PolledMetadata, StoreError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect().await?,
@@ -227,20 +231,22 @@ impl WriterElection {
         // primary.
         let is_reusable = match &seen {
             Ok(seen) => !seen.is_in_recovery,
-            Err(error) => is_unmade(error),
+            Err(error) => is_schema_missing(error),
         };
         self.connection = is_reusable.then_some(connection);
         match (seen, &self.narrow_encoding) {
             // Refuse a narrow encoding only for a new store: existing tables work while their text fits.
-            (Err(error), Some(encoding)) if is_unmade(&error) => Err(StoreError::Away(format!(
-                "its encoding is {encoding}; create a database with UTF8 encoding"
-            ))),
+            (Err(error), Some(encoding)) if is_schema_missing(&error) => Err(StoreError::Away(
+                format!("its encoding is {encoding}; create a database with UTF8 encoding"),
+            )),
             (seen, _) => seen,
         }
     }
 
     /// Polls the database, and returns a shard whose rows are not yet known to be from this node's history.
-    async fn look_and_compare(&mut self) -> Result<(Seen, Option<ShardId>), StoreError> {
+    async fn poll_and_check_history(
+        &mut self,
+    ) -> Result<(PolledMetadata, Option<ShardId>), StoreError> {
         let ends = self.ends().await;
         // After an error, this may be another database.
         let mut history = std::mem::take(&mut self.history);
@@ -288,10 +294,13 @@ impl WriterElection {
         }
         self.history.trust(&seen.sources());
         self.apply_requests(&seen).await;
-        let wished = seen.wish.as_ref().is_some_and(|wish| *wish != self.node);
+        let lock_requested = seen
+            .lock_requester
+            .as_ref()
+            .is_some_and(|lock_requester| *lock_requester != self.node);
         let incomplete = self.shared.missing.load(Ordering::Relaxed) > 0;
-        if wished || incomplete {
-            self.rest_until = Instant::now() + HANDOVER_DELAY;
+        if lock_requested || incomplete {
+            self.yield_lock_until = Instant::now() + HANDOVER_DELAY;
             phalanx_base::info!("another node now writes the read models");
             self.step_down().await;
         } else {
@@ -301,7 +310,7 @@ impl WriterElection {
     }
 
     /// Applies the pauses and rebuilds that other nodes requested.
-    async fn apply_requests(&self, seen: &Seen) {
+    async fn apply_requests(&self, seen: &PolledMetadata) {
         let _alone = self.shared.planning.lock().await;
         for entry in &self.shared.entries.all() {
             let name = entry.name;
@@ -322,12 +331,12 @@ impl WriterElection {
 
     /// One round as a non-writer.
     async fn follow(&mut self) -> Result<(), StoreError> {
-        match self.look_and_compare().await {
+        match self.poll_and_check_history().await {
             Ok((_, Some(shard))) => {
                 let state = self.shared.standing.now().state;
                 let reason =
                     format!("shard {shard}'s rows are not yet verified against this node's log");
-                // No sleep needed: `look_and_compare` has already waited.
+                // No sleep needed: `poll_and_check_history` has already waited.
                 self.shared.standing.set_error(state, reason);
                 return Ok(());
             }
@@ -340,7 +349,7 @@ impl WriterElection {
                 self.borrower.offer(&self.shared, &self.node).await;
                 self.borrower.follow(&self.shared, &seen).await;
             }
-            Err(error) if is_unmade(&error) => {}
+            Err(error) if is_schema_missing(&error) => {}
             Err(error) => {
                 let reason = error.to_string();
                 self.shared.standing.set_error(StoreRole::Away, reason);
@@ -350,9 +359,9 @@ impl WriterElection {
         let demand = self.shared.lock_demand.as_ref();
         let wanted = demand.is_some_and(|demand| demand.count.load(Ordering::Relaxed) > 0);
         let now = Instant::now();
-        let due = now >= self.next_reach && now >= self.rest_until;
+        let due = now >= self.next_lock_attempt && now >= self.yield_lock_until;
         if (due || wanted) && self.shared.missing.load(Ordering::Relaxed) == 0 {
-            self.reach(wanted).await?;
+            self.try_become_writer(wanted).await?;
         }
         if self.shared.standing.is(StoreRole::Writing) {
             return Ok(());
@@ -380,21 +389,21 @@ impl WriterElection {
     }
 
     /// Tries to take the writer lock, and becomes the writer if that succeeds.
-    async fn reach(&mut self, wanted: bool) -> Result<(), StoreError> {
-        self.next_reach = Instant::now() + IDLE_POLL_INTERVAL;
+    async fn try_become_writer(&mut self, wanted: bool) -> Result<(), StoreError> {
+        self.next_lock_attempt = Instant::now() + IDLE_POLL_INTERVAL;
         if wanted {
-            let wished = self
+            let lock_requested = self
                 .shared
                 .writer
                 .ask(|reply| Control::RequestLock { reply });
-            wished.await.unwrap_or(Err(StoreError::Stopping))?;
+            lock_requested.await.unwrap_or(Err(StoreError::Stopping))?;
         }
         // Release `planning` at once, so that a slow database cannot block deployments.
         let shared = Arc::clone(&self.shared);
         let generation = *shared.planning.lock().await;
         let definitions = shared.entries.definitions();
         let ends = self.ends().await;
-        let patient = self
+        let allow_older_version = self
             .free_since
             .is_some_and(|since| since.elapsed() > OLDER_VERSION_DELAY);
         let feed = Arc::clone(&self.shared.feed);
@@ -402,7 +411,7 @@ impl WriterElection {
             feed,
             ends,
             definitions,
-            patient,
+            allow_older_version,
             reply,
         });
         match taken.await.unwrap_or(Err(StoreError::Stopping))? {
@@ -414,7 +423,7 @@ impl WriterElection {
                     self.write(planned);
                 } else {
                     // A deployment made the plan obsolete, so retry.
-                    self.next_reach = Instant::now();
+                    self.next_lock_attempt = Instant::now();
                     shared
                         .writer
                         .ask(|reply| Control::ReleaseLock { reply })
@@ -438,7 +447,7 @@ impl WriterElection {
     /// Becomes the writer. The builds must be published before the role, and the role before projectors start, since
     /// only a writing node restarts failed ones.
     fn write(&mut self, planned: Vec<Planned>) {
-        self.fills = true;
+        self.runs_projectors = true;
         self.purger = Purger::new();
         let mut begun = Vec::new();
         for planned in planned {
@@ -465,10 +474,10 @@ impl WriterElection {
 
     /// Stops writing, whether this node still holds the writer lock or not.
     async fn step_down(&mut self) {
-        self.fills = false;
+        self.runs_projectors = false;
         let _alone = self.shared.planning.lock().await;
         self.borrower.stop(&self.shared).await;
-        self.shared.leave_all().await;
+        self.shared.stop_all_projectors().await;
         if self.shared.standing.is(StoreRole::Writing) {
             let laid = self
                 .shared

@@ -163,7 +163,7 @@ impl Inputs {
     pub(super) fn lacks_room(&self) -> bool {
         let Self { context, build, .. } = self;
         let Some(reason) = (!context.is_shared)
-            .then(|| context.room.lack(build))
+            .then(|| context.disk_quota.pause_reason(build))
             .flatten()
         else {
             return false;

@@ -36,7 +36,7 @@ impl Deadlines {
 pub(super) async fn pause(deadline: Instant, readers: &ReaderActivity) -> bool {
     let mut returned = readers.returned();
     Instant::now() < deadline
-        && readers.is_gone()
+        && readers.is_idle()
         && timeout(PAUSE, returned.changed()).await.is_err()
 }
 

@@ -70,7 +70,7 @@ async fn plan_builds<'d>(
     definitions: impl IntoIterator<Item = &'d Arc<ProjectionDefinition>>,
 ) -> Result<Vec<Planned>, StoreError> {
     for build in &mut stored {
-        if build.state != BuildState::Dropped && !store.is_whole(build).await? {
+        if build.state != BuildState::Dropped && !store.has_all_tables(build).await? {
             phalanx_base::warn!(
                 projection = build.name,
                 "tables of a read model are missing; building it again"

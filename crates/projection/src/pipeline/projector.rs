@@ -43,7 +43,7 @@ use crate::store::sqlite::disk_quota::DiskQuota;
 
 /// How many irrelevant events may pass before the offset is stored. They are reread after a crash; a clean shutdown
 /// stores the offset.
-const UNSTORED: u64 = 2_000;
+const MAX_UNSTORED_EVENTS: u64 = 2_000;
 
 /// How often to recheck for free disk space, or for the end of a suspension.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -112,7 +112,7 @@ pub(crate) struct ProjectorContext {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timeline: Timeline,
     /// Limits the SQLite file's growth.
-    pub(crate) room: Arc<DiskQuota>,
+    pub(crate) disk_quota: Arc<DiskQuota>,
     pub(crate) writer: WriterHandle,
     pub(crate) workers: Workers,
     pub(crate) batch_bytes: usize,
@@ -168,7 +168,7 @@ enum Next {
 }
 
 /// Why a chunk of events ends.
-enum Cut {
+enum ChunkEnd {
     Full,
     /// The next record is a dead-letter retry for this view.
     Retry(Retry, Position),
@@ -290,13 +290,15 @@ impl ProjectorState {
             let cut = self.handle_chunk().await?;
             let has_more_read = cut.is_some();
             match cut {
-                Some(Cut::TooNew(position, reason)) => {
+                Some(ChunkEnd::TooNew(position, reason)) => {
                     self.commit(false).await?;
                     Box::pin(self.stop_before(position, reason)).await?;
                     return Ok(Next::Stop);
                 }
-                Some(Cut::Retry(retry, position)) => Box::pin(self.repeat(retry, position)).await?,
-                Some(Cut::Full) | None => {}
+                Some(ChunkEnd::Retry(retry, position)) => {
+                    Box::pin(self.replay_retry(retry, position)).await?
+                }
+                Some(ChunkEnd::Full) | None => {}
             }
             if self.inputs.end_turn() {
                 break Next::AwaitEvents(began);
@@ -327,17 +329,17 @@ impl ProjectorState {
     fn pacing(&self) -> Option<Deadlines> {
         let context = &self.set.context;
         let is_paced =
-            self.is_caught_up && !self.set.build.is_rebuild() && context.reader_activity.is_gone();
+            self.is_caught_up && !self.set.build.is_rebuild() && context.reader_activity.is_idle();
         is_paced.then(|| Deadlines::within(context.unread_interval))
     }
 
     /// Decodes and handles the oldest buffered events.
-    async fn handle_chunk(&mut self) -> Result<Option<Cut>, ProjectorError> {
+    async fn handle_chunk(&mut self) -> Result<Option<ChunkEnd>, ProjectorError> {
         let (mut events, most, definition) = (Vec::new(), self.chunk_events, &*self.set.definition);
         let is_outdated = self.set.build.is_outdated();
         let taken = self.inputs.take(|shard, records| {
             if events.len() >= most {
-                return Err(Cut::Full);
+                return Err(ChunkEnd::Full);
             }
             decode(definition, is_outdated, shard, records, &mut events)?;
             for record in records {
@@ -346,7 +348,7 @@ impl ProjectorState {
             Ok(())
         });
         let count = events.len();
-        self.set.take_in(events).await?;
+        self.set.handle_events(events).await?;
         if count > 0 && self.set.busy > BATCH_TIME / 2 {
             self.chunk_events = (count / 2).max(1);
         } else if count >= most {
@@ -368,7 +370,7 @@ impl ProjectorState {
         let most_unstored = if self.set.context.is_shared || is_buffered {
             1
         } else {
-            UNSTORED
+            MAX_UNSTORED_EVENTS
         };
         if self.set.update.events > 0 || moves.iter().any(|it| it.to - it.from >= most_unstored) {
             let update = &mut self.set.update;
@@ -387,7 +389,7 @@ impl ProjectorState {
     }
 
     /// Replays the retry that was logged at this position, if this build has the corresponding dead letter.
-    async fn repeat(
+    async fn replay_retry(
         &mut self,
         retry: Retry,
         Position { shard, number }: Position,
@@ -437,7 +439,7 @@ impl ProjectorState {
         let erasures = streams
             .into_iter()
             .filter_map(|it| definition.erasure_of(it, through));
-        self.set.take_in(erasures.collect()).await?;
+        self.set.handle_events(erasures.collect()).await?;
         let has_changes = self.set.changed() > 0;
         let update = &mut self.set.update;
         update.notes.push(Note::Erased(through));
@@ -510,13 +512,13 @@ fn decode(
     shard: ShardId,
     records: &[Record],
     events: &mut Vec<DecodedEvent>,
-) -> Result<(), Cut> {
+) -> Result<(), ChunkEnd> {
     let before = events.len();
     let may_stop = is_outdated || definition.is_in_time_order();
     for record in records {
         let (number, first) = (record.first_position, events.len());
         if let Some(retry) = Retry::of(record).filter(|retry| retry.view == definition.name) {
-            return Err(Cut::Retry(retry, Position { shard, number }));
+            return Err(ChunkEnd::Retry(retry, Position { shard, number }));
         }
         definition.decode(shard, record, 1, events);
         let stop = (events.iter().skip(first)).find(|event| may_stop && event.is_too_new());
@@ -533,7 +535,7 @@ fn decode(
                 }
             };
             events.truncate(before);
-            return Err(Cut::TooNew(Position { shard, number }, reason));
+            return Err(ChunkEnd::TooNew(Position { shard, number }, reason));
         }
     }
     Ok(())
@@ -543,8 +545,8 @@ impl ProjectorContext {
     /// Lets events accumulate after the turn that started at `began`, unless a query awaits one of the shards.
     async fn gather(&self, shards: Vec<&Progress>, began: Instant) {
         let mut returned = self.reader_activity.returned();
-        let is_gone = self.reader_activity.is_gone();
-        let due = match is_gone {
+        let is_idle = self.reader_activity.is_idle();
+        let due = match is_idle {
             true => self.reader_activity.next_turn(self.unread_interval),
             false => began + self.interval,
         };
@@ -555,7 +557,7 @@ impl ProjectorContext {
             () = tokio::time::sleep_until(due) => {}
             () = any(shards.into_iter().map(Progress::awaited)) => {}
             // The sender lives as long as `self`.
-            _returned = returned.changed(), if is_gone => {}
+            _returned = returned.changed(), if is_idle => {}
         }
     }
 }

@@ -53,14 +53,14 @@ pub(crate) enum SupervisorMessage {
         reply: oneshot::Sender<()>,
     },
     /// Start the projector of a shard again.
-    Again { job: Job, failures: u32 },
+    Restart { job: Job, failures: u32 },
     /// Stop filling a build; replies once its projectors have stopped.
-    Leave {
+    StopBuild {
         build: BuildId,
         reply: oneshot::Sender<()>,
     },
     /// Stop filling all builds; replies once all projectors have stopped.
-    LeaveAll { reply: oneshot::Sender<()> },
+    StopAllBuilds { reply: oneshot::Sender<()> },
 }
 
 /// A projector's assignment.
@@ -189,7 +189,7 @@ impl SupervisorState {
                 self.lend(&myself, build, loan).await?;
                 let _gone = reply.send(());
             }
-            SupervisorMessage::Again { job, failures } => {
+            SupervisorMessage::Restart { job, failures } => {
                 if self.fills(&job.build) {
                     let offsets = self.offsets(&job.build).await;
                     self.start(&myself, job, &offsets, failures).await?;
@@ -219,7 +219,7 @@ impl SupervisorState {
                     let _failed = running.actor.send_message(message);
                 }
             }
-            SupervisorMessage::Leave { build, reply } => {
+            SupervisorMessage::StopBuild { build, reply } => {
                 let left = self
                     .filled
                     .extract_if(.., |it| it.job.build.id == build)
@@ -231,7 +231,7 @@ impl SupervisorState {
                 // The caller may be gone.
                 let _gone = reply.send(());
             }
-            SupervisorMessage::LeaveAll { reply } => {
+            SupervisorMessage::StopAllBuilds { reply } => {
                 // Loan holders continue until the next writer recalls their loans.
                 self.filled.clear();
                 self.stop(|_| true).await;
@@ -266,7 +266,7 @@ impl SupervisorState {
             for progress in job.progress() {
                 progress.set_failure(Some(error.to_string()));
             }
-            myself.send_after(pause, move || SupervisorMessage::Again { job, failures });
+            myself.send_after(pause, move || SupervisorMessage::Restart { job, failures });
         }
     }
 
@@ -386,7 +386,7 @@ impl SupervisorState {
         if offsets.len() < job.build.shards.len() {
             // The store cannot be read now.
             let failures = failures + 1;
-            myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Again {
+            myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Restart {
                 job,
                 failures,
             });

@@ -27,7 +27,7 @@ use crate::store::purges::Inventory;
 /// The row limit of batches and transactions, so that queries wait only briefly. It is higher without readers,
 /// so hot rows are written less often.
 pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
-    if reader_activity.is_gone() {
+    if reader_activity.is_idle() {
         16_384
     } else {
         4096
@@ -153,7 +153,7 @@ pub(crate) enum Control {
         feed: Arc<dyn Feed>,
         ends: Vec<ShardEnd>,
         definitions: Vec<Arc<ProjectionDefinition>>,
-        patient: bool,
+        allow_older_version: bool,
         reply: oneshot::Sender<Result<(WriterLock, Vec<Planned>), StoreError>>,
     },
     /// Releases the writer lock.

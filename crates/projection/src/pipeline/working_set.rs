@@ -87,7 +87,7 @@ impl WorkingSet {
     }
 
     /// Handles events. A refused event becomes a dead letter, which blocks its aggregate's later events.
-    pub(super) async fn take_in(
+    pub(super) async fn handle_events(
         &mut self,
         events: Vec<DecodedEvent>,
     ) -> Result<(), ProjectorError> {

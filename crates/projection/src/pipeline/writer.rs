@@ -67,7 +67,7 @@ pub(crate) struct WriterOptions {
     /// The memory budget of all bulk loads; 0 disables them.
     pub(crate) buffer_bytes: usize,
     pub(crate) feed: Arc<dyn Feed>,
-    pub(crate) room: Arc<DiskQuota>,
+    pub(crate) disk_quota: Arc<DiskQuota>,
 }
 
 /// The last commit.
@@ -168,7 +168,7 @@ impl Writer {
                 match work {
                     Work::Control(Control::Close { builds, reply }) => {
                         Box::pin(self.stage_loads()).await;
-                        Box::pin(self.note_passed(builds)).await;
+                        Box::pin(self.flush_offsets(builds)).await;
                         self.store.close().await;
                         let _nobody_waits = reply.send(());
                         return;
@@ -206,7 +206,7 @@ impl Writer {
         let due = match self.last.filter(|_| !batch.update.is_urgent) {
             None => now,
             // All projectors woke together; wait for the slowest.
-            Some(last) if self.options.reader_activity.is_gone() && now - last.ended > together => {
+            Some(last) if self.options.reader_activity.is_idle() && now - last.ended > together => {
                 now + together
             }
             // Use the minimum interval: remote queries and change subscribers cannot request an early commit.
@@ -268,7 +268,7 @@ impl Writer {
 
     /// Commits pending batches and advances the stored offsets past irrelevant events, so that later projectors need
     /// not reread them.
-    async fn note_passed(&mut self, builds: Vec<Arc<Build>>) {
+    async fn flush_offsets(&mut self, builds: Vec<Arc<Build>>) {
         while !self.pending.is_empty() {
             self.commit_next().await;
         }

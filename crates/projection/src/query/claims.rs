@@ -329,7 +329,7 @@ impl Views {
         build: &Build,
         rows: &mut Vec<Membership>,
     ) -> Result<(), ViewError> {
-        let letters = dead_letters::count(connection.again(), build.id).await;
+        let letters = dead_letters::count(connection.reborrow(), build.id).await;
         if letters.map_err(|error| self.failed(error))? == 0 {
             return Ok(());
         }

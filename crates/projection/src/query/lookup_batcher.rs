@@ -56,7 +56,7 @@ pub(crate) struct PendingLookup {
 pub(crate) struct LookupBatcher {
     queue: Mutex<Queue>,
     /// Statements cached between serving tasks.
-    known: tokio::sync::Mutex<Known>,
+    known: tokio::sync::Mutex<CachedSql>,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ struct Queue {
 }
 
 /// The cached SQL statements of the build that served the last lookup.
-pub(crate) type Known = Option<(BuildId, TableSql)>;
+pub(crate) type CachedSql = Option<(BuildId, TableSql)>;
 
 impl LookupBatcher {
     /// Looks up a key. The read starts after this call.

@@ -374,7 +374,7 @@ impl<'a> PageWriter<'a> {
     fn finish(mut self) -> Result<(Vec<u8>, Option<String>), ViewError> {
         let mut next_cursor = None;
         if self.is_cut {
-            let (last, end) = self.last.ok_or_else(|| self.selection.endless())?;
+            let (last, end) = self.last.ok_or_else(|| self.selection.cursor_too_long())?;
             self.json.truncate(end);
             next_cursor = Some(self.selection.cursor_after(&last));
         }

@@ -295,7 +295,7 @@ impl Selection {
     }
 
     /// The error for a page in which every row's sort values are too long for a cursor.
-    pub(crate) fn endless(&self) -> ViewError {
+    pub(crate) fn cursor_too_long(&self) -> ViewError {
         let most = MAX_CURSOR_BYTES / 2;
         refused(
             "sort",

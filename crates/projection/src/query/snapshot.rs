@@ -52,7 +52,7 @@ impl Builds {
         let mut all = Vec::with_capacity(self.0.len());
         for (build, reached) in &self.0 {
             let offsets = views
-                .exact_offsets(connection.again(), build, reached)
+                .exact_offsets(connection.reborrow(), build, reached)
                 .await?;
             all.push(offsets);
         }

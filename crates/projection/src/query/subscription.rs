@@ -22,7 +22,7 @@ use crate::state::build::{Build, BuildId};
 use crate::state::changes::{ChangeCursor, Changes, RowChanges};
 use crate::state::entry::Entry;
 use crate::state::error::ViewError;
-use crate::state::reader_activity::Attention;
+use crate::state::reader_activity::SubscriberGuard;
 use crate::state::store_status::{StoreRole, StoreStatus};
 
 /// A cursor from which a client resumes a view's changes.
@@ -92,7 +92,7 @@ pub struct ChangeSubscription {
     /// The keys that are followed; empty for all.
     only: BTreeSet<Key>,
     filter: Option<Arc<RowFilter>>,
-    _attention: Attention,
+    _subscriber_guard: SubscriberGuard,
 }
 
 /// The subscribed build's change window. Holds no `Arc<Build>`, so that the build can be dropped.
@@ -172,7 +172,7 @@ impl Views {
         filter: Option<Arc<RowFilter>>,
     ) -> Result<ChangeSubscription, ViewError> {
         let entry = self.entry(view)?;
-        self.fills()?;
+        self.require_writer()?;
         let swaps = entry.swaps();
         let (build, _) = self.followed(&entry)?;
         let only = parse_key_filter(view_table(&build)?, pairs)?;
@@ -197,14 +197,14 @@ impl Views {
             reset,
             only,
             filter,
-            _attention: self.0.reader_activity.attend(),
+            _subscriber_guard: self.0.reader_activity.register_subscriber(),
         })
     }
 }
 
 impl Views {
     /// Fails if another node fills the views: only that one knows which rows change.
-    pub(super) fn fills(&self) -> Result<(), ViewError> {
+    pub(super) fn require_writer(&self) -> Result<(), ViewError> {
         let StoreStatus { state, writer, .. } = self.standing();
         if state == StoreRole::Writing {
             return Ok(());
@@ -228,7 +228,7 @@ impl ChangeSubscription {
 
     /// The next notification, with about `limit` rows.
     pub fn told(&mut self, limit: usize) -> ChangeNotification {
-        if self.views.fills().is_err() || self.views.followed(&self.entry).is_err() {
+        if self.views.require_writer().is_err() || self.views.followed(&self.entry).is_err() {
             return ChangeNotification::Incomplete;
         }
         // Any later change wakes the subscriber again.

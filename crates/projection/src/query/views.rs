@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::json::Layout;
 use super::live::{LiveSlots, Offsets};
-use super::lookup_batcher::{Answer, Known, LookedUp, LookupOptions, PendingLookup};
+use super::lookup_batcher::{Answer, CachedSql, LookedUp, LookupOptions, PendingLookup};
 use super::on_demand::OnDemand;
 use super::page::Access;
 use super::selection::parse_key;
@@ -78,7 +78,7 @@ pub(crate) struct Shared {
     pub(crate) list_slots: Option<ListSlots>,
     pub(crate) live_slots: LiveSlots,
     /// Limits the SQLite file's growth.
-    pub(crate) room: Arc<DiskQuota>,
+    pub(crate) disk_quota: Arc<DiskQuota>,
     pub(crate) standing: StoreStatusCell,
     /// Receives reports of SQLite corruption.
     pub(crate) alarm: Option<CorruptionAlarm>,
@@ -192,7 +192,7 @@ impl Views {
     pub(crate) async fn rows(
         &self,
         entry: &Entry,
-        known: &mut Known,
+        known: &mut CachedSql,
         pending: &[PendingLookup],
     ) -> Result<Vec<Answer>, ViewError> {
         let (mut reader, build, reached) = self.snapshot(entry).await?;
@@ -274,17 +274,17 @@ impl Views {
 
     /// The live build and its current offsets.
     pub(crate) fn shown(&self, entry: &Entry) -> Result<(Arc<Build>, Reached), ViewError> {
-        self.trusted(entry, self.withheld(entry))
+        self.servable_build(entry, self.withheld(entry))
     }
 
     /// Like `shown`, for change streams. They are served even during the startup check, since this process wrote the
     /// changes.
     pub(crate) fn followed(&self, entry: &Entry) -> Result<(Arc<Build>, Reached), ViewError> {
         let withheld = self.withheld(entry);
-        self.trusted(entry, withheld.filter(|why| *why != Withheld::Checked))
+        self.servable_build(entry, withheld.filter(|why| *why != Withheld::Checked))
     }
 
-    fn trusted(
+    fn servable_build(
         &self,
         entry: &Entry,
         withheld: Option<Withheld>,

@@ -67,8 +67,8 @@ pub(crate) struct Build {
     pub(crate) overlays: Box<tokio::sync::Mutex<HashMap<ClaimSource, Overlay>>>,
     /// See [`Build::awaits_comparison`].
     awaiting_since: OnceLock<Instant>,
-    /// See [`Build::is_beside`].
-    pub(crate) beside: AtomicBool,
+    /// See [`Build::is_background`].
+    pub(crate) background: AtomicBool,
     /// See [`Build::is_rebuild`].
     pub(crate) rebuild: AtomicBool,
     /// Tells stopping projectors to abandon a slow batch.
@@ -150,7 +150,7 @@ impl Build {
             candidates: Mutex::default(),
             overlays: Box::default(),
             awaiting_since: OnceLock::new(),
-            beside: AtomicBool::new(false),
+            background: AtomicBool::new(false),
             rebuild: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
@@ -217,8 +217,8 @@ impl Build {
     }
 
     /// Whether this is a rebuild that no query needs yet, because the live build still advances.
-    pub(crate) fn is_beside(&self) -> bool {
-        self.beside.load(Ordering::Relaxed)
+    pub(crate) fn is_background(&self) -> bool {
+        self.background.load(Ordering::Relaxed)
     }
 
     /// Whether this is a rebuild, which serves queries only after it has caught up in every shard.

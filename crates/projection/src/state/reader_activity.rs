@@ -38,7 +38,7 @@ struct Inner {
 
 /// Counts as an active reader until dropped.
 #[derive(Debug, Clone)]
-pub(crate) struct Attention {
+pub(crate) struct SubscriberGuard {
     _followers: Arc<()>,
 }
 
@@ -56,22 +56,22 @@ impl ReaderActivity {
 
     /// Records a read; `true` if events may have been deferred until now.
     pub(crate) fn record_read(&self) -> bool {
-        let was_gone = self.is_gone();
+        let was_idle = self.is_idle();
         let now = Instant::now();
         let since = now.duration_since(self.0.began).as_millis();
         let since = u64::try_from(since).unwrap_or(u64::MAX).max(1);
         self.0.last_read_ms.store(since, Ordering::Relaxed);
-        if was_gone {
+        if was_idle {
             self.0.returned.send_replace(Some(now));
         }
         // Readers that arrive during the catch-up wait too.
-        was_gone || matches!(*self.0.returned.borrow(), Some(at) if now < at + CATCH_UP_TIMEOUT)
+        was_idle || matches!(*self.0.returned.borrow(), Some(at) if now < at + CATCH_UP_TIMEOUT)
     }
 
     /// Registers a change subscriber.
-    pub(crate) fn attend(&self) -> Attention {
+    pub(crate) fn register_subscriber(&self) -> SubscriberGuard {
         self.record_read();
-        Attention {
+        SubscriberGuard {
             _followers: Arc::clone(&self.0.followers),
         }
     }
@@ -94,7 +94,7 @@ impl ReaderActivity {
     }
 
     /// Whether there are no recent reads and no subscribers.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         !self.0.is_shared && !self.is_recent(&self.0.last_read_ms) && !self.is_followed()
     }
 
@@ -106,7 +106,7 @@ impl ReaderActivity {
         self.0.began + interval.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
     }
 
-    /// Changes when a reader returns. Subscribe before calling `is_gone`, to avoid a lost wake-up.
+    /// Changes when a reader returns. Subscribe before calling `is_idle`, to avoid a lost wake-up.
     pub(crate) fn returned(&self) -> watch::Receiver<Option<Instant>> {
         self.0.returned.subscribe()
     }
@@ -119,38 +119,38 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_audience_leaves_after_a_while_and_is_noticed_when_it_returns() {
         let reader_activity = ReaderActivity::new(false);
-        assert!(reader_activity.is_gone());
+        assert!(reader_activity.is_idle());
         // The first readers wait for deferred events; later ones need not.
         assert!(reader_activity.record_read() && reader_activity.record_read());
-        assert!(!reader_activity.is_gone());
+        assert!(!reader_activity.is_idle());
         tokio::time::advance(CATCH_UP_TIMEOUT).await;
         assert!(!reader_activity.record_read());
         tokio::time::advance(IDLE_TIMEOUT).await;
-        assert!(!reader_activity.is_gone());
+        assert!(!reader_activity.is_idle());
         tokio::time::advance(Duration::from_millis(2)).await;
-        assert!(reader_activity.is_gone());
+        assert!(reader_activity.is_idle());
         let mut returned = reader_activity.returned();
         assert!(!returned.has_changed().unwrap());
         assert!(reader_activity.record_read());
         returned.changed().await.unwrap();
         let everywhere = ReaderActivity::new(true);
-        assert!(!everywhere.is_gone() && !everywhere.record_read());
+        assert!(!everywhere.is_idle() && !everywhere.record_read());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_is_an_audience_for_as_long_as_it_follows() {
         let reader_activity = ReaderActivity::new(false);
-        let attention = reader_activity.attend();
+        let attention = reader_activity.register_subscriber();
         tokio::time::advance(3 * IDLE_TIMEOUT).await;
-        assert!(!reader_activity.is_gone());
+        assert!(!reader_activity.is_idle());
         drop(attention);
-        assert!(reader_activity.is_gone());
+        assert!(reader_activity.is_idle());
     }
 
     #[tokio::test(start_paused = true)]
     async fn streams_and_live_queries_follow_and_plain_queries_do_not() {
         let reader_activity = ReaderActivity::new(false);
-        let attention = reader_activity.attend();
+        let attention = reader_activity.register_subscriber();
         assert!(reader_activity.is_followed());
         drop(attention);
         reader_activity.poll();

@@ -267,7 +267,7 @@ pub(crate) enum Connection<'c> {
 
 impl Connection<'_> {
     /// Reborrows the connection.
-    pub(crate) fn again(&mut self) -> Connection<'_> {
+    pub(crate) fn reborrow(&mut self) -> Connection<'_> {
         match self {
             Self::Sqlite(connection) => Connection::Sqlite(connection),
             Self::Postgres(connection) => Connection::Postgres(connection),

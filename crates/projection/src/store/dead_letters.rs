@@ -60,14 +60,14 @@ impl StoredDeadLetter {
         let mut fields = Fields::of(row);
         Ok(Self {
             id: fields.integer()?,
-            shard: fields.small()?,
+            shard: fields.number_u32()?,
             stream: fields.text()?,
             sequence_number: fields.number()?,
             position: fields.number()?,
             event_type: fields.text_if_any(),
             time_us: fields.integer()?,
             reason: fields.text()?,
-            attempts: fields.small()?,
+            attempts: fields.number_u32()?,
             parked_us: fields.integer()?,
         })
     }

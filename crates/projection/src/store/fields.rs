@@ -25,7 +25,7 @@ impl Fields {
     }
 
     /// Saturates at `u32::MAX`.
-    pub(crate) fn small(&mut self) -> Result<u32, sqlx::Error> {
+    pub(crate) fn number_u32(&mut self) -> Result<u32, sqlx::Error> {
         self.number().map(|n| u32::try_from(n).unwrap_or(u32::MAX))
     }
 

@@ -82,7 +82,7 @@ pub(crate) fn query<'q>(text: impl Into<Arc<str>>) -> Query<'q> {
 pub(crate) fn bind<'q>(query: Query<'q>, value: &Value) -> Query<'q> {
     match value {
         Value::Null => query.bind(None::<String>),
-        Value::Text(text) => query.bind(kept(text).into_owned()),
+        Value::Text(text) => query.bind(replace_nul(text).into_owned()),
         Value::Integer(number) => query.bind(*number),
         Value::Boolean(yes) => query.bind(*yes),
         Value::Time(time) => query.bind(Micros::of(*time)),
@@ -99,7 +99,7 @@ pub(crate) fn bind_column<'q, 'v>(
         ColumnType::Text => query.bind(
             values
                 .map(|value| match value {
-                    Value::Text(text) => Some(kept(text).into_owned()),
+                    Value::Text(text) => Some(replace_nul(text).into_owned()),
                     _ => None,
                 })
                 .collect::<Vec<Option<String>>>(),
@@ -134,7 +134,7 @@ pub(crate) fn bind_column<'q, 'v>(
 /// The value as PostgreSQL would return it.
 pub(crate) fn as_stored(value: Value) -> Value {
     match value {
-        Value::Text(text) => match kept(&text) {
+        Value::Text(text) => match replace_nul(&text) {
             Cow::Owned(text) => text.into(),
             Cow::Borrowed(_) => Value::Text(text),
         },
@@ -144,11 +144,11 @@ pub(crate) fn as_stored(value: Value) -> Value {
 }
 
 /// A text's byte length in PostgreSQL.
-pub(crate) fn kept_bytes(text: &str) -> usize {
-    kept(text).len()
+pub(crate) fn stored_text_bytes(text: &str) -> usize {
+    replace_nul(text).len()
 }
 
-fn kept(text: &str) -> Cow<'_, str> {
+fn replace_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') {
         text.replace('\0', "\u{fffd}").into()
     } else {

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::database::Connection;
 use super::fields::Fields;
-use super::postgres::deferred_ddl::without_waiting;
+use super::postgres::deferred_ddl::with_lock_timeout;
 use super::postgres::loans::exclude_holders;
 use super::{Store, note};
 use crate::state::build::BuildId;
@@ -142,7 +142,7 @@ impl Store {
         }
         // These tables outlive dropped builds, and may quote events or name aggregates, so rewrite them. Unlike
         // `VACUUM FULL`, `CLUSTER` can run in a transaction.
-        let rewrite = without_waiting(
+        let rewrite = with_lock_timeout(
             "CLUSTER phalanx_dead_letters USING phalanx_dead_letters_pkey; \
              CLUSTER phalanx_reports USING phalanx_reports_pkey; \
              CLUSTER phalanx_store USING phalanx_store_pkey",

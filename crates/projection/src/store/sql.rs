@@ -171,7 +171,7 @@ impl TableSql {
             }
             Connection::Postgres(connection) => {
                 let puts: Vec<_> = changes.iter().filter_map(|change| change.values).collect();
-                self.indexes.make_room(connection, &puts).await?;
+                self.indexes.drop_outgrown(connection, &puts).await?;
                 let removed = changes.iter().filter(|change| change.values.is_none());
                 let removed: Vec<&Key> = removed.map(|change| change.key).collect();
                 Ok(self.write_arrays(connection, puts, &removed).await?)

@@ -159,7 +159,11 @@ impl StagedTable {
         store
             .run(text, &[tables.as_str().into(), build.id.into()])
             .await?;
-        Ok(commit_digest::what(&build.name, build.version, &tables))
+        Ok(commit_digest::metadata_checksum(
+            &build.name,
+            build.version,
+            &tables,
+        ))
     }
 
     pub(crate) async fn put(
@@ -209,7 +213,7 @@ impl StagedTable {
     pub(crate) async fn remove(&self, store: &mut Store) {
         let text = format!("DROP TABLE IF EXISTS {}", quoted(&self.stored_as));
         let dropped = match store.is_shared() {
-            true => store.at_once(&text).await,
+            true => store.run_with_lock_timeout(&text).await,
             false => store.run(&text, &[]).await.map(drop),
         };
         if let Err(error) = dropped {

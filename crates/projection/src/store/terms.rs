@@ -163,7 +163,7 @@ impl Terms {
                 self.add_entries(change, &mut entries)?;
             }
             if entries.len() >= BATCH_TERMS {
-                self.store(connection.again(), &entries, tally).await?;
+                self.store(connection.reborrow(), &entries, tally).await?;
                 entries.clear();
             }
         }

@@ -125,7 +125,7 @@ impl World {
                 let connector = Connector::new((**server).clone(), None);
                 let server = Server::new(connector, owner, node, standing);
                 let mut store = Store::on_server(server, SHARDS);
-                store.ensure().await.unwrap();
+                store.ensure_connected().await.unwrap();
                 store
             }
         }

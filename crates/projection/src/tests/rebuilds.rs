@@ -130,7 +130,7 @@ async fn a_build_has_one_projector_however_often_it_is_to_be_started() {
     // The first reply means that the projectors' start is queued, the second that it is done.
     for _ in 0..2 {
         let (reply, done) = tokio::sync::oneshot::channel();
-        let leave = SupervisorMessage::Leave { build: -1, reply };
+        let leave = SupervisorMessage::StopBuild { build: -1, reply };
         shared.supervisor.send_message(leave).unwrap();
         done.await.unwrap();
     }

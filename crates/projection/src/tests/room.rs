@@ -5,7 +5,7 @@ use phalanx_journal::MemoryDisk;
 
 use super::super::*;
 use super::kit::{Accounts, SHARDS, World, at_once, rows, until};
-use crate::control::wal_truncation::keep_short;
+use crate::control::wal_truncation::limit_wal_size;
 use crate::store::sqlite::disk_quota::CACHE_TTL;
 use crate::store::sqlite::file::{log_length, log_of};
 
@@ -101,7 +101,7 @@ async fn the_log_begins_anew_although_somebody_reads_all_the_time() {
     })
     .await;
     tokio::select! {
-        () = keep_short(&views.0, &path, MOST) => {}
+        () = limit_wal_size(&views.0, &path, MOST) => {}
         () = until("a short one", async || log_length(&log) < MOST) => {}
     }
     for reader in readers {
@@ -119,10 +119,10 @@ async fn a_log_that_cannot_begin_anew_does_not_grow_for_ever() {
     let room = DiskQuota::new(world.deps().journal, &path);
     let registry = registry();
     let build = Build::unknown(registry.iter().next().unwrap(), SHARDS);
-    assert_eq!(room.lack(&build), None);
+    assert_eq!(room.pause_reason(&build), None);
     let log = std::fs::File::create(log_of(&path)).unwrap();
     log.set_len((1 << 30) + 1).unwrap();
     tokio::time::sleep(CACHE_TTL).await;
-    let lack = room.lack(&build).unwrap();
-    assert!(lack.contains("log has grown"), "{lack}");
+    let pause_reason = room.pause_reason(&build).unwrap();
+    assert!(pause_reason.contains("log has grown"), "{pause_reason}");
 }

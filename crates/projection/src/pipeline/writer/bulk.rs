@@ -215,7 +215,7 @@ impl Writer {
 
     fn transaction_time(&self, phase: Phase) -> Duration {
         match phase {
-            Phase::Applying if self.options.reader_activity.is_gone() => UNREAD_TRANSACTION_TIME,
+            Phase::Applying if self.options.reader_activity.is_idle() => UNREAD_TRANSACTION_TIME,
             _ => TRANSACTION_TIME,
         }
     }
@@ -228,7 +228,7 @@ impl Writer {
     async fn flush(&mut self, load: &mut BulkLoad) -> bool {
         let mut failure = match self.store.is_shared() {
             true => None,
-            false => self.options.room.lack(&load.build),
+            false => self.options.disk_quota.pause_reason(&load.build),
         };
         if failure.is_none() {
             // Give unused buffer memory to SQLite's page cache, so that each page is written once.

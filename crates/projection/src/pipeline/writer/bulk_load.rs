@@ -156,7 +156,7 @@ impl BulkLoad {
     ) -> Result<Phase, StoreError> {
         let (Phase::Staging(committed), Phase::Staging(staged)) = (self.phase, phase) else {
             let Some(slice) = self.table.take(store, &mut ledger.tally).await? else {
-                ledger.what = self.table.set_listed(store, &self.build, false).await?;
+                ledger.metadata_checksum = self.table.set_listed(store, &self.build, false).await?;
                 return Ok(Phase::Done);
             };
             if !slice.is_empty() {
@@ -165,7 +165,7 @@ impl BulkLoad {
             return Ok(Phase::Applying);
         };
         if staged == 0 {
-            ledger.what = self.table.set_listed(store, &self.build, true).await?;
+            ledger.metadata_checksum = self.table.set_listed(store, &self.build, true).await?;
         }
         if self.slices.len() == staged - committed {
             self.slices.extend(self.rows.pop_slice());

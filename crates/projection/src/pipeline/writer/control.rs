@@ -76,7 +76,7 @@ impl Writer {
                 let served: Vec<_> = stopped.iter().map(|build| build.name.to_string()).collect();
                 // Match by name, because a rebuild that was abandoned earlier is not in `stopped`.
                 self.loads.retain(|it| !served.contains(&it.build.name));
-                Box::pin(self.note_passed(stopped)).await;
+                Box::pin(self.flush_offsets(stopped)).await;
                 self.ledgers.retain(|build, _| !ids.contains(build));
                 let planned = Box::pin(plan_some(&mut self.store, &definitions, &served)).await;
                 if let Err(error) = &planned {
@@ -146,13 +146,13 @@ impl Writer {
                 feed,
                 ends,
                 definitions,
-                patient,
+                allow_older_version,
                 reply,
             } => {
                 self.ledgers.retain(|_, it| it.borrowed.is_some());
                 self.lent.clear();
                 self.loads.clear();
-                let taken = self.acquire_lock(&*feed, &ends, &definitions, patient);
+                let taken = self.acquire_lock(&*feed, &ends, &definitions, allow_older_version);
                 let taken = Box::pin(taken).await;
                 if taken.is_err() {
                     self.store.disconnect();
@@ -170,7 +170,7 @@ impl Writer {
             }
             Control::Ping { ends, reply } => {
                 let good = match self.store.ping().await {
-                    Ok(()) => self.store.note_firsts(&ends).await,
+                    Ok(()) => self.store.store_first_fingerprints(&ends).await,
                     Err(error) => Err(error),
                 };
                 if good.is_err() {
@@ -188,12 +188,12 @@ impl Writer {
         feed: &dyn Feed,
         ends: &[ShardEnd],
         definitions: &[Arc<ProjectionDefinition>],
-        patient: bool,
+        allow_older_version: bool,
     ) -> Result<(WriterLock, Vec<Planned>), StoreError> {
         let wanted = definitions.iter().map(|definition| &**definition);
         let lock = self
             .store
-            .try_acquire_writer_lock(feed, ends, wanted, patient);
+            .try_acquire_writer_lock(feed, ends, wanted, allow_older_version);
         let lock = lock.await?;
         let planned = match lock {
             WriterLock::Held => {

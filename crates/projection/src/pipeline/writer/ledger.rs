@@ -40,7 +40,7 @@ pub(super) struct Ledger {
     /// SQLite only: the digest of the stored rows.
     pub(super) tally: TableDigest,
     /// SQLite only: the checksum of the build's metadata.
-    pub(super) what: u64,
+    pub(super) metadata_checksum: u64,
     /// No bulk load begins before this time.
     pub(super) unbuffered_until: Option<Instant>,
 }
@@ -67,7 +67,7 @@ impl Ledger {
             borrowed: build.sharing.borrowed,
             committed: None,
             tally: sealed.rows,
-            what: sealed.what,
+            metadata_checksum: sealed.metadata_checksum,
             unbuffered_until: None,
         })
     }
@@ -78,7 +78,7 @@ impl Ledger {
             rows: self.tally,
             letters: self.parked.digest.sum,
             offsets: self.offsets.clone(),
-            what: self.what,
+            metadata_checksum: self.metadata_checksum,
         }
     }
 

@@ -117,7 +117,7 @@ impl Views {
                 None => own = Some((build, recent)),
             }
         }
-        self.fills()?;
+        self.require_writer()?;
         let (build, recent) = own.ok_or(ViewError::Unknown)?;
         let (table, tracked) = (view_table(&build)?, build.changes.tracked());
         let rows = recent

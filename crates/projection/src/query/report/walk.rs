@@ -112,7 +112,7 @@ impl Walk {
                 true
             };
             views
-                .select(connection.again(), build, &hop, &mut take)
+                .select(connection.reborrow(), build, &hop, &mut take)
                 .await?;
             if frontier.is_empty() || items.is_truncated {
                 return Ok(false);

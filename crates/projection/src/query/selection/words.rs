@@ -153,7 +153,7 @@ impl Views {
                 word.add_spelling(&plain_term(&spelling));
                 continue;
             }
-            let spelt = word.spell(connection.again(), build).await;
+            let spelt = word.spell(connection.reborrow(), build).await;
             spelt.map_err(|error| self.store_error(error))?;
             if word.spellings.len() > MAX_SPELLINGS {
                 let reason = format!(

@@ -35,18 +35,18 @@ pub(super) enum FetchError {
 impl FetchError {
     fn of_sqlite(error: sqlx::Error) -> Self {
         // The general error, read-only, too big, type mismatch and parameter out of range.
-        Self::sorted(error, |code| ["1", "8", "18", "20", "25"].contains(&code))
+        Self::classify(error, |code| ["1", "8", "18", "20", "25"].contains(&code))
     }
 
     fn of_postgres(error: sqlx::Error) -> Self {
         // Unsupported feature, cardinality, data, read-only, schema, syntax or name, and program limit.
         const CLASSES: [&str; 7] = ["0A", "21", "22", "25006", "3F", "42", "54"];
-        Self::sorted(error, |code| {
+        Self::classify(error, |code| {
             CLASSES.iter().any(|class| code.starts_with(class))
         })
     }
 
-    fn sorted(error: sqlx::Error, is_statement: fn(&str) -> bool) -> Self {
+    fn classify(error: sqlx::Error, is_statement: fn(&str) -> bool) -> Self {
         if let Some(cause) = error.as_database_error()
             && cause.code().is_some_and(|code| is_statement(&code))
         {

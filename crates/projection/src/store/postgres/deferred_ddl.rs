@@ -123,7 +123,7 @@ fn remedy(code: Option<&str>) -> &'static str {
 }
 
 /// Prefixes the statements with a short lock timeout.
-pub(crate) fn without_waiting(statements: &str) -> String {
+pub(crate) fn with_lock_timeout(statements: &str) -> String {
     format!("SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; {statements}")
 }
 
@@ -204,26 +204,28 @@ impl Store {
                 let (view, table) = (quoted(view), quoted(table));
                 let made = format!("VIEW {view} AS SELECT {columns} FROM {table}");
                 // Replacing preserves dependent objects and grants.
-                let replaced = self.at_once(&format!("CREATE OR REPLACE {made}")).await;
+                let replaced = self
+                    .run_with_lock_timeout(&format!("CREATE OR REPLACE {made}"))
+                    .await;
                 match replaced {
                     // That fails if columns were dropped, renamed or retyped.
                     Err(error)
                         if server_error(&error).is_some_and(|cause| cause.code() == "42P16") =>
                     {
                         let text = format!("DROP VIEW {view}; CREATE {made}");
-                        self.at_once(&text).await
+                        self.run_with_lock_timeout(&text).await
                     }
                     replaced => replaced,
                 }
             }
             Task::Hide { view } => {
                 let text = format!("DROP VIEW IF EXISTS {}", quoted(view));
-                self.at_once(&text).await
+                self.run_with_lock_timeout(&text).await
             }
             Task::Remove { build, tables } => {
                 let drop = |table: &String| format!("DROP TABLE IF EXISTS {}", quoted(table));
                 let drops: Vec<String> = tables.iter().map(drop).collect();
-                self.at_once(&drops.join("; ")).await?;
+                self.run_with_lock_timeout(&drops.join("; ")).await?;
                 let text = "DELETE FROM phalanx_builds WHERE id = ?";
                 self.run(text, &[Value::from(*build)]).await?;
                 Ok(())
@@ -233,8 +235,11 @@ impl Store {
 
     /// Runs these statements atomically, with the short lock timeout. Statements sent together form one implicit
     /// transaction, which an error ends.
-    pub(crate) async fn at_once(&mut self, statements: &str) -> Result<(), StoreError> {
-        self.run(&without_waiting(statements), &[]).await?;
+    pub(crate) async fn run_with_lock_timeout(
+        &mut self,
+        statements: &str,
+    ) -> Result<(), StoreError> {
+        self.run(&with_lock_timeout(statements), &[]).await?;
         Ok(())
     }
 }

@@ -117,7 +117,7 @@ impl Store {
         let mut offsets = Vec::new();
         for row in self.rows(text, &[], &[ColumnType::Integer; 2]).await? {
             let mut fields = Fields::of(row);
-            offsets.push((fields.small()?, fields.number()?));
+            offsets.push((fields.number_u32()?, fields.number()?));
         }
         Ok(sources(offsets, &notes))
     }

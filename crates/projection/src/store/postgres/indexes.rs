@@ -15,7 +15,7 @@ use phalanx_actors::projection::{ColumnType, Table, Value, index_name, quoted};
 use sqlx::AssertSqlSafe;
 use sqlx::postgres::PgConnection;
 
-use super::kept_bytes;
+use super::stored_text_bytes;
 use crate::state::error::StoreError;
 use crate::store::database::answered;
 
@@ -59,7 +59,7 @@ impl Indexes {
     }
 
     /// Drops, within the transaction, each index into which one of the rows does not fit.
-    pub(crate) async fn make_room(
+    pub(crate) async fn drop_outgrown(
         &mut self,
         connection: &mut PgConnection,
         rows: &[&[Value]],
@@ -98,7 +98,7 @@ fn explained(error: sqlx::Error, index: &str) -> StoreError {
 impl Index {
     fn bytes_of(&self, row: &[Value]) -> usize {
         let bytes = |at: &usize| match row.get(*at) {
-            Some(Value::Text(text)) => kept_bytes(text) + NUMBER_BYTES,
+            Some(Value::Text(text)) => stored_text_bytes(text) + NUMBER_BYTES,
             _ => NUMBER_BYTES,
         };
         self.columns.iter().map(bytes).sum()

@@ -116,7 +116,7 @@ impl Store {
 
     /// Begins a loan holder's transaction.
     pub(crate) async fn begin_borrowed(&mut self) -> Result<(), StoreError> {
-        self.ensure().await?;
+        self.ensure_connected().await?;
         let text = format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; \
              SET LOCAL idle_in_transaction_session_timeout = {HOLDER_TIMEOUT_MS}; \

@@ -154,7 +154,7 @@ pub(crate) fn ahead(shard: ShardId, own: u64, stored: u64) -> StoreError {
 }
 
 /// Whether an error means that the tables have not been created yet.
-pub(crate) fn is_unmade(error: &StoreError) -> bool {
+pub(crate) fn is_schema_missing(error: &StoreError) -> bool {
     match error {
         // An unknown table or schema.
         StoreError::Sql(sqlx::Error::Database(error)) => {
@@ -176,7 +176,7 @@ impl Store {
     }
 
     /// Connects to PostgreSQL if disconnected.
-    pub(crate) async fn ensure(&mut self) -> Result<(), StoreError> {
+    pub(crate) async fn ensure_connected(&mut self) -> Result<(), StoreError> {
         if let (None, Backend::Server(server)) = (&self.database, &mut self.backend) {
             server.session = rand::random();
             let connection = Box::pin(server.connector.connect()).await?;
@@ -214,16 +214,16 @@ impl Store {
 
     /// Tries to take the writer lock. After an error the connection must be dropped.
     ///
-    /// If this node's projections are older than the stored ones, it gets the lock only if `patient` is set. That means
-    /// it has waited long enough for a newer node to take the lock.
+    /// If this node's projections are older than the stored ones, it gets the lock only if `allow_older_version`
+    /// is set. That means it has waited long enough for a newer node to take the lock.
     pub(crate) async fn try_acquire_writer_lock<'d>(
         &mut self,
         feed: &dyn Feed,
         ends: &[ShardEnd],
         definitions: impl IntoIterator<Item = &'d ProjectionDefinition>,
-        patient: bool,
+        allow_older_version: bool,
     ) -> Result<WriterLock, StoreError> {
-        self.ensure().await?;
+        self.ensure_connected().await?;
         // A PostgreSQL standby has separate advisory locks, which would exclude no writer.
         if self.query_bool("SELECT pg_is_in_recovery()", &[]).await? {
             return Err(StoreError::Away(
@@ -235,7 +235,10 @@ impl Store {
         if !self.query_bool(taken, &[WRITER_LOCK_KEY.into()]).await? {
             return Ok(WriterLock::Elsewhere);
         }
-        if let Some(reason) = self.hindrance(feed, ends, definitions, patient).await? {
+        if let Some(reason) = self
+            .prepare_to_write(feed, ends, definitions, allow_older_version)
+            .await?
+        {
             self.run("SELECT pg_advisory_unlock(?)", &[WRITER_LOCK_KEY.into()])
                 .await?;
             return Ok(WriterLock::NotYet(reason));
@@ -269,12 +272,12 @@ impl Store {
     }
 
     /// Creates any missing schema objects. If this node must not write yet, returns the reason.
-    async fn hindrance<'d>(
+    async fn prepare_to_write<'d>(
         &mut self,
         feed: &dyn Feed,
         ends: &[ShardEnd],
         definitions: impl IntoIterator<Item = &'d ProjectionDefinition>,
-        patient: bool,
+        allow_older_version: bool,
     ) -> Result<Option<String>, StoreError> {
         let there = "SELECT EXISTS (SELECT 1 FROM pg_namespace WHERE nspname = ?)";
         if !self.query_bool(there, &[SCHEMA.into()]).await? {
@@ -300,7 +303,7 @@ impl Store {
                     && build.state == BuildState::Live
                     && build.version > definition.version
             });
-            if let (Some(newer), false) = (newer, patient) {
+            if let (Some(newer), false) = (newer, allow_older_version) {
                 return Ok(Some(format!(
                     "the database has version {} of `{}`, but this node has only version {}",
                     newer.version, newer.name, definition.version
@@ -339,12 +342,15 @@ impl Store {
             }
         }
         // Store fingerprints only after the checks, or they could lock another cluster out of its database.
-        self.note_firsts(ends).await?;
+        self.store_first_fingerprints(ends).await?;
         Ok(None)
     }
 
     /// Stores any missing fingerprints of the shards' first records.
-    pub(crate) async fn note_firsts(&mut self, ends: &[ShardEnd]) -> Result<(), StoreError> {
+    pub(crate) async fn store_first_fingerprints(
+        &mut self,
+        ends: &[ShardEnd],
+    ) -> Result<(), StoreError> {
         for end in ends {
             if let Some(first) = &end.first {
                 let text = "INSERT INTO phalanx_store VALUES (?, ?) ON CONFLICT (key) DO NOTHING";
@@ -357,7 +363,7 @@ impl Store {
 
     /// Asks the writer lock's holder to release it for this node.
     pub(crate) async fn request_writer_lock(&mut self) -> Result<(), StoreError> {
-        self.ensure().await?;
+        self.ensure_connected().await?;
         let Backend::Server(server) = &self.backend else {
             return Ok(());
         };
@@ -366,7 +372,7 @@ impl Store {
     }
 
     /// Whether all tables of a build are there. Somebody may have removed them by hand.
-    pub(crate) async fn is_whole(&mut self, build: &StoredBuild) -> Result<bool, StoreError> {
+    pub(crate) async fn has_all_tables(&mut self, build: &StoredBuild) -> Result<bool, StoreError> {
         if !self.is_shared() {
             return Ok(true);
         }

@@ -91,7 +91,7 @@ impl CorruptionAlarm {
             );
             metrics::damaged();
             // Persist the alarm, in case the process exits before the rebuild.
-            file::condemn(&self.0.path);
+            file::mark_corrupt(&self.0.path);
         }
         self.0.news.notify_one();
     }

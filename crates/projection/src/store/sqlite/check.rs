@@ -41,7 +41,7 @@ pub(crate) async fn check(path: &Path) -> Result<u64, StoreError> {
 async fn check_all(connection: &mut Connection<'_>) -> Result<u64, StoreError> {
     connection.execute("BEGIN", &[]).await?;
     let mut rows = 0;
-    for build in list(connection.again()).await? {
+    for build in list(connection.reborrow()).await? {
         // A dropped build may be partly removed.
         if build.state != BuildState::Dropped {
             rows += check_build(connection, &build).await?;
@@ -82,7 +82,7 @@ pub(crate) async fn check_build(
         let stored_as = stored_as(build.id, &table.name);
         check_table(connection, table, &stored_as, &mut tally).await?;
     }
-    let letters = dead_letters::digest(connection.again(), build.id, &mut |_| {}).await?;
+    let letters = dead_letters::digest(connection.reborrow(), build.id, &mut |_| {}).await?;
     if tally == sealed.rows && letters.sum == sealed.letters {
         return Ok(tally.rows);
     }

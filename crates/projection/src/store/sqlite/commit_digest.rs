@@ -30,17 +30,17 @@ pub(crate) struct CommitDigest {
     /// By shard.
     pub(crate) offsets: Vec<u64>,
     /// The checksum of the build's identity.
-    pub(crate) what: u64,
+    pub(crate) metadata_checksum: u64,
 }
 
 impl CommitDigest {
     /// The digest of an empty build.
-    pub(crate) fn empty(shards: u32, what: u64) -> Self {
+    pub(crate) fn empty(shards: u32, metadata_checksum: u64) -> Self {
         Self {
             rows: TableDigest::default(),
             letters: 0,
             offsets: (0..shards).map(|_| 0).collect(),
-            what,
+            metadata_checksum,
         }
     }
 
@@ -50,7 +50,7 @@ impl CommitDigest {
             stored(self.rows.rows),
             stored(self.rows.sum),
             stored(self.letters),
-            stored(self.what),
+            stored(self.metadata_checksum),
         ];
         values.extend(self.offsets.iter().map(|offset| stored(*offset)));
         sum(0, &values)
@@ -65,18 +65,21 @@ fn damaged(build: BuildId, reason: &str) -> StoreError {
 }
 
 /// The checksum of a build's identity: projection name, version and tables.
-pub(crate) fn what(name: &str, version: u32, tables: &str) -> u64 {
+pub(crate) fn metadata_checksum(name: &str, version: u32, tables: &str) -> u64 {
     sum(1, &[name.into(), version.into(), tables.into()])
 }
 
-async fn what_is(connection: &mut Connection<'_>, build: BuildId) -> Result<u64, StoreError> {
+async fn read_metadata_checksum(
+    connection: &mut Connection<'_>,
+    build: BuildId,
+) -> Result<u64, StoreError> {
     let text = "SELECT projection, version, tables FROM phalanx_builds WHERE id = ?";
     let types = [ColumnType::Text, ColumnType::Integer, ColumnType::Text];
     let rows = connection.rows(text, &[build.into()], &types).await?;
     let row = rows.into_iter().next();
     let mut fields = Fields::of(row.ok_or_else(|| damaged(build, "there is no such build"))?);
-    let (name, version, tables) = (fields.text()?, fields.small()?, fields.text()?);
-    Ok(what(&name, version, &tables))
+    let (name, version, tables) = (fields.text()?, fields.number_u32()?, fields.text()?);
+    Ok(metadata_checksum(&name, version, &tables))
 }
 
 /// Reads and verifies a build's commit digest.
@@ -100,7 +103,7 @@ pub(crate) async fn open(
         rows: TableDigest { rows, sum },
         letters,
         offsets: offsets?,
-        what: what_is(connection, build).await?,
+        metadata_checksum: read_metadata_checksum(connection, build).await?,
     };
     if sealed.seal(build) == seal {
         Ok(sealed)

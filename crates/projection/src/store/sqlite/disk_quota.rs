@@ -32,60 +32,60 @@ pub(crate) const CACHE_TTL: Duration = Duration::from_millis(100);
 pub(crate) struct DiskQuota {
     journal: Arc<dyn Journal>,
     log: PathBuf,
-    seen: Mutex<Seen>,
+    quotas: Mutex<Quotas>,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct Quotas {
     at: Option<Instant>,
-    present: Rows,
-    beside: Rows,
+    live: Quota,
+    rebuilds: Quota,
 }
 
 /// The quota of live builds or rebuilds.
 #[derive(Debug)]
-struct Rows {
+struct Quota {
     /// Its name in log messages.
-    what: &'static str,
+    label: &'static str,
     /// The required free space, as a multiple of the journal's reserve.
     reserves: u64,
     /// Why writing is paused, if it is.
-    lack: Option<String>,
+    pause_reason: Option<String>,
 }
 
 impl DiskQuota {
     pub(crate) fn new(journal: Arc<dyn Journal>, path: &Path) -> Self {
-        let rows = |what, reserves| Rows {
-            what,
+        let quota = |label, reserves| Quota {
+            label,
             reserves,
-            lack: None,
+            pause_reason: None,
         };
         Self {
             journal,
             log: log_of(path),
-            seen: Mutex::new(Seen {
+            quotas: Mutex::new(Quotas {
                 at: None,
-                present: rows("read models", LIVE_RESERVES),
-                beside: rows("rebuilds of read models", REBUILD_RESERVES),
+                live: quota("read models", LIVE_RESERVES),
+                rebuilds: quota("rebuilds of read models", REBUILD_RESERVES),
             }),
         }
     }
 
     /// Returns the reason if the build must not grow now.
-    pub(crate) fn lack(&self, build: &Build) -> Option<String> {
-        self.with_current(|seen| {
-            let rows = if build.is_beside() {
-                &seen.beside
+    pub(crate) fn pause_reason(&self, build: &Build) -> Option<String> {
+        self.with_current(|quotas| {
+            let quota = if build.is_background() {
+                &quotas.rebuilds
             } else {
-                &seen.present
+                &quotas.live
             };
-            rows.lack.clone()
+            quota.pause_reason.clone()
         })
     }
 
     /// Whether space is short enough to pause rebuilds.
     pub(crate) fn is_short(&self) -> bool {
-        self.with_current(|seen| seen.beside.lack.is_some())
+        self.with_current(|quotas| quotas.rebuilds.pause_reason.is_some())
     }
 
     /// The free space still needed to write `bytes` under the rebuild quota, if any.
@@ -96,42 +96,46 @@ impl DiskQuota {
         (missing > 0).then_some(missing)
     }
 
-    fn with_current<T>(&self, read: impl FnOnce(&Seen) -> T) -> T {
-        let mut seen = self.seen.lock();
-        if seen.at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {
+    fn with_current<T>(&self, read: impl FnOnce(&Quotas) -> T) -> T {
+        let mut quotas = self.quotas.lock();
+        if quotas.at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {
             let space = self.journal.disk_space();
             let log_bytes = log_length(&self.log);
-            seen.present.update(space, log_bytes);
-            seen.beside.update(space, log_bytes);
-            seen.at = Some(Instant::now());
+            quotas.live.update(space, log_bytes);
+            quotas.rebuilds.update(space, log_bytes);
+            quotas.at = Some(Instant::now());
         }
-        read(&seen)
+        read(&quotas)
     }
 }
 
-impl Rows {
+impl Quota {
     fn update(&mut self, space: Option<DiskSpace>, log_bytes: u64) {
-        let lack = if log_bytes > MAX_WAL_BYTES {
+        let pause_reason = if log_bytes > MAX_WAL_BYTES {
             Some(
                 "the SQLite write-ahead log has grown too large because of a long-running reader"
                     .to_owned(),
             )
         } else {
-            space.and_then(|space| self.lack_of(space, log_bytes))
+            space.and_then(|space| self.space_shortage(space, log_bytes))
         };
-        match (&self.lack, &lack) {
-            (None, Some(reason)) => phalanx_base::warn!(reason, "{} are paused", self.what),
-            (Some(_), None) => phalanx_base::info!("{} have resumed", self.what),
+        match (&self.pause_reason, &pause_reason) {
+            (None, Some(reason)) => phalanx_base::warn!(reason, "{} are paused", self.label),
+            (Some(_), None) => phalanx_base::info!("{} have resumed", self.label),
             _ => {}
         }
-        self.lack = lack;
+        self.pause_reason = pause_reason;
     }
 
-    fn lack_of(&self, space: DiskSpace, log_bytes: u64) -> Option<String> {
+    fn space_shortage(&self, space: DiskSpace, log_bytes: u64) -> Option<String> {
         let least = space.reserve_bytes.saturating_mul(self.reserves);
         // Hysteresis: resuming needs an extra eighth of a reserve.
         let enough = least.saturating_add(space.reserve_bytes / 8);
-        let wanted = if self.lack.is_some() { enough } else { least };
+        let wanted = if self.pause_reason.is_some() {
+            enough
+        } else {
+            least
+        };
         // A checkpoint may grow the file by the size of the WAL.
         (space.free_bytes.saturating_sub(log_bytes) < wanted)
             .then(|| format!("the disk is short of space: {enough} bytes must be free"))

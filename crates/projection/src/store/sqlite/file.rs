@@ -36,9 +36,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint waits for WAL readers.
 const READER_DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// The suffix of the marker that makes the next open discard the file.
-const NOTE: &str = ".damaged";
+const DAMAGE_MARKER: &str = ".damaged";
 
-fn beside(path: &Path, suffix: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
@@ -46,7 +46,7 @@ fn beside(path: &Path, suffix: &str) -> PathBuf {
 
 /// The write-ahead log of a file.
 pub(crate) fn log_of(path: &Path) -> PathBuf {
-    beside(path, LOG)
+    with_suffix(path, LOG)
 }
 
 /// The WAL's size in bytes.
@@ -96,7 +96,7 @@ impl Store {
             owner: format!("{FORMAT} {journal} {shards}"),
             alarm: CorruptionAlarm::new(path),
         };
-        if beside(path, NOTE).exists() {
+        if with_suffix(path, DAMAGE_MARKER).exists() {
             phalanx_base::error!(
                 path = %path.display(),
                 "the read models were found damaged; building them again"
@@ -232,8 +232,8 @@ fn check_header(path: &Path) -> Result<(), StoreError> {
 }
 
 /// Marks the file as corrupt, so that the next start rebuilds it.
-pub(crate) fn condemn(path: &Path) {
-    if let Err(error) = std::fs::write(beside(path, NOTE), []) {
+pub(crate) fn mark_corrupt(path: &Path) {
+    if let Err(error) = std::fs::write(with_suffix(path, DAMAGE_MARKER), []) {
         phalanx_base::error!(%error, "failed to record that the read models are damaged");
     }
 }
@@ -248,12 +248,12 @@ fn is_unreadable(code: i32) -> bool {
 /// Whether an error means that the file is corrupt, rather than temporarily unavailable.
 pub(crate) fn is_damage(error: &StoreError) -> bool {
     /// Permissions, busy, locked, memory, read-only, interrupted, I/O, full, cannot open, lock protocol.
-    const ELSEWHERE: [i32; 10] = [3, 5, 6, 7, 8, 9, 10, 13, 14, 15];
+    const NOT_CORRUPTION: [i32; 10] = [3, 5, 6, 7, 8, 9, 10, 13, 14, 15];
     match error {
         StoreError::Sql(sqlx::Error::Database(error)) => {
             let code = error.code().and_then(|code| i32::from_str(&code).ok());
             // The low byte is the primary result code.
-            code.is_some_and(|code| is_unreadable(code) || !ELSEWHERE.contains(&(code & 0xff)))
+            code.is_some_and(|code| is_unreadable(code) || !NOT_CORRUPTION.contains(&(code & 0xff)))
         }
         StoreError::Sql(
             sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_) | sqlx::Error::RowNotFound,
@@ -288,7 +288,7 @@ pub(crate) type Files = [Option<(u64, u64)>; 3];
 pub(crate) fn files_at(path: &Path) -> std::io::Result<Files> {
     let mut files = Files::default();
     for (file, suffix) in files.iter_mut().zip(["", LOG, LOG_INDEX]) {
-        *file = match std::fs::metadata(beside(path, suffix)) {
+        *file = match std::fs::metadata(with_suffix(path, suffix)) {
             Ok(found) => Some((found.dev(), found.ino())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
@@ -335,8 +335,8 @@ fn is_open(file: &std::fs::Metadata) -> bool {
 pub fn remove(path: &Path) -> std::io::Result<()> {
     // Remove the side files first, or SQLite would apply them to the next file. The marker goes last, so that an
     // interrupted removal is repeated.
-    for suffix in [ROLLBACK, LOG, LOG_INDEX, "", NOTE] {
-        match std::fs::remove_file(beside(path, suffix)) {
+    for suffix in [ROLLBACK, LOG, LOG_INDEX, "", DAMAGE_MARKER] {
+        match std::fs::remove_file(with_suffix(path, suffix)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

@@ -125,7 +125,7 @@ async fn a_holder_that_has_not_noticed_a_recall_commits_nothing() {
     // the holder.
     let (build, (reply, left)) = (entry.live().id, tokio::sync::oneshot::channel());
     ours.supervisor
-        .send_message(SupervisorMessage::Leave { build, reply })
+        .send_message(SupervisorMessage::StopBuild { build, reply })
         .unwrap();
     left.await.unwrap();
     for number in 0..ACCOUNTS {

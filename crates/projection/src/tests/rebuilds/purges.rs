@@ -391,8 +391,8 @@ async fn a_purge_counts_its_disk_space_and_waits_for_readers_of_the_old_pages() 
     let projections = with_erased_account(&mut world, deps).await;
     let views = projections.views();
     disk.set_free_bytes(3 * RESERVE + 100);
-    assert_eq!(views.0.room.missing_for(100), None);
-    assert_eq!(views.0.room.missing_for(130), Some(30));
+    assert_eq!(views.0.disk_quota.missing_for(100), None);
+    assert_eq!(views.0.disk_quota.missing_for(130), Some(30));
     disk.set_free_bytes(4 * RESERVE);
 
     let mut tool = world.store().await;

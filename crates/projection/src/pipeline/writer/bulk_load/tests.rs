@@ -105,7 +105,7 @@ async fn a_live_view_commits_after_each_slice_of_a_flush() {
         reader_activity: ReaderActivity::new(false),
         buffer_bytes: 1 << 20,
         feed: world.deps().feed,
-        room: Arc::new(DiskQuota::new(world.deps().journal, &path)),
+        disk_quota: Arc::new(DiskQuota::new(world.deps().journal, &path)),
     };
     let (mut writer, handle) = Writer::new(store, options);
     writer.loads.push(filled(&next));
