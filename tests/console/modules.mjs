@@ -130,5 +130,5 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await page.reload();
   await see("5 events around event 1");
   assert.equal(await page.getByText("One transaction stored events of tally/acme!a, tally/acme!b.").count(), 2);
-  assert.equal(await page.getByText("This is a part of the chain").count(), 0);
+  assert.equal(await page.getByText("This is only part of the chain").count(), 0);
 });

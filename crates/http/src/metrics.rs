@@ -101,7 +101,8 @@ pub(crate) struct RouteMetrics {
 
 impl RouteMetrics {
     pub(crate) fn new(template: &'static str, can_write: bool) -> Self {
-        // Alerts watch these, and `increase()` misses the first event of a series that starts at 1.
+        // Start these counters at 0. Alerts use `increase()`, which misses the first event of a series that starts at
+        // 1.
         requests_counter(template, StatusCode::INTERNAL_SERVER_ERROR).increment(0);
         if can_write {
             requests_counter(template, StatusCode::INSUFFICIENT_STORAGE).increment(0);

@@ -87,12 +87,12 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// The request body is a `T` in JSON.
+    /// Declares a JSON request body of type `T`.
     pub(crate) fn body<T: JsonSchema>(self) -> Self {
         self.body_schema(Schema::of::<T>())
     }
 
-    /// The request body is JSON of this schema.
+    /// Declares a JSON request body with this schema.
     pub(crate) fn body_schema(mut self, schema: impl Into<Schema>) -> Self {
         self.operation.body = Some(schema.into());
         self.problems(&[400, 408, 413, 415])
@@ -104,12 +104,12 @@ impl<S> Endpoint<S> {
         self.body_schema(serde_json::json!({"type": "string", "format": "binary"}))
     }
 
-    /// Adds a response that is a `T` in JSON.
+    /// Adds a JSON response of type `T`.
     pub(crate) fn reply<T: JsonSchema>(self, status: u16, description: &'static str) -> Self {
         self.reply_schema(status, description, Schema::of::<T>())
     }
 
-    /// Adds a response that is JSON of this schema.
+    /// Adds a JSON response with this schema.
     pub(crate) fn reply_schema(
         self,
         status: u16,
@@ -145,7 +145,7 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// All callers get the same bytes, which therefore do not count against `http.max_buffered_bytes`.
+    /// Declares that all callers share one response body, so it does not count against `http.max_buffered_bytes`.
     pub(crate) fn shared_body(mut self) -> Self {
         self.rules.has_shared_body = true;
         self

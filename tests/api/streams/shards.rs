@@ -147,7 +147,7 @@ fn a_selection_is_read_as_it_is_typed_or_refused_with_the_number_of_shards() {
         let request = Request::get(&format!("/v1/events?shards={list}"));
         let detail = refusal(&fixture, &request, "invalid-query");
         assert!(detail.contains(cause), "{detail}");
-        assert!(detail.contains("4 shards, 0 to 3"), "{detail}");
+        assert!(detail.contains("4 shards, numbered 0 to 3"), "{detail}");
     }
 }
 
@@ -169,5 +169,5 @@ fn a_search_pages_through_its_shards_and_its_cursor_fits_no_wider_one() {
     assert_eq!(found, Vec::from_iter(ids_in(&stored, &[1, 3])));
     let wider = Request::get(&format!("/v1/events/search?cursor={cursor}"));
     let detail = refusal(&fixture, &wider, "invalid-query");
-    assert!(detail.contains("left out shard 0"), "{detail}");
+    assert!(detail.contains("excluded shard 0"), "{detail}");
 }

@@ -285,10 +285,11 @@ fn check(app: &App, caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>>
     Err(explained(caller, refused, need))
 }
 
-/// Adds a hint to a 403 if the token lacks its roles claim, or a related permission is unbound.
+/// Adds a hint to a 403 if the token lacks its roles claim, or if a relevant permission has a placeholder that cannot
+/// be filled for this caller.
 fn explained(caller: &Caller, refused: Box<Problem>, need: Need<'_>) -> Box<Problem> {
     if let Some(claim) = &caller.missing_roles_claim {
-        let hint = format!("the token lacks the claim `{claim}`, which gives its roles");
+        let hint = format!("the token lacks the claim `{claim}`, which should list its roles");
         return Box::new(refused.and(&hint));
     }
     let needed = need.to_string();

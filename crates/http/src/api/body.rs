@@ -160,7 +160,7 @@ fn read_failed(error: &(dyn Error + 'static)) -> Problem {
     }
     Problem::new(
         Code::MalformedRequest,
-        "the body ended early or is not framed as announced",
+        "the body ended early or does not match its declared framing",
     )
 }
 

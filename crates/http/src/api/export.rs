@@ -41,7 +41,7 @@ const PAGE_BYTES: usize = 256 << 10;
 const MEDIA_TYPE: &str = "application/x-ndjson";
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let from_link = "From the link to the next page.";
+    let from_link = "Taken from the previous page's `Link` header.";
     vec![
         Endpoint::get("/v1/export", page)
             .access(Permission::Events, NodeRole::Events)
@@ -211,7 +211,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     } else {
         (shard + 1 < shards).then(|| format!("{}:0", shard + 1))
     };
-    // The counts cover all aggregates, so a restricted caller gets none.
+    // The counts cover all aggregates, so a restricted caller does not see them.
     let shows_omitted = ids.is_none();
     if next.is_none() && shows_omitted {
         let counts = effects::client(&app).counts().await;

@@ -69,8 +69,12 @@ impl FromRequestParts<Arc<App>> for TypePath {
 /// The same as [`Segments`], for other extractors.
 pub(super) fn parameters<const N: usize>(parts: &Parts) -> Result<[&str; N], Problem> {
     let rules = parts.extensions.get::<Rules>();
-    let rules =
-        rules.ok_or_else(|| Problem::new(Code::Internal, "the request was not admitted"))?;
+    let rules = rules.ok_or_else(|| {
+        Problem::new(
+            Code::Internal,
+            "the request reached its handler without passing admission",
+        )
+    })?;
     Ok(rules.parameters(parts.uri.path()))
 }
 

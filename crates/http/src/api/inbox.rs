@@ -207,7 +207,7 @@ async fn receive(
 /// The problem for an unknown inbox: 503 if it is configured, because senders may give up on a 404.
 fn missing(app: &App, name: &str) -> Problem {
     if app.inboxes.get(name).is_some() {
-        let detail = "the settings name this inbox, but no module has it; deploy the module";
+        let detail = "this inbox is configured, but no module defines it; deploy the module";
         return Problem::new(Code::NotReady, detail);
     }
     let detail = "this node has no such inbox; /v1/inboxes lists them";
@@ -255,8 +255,8 @@ fn authenticate(
     }
 }
 
-/// Refuses a signature that cannot be verified. Otherwise a missing or misspelt settings section would
-/// silently disable verification.
+/// Refuses a signed request to an inbox that has no secret to verify it with. Otherwise a missing or misspelt
+/// settings section would silently disable verification.
 fn refuse_unchecked_signature(
     app: &App,
     inbox: &InboxDefinition,

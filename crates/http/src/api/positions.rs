@@ -97,8 +97,8 @@ pub(crate) async fn require_reached(
     require_kept(app, position, deadline).await
 }
 
-/// Like [`require_reached`], but also accepts the end of a range that a restore omitted, where a reader may
-/// resume.
+/// Like [`require_reached`], but also accepts the last position of a range that a restore omitted. A reader that has
+/// skipped the range resumes from there.
 ///
 /// # Errors
 /// 409 `position-unknown`; 503 when the leader is unreachable.
@@ -140,13 +140,13 @@ async fn refuse_gap(
         return Ok(());
     }
     let detail = format!(
-        "position {position} is not in this history: the cluster was restored, recovered or promoted, and what \
-         the position named was lost or has moved"
+        "position {position} is not in this history: the cluster was restored, recovered or promoted, and the \
+         event at that position was lost or has moved"
     );
     Err(unknown(app, position, detail))
 }
 
-/// 409 `position-unknown`, or 503 if a switch to a standby leaves the position undecided.
+/// Returns 409 `position-unknown`, or 503 if the position cannot be judged during a switch to a standby.
 fn unknown(app: &App, position: Position, detail: String) -> Problem {
     undecided(&app.timeline.role(), app.timeline.start()).unwrap_or_else(|| {
         Problem::new(Code::PositionUnknown, detail).with("position", position.to_string())
@@ -179,8 +179,8 @@ async fn require_within_log(
     Err(unknown(app, position, detail))
 }
 
-/// Whether a deployment may have followed the state's last event. If so, a client's state at the same sequence
-/// number may have been folded by other code.
+/// Whether the aggregate's code may have been redeployed since the state's last event. If so, a client may hold a
+/// different state for the same sequence number.
 pub(crate) async fn may_be_refolded(app: &App, view: &StateView) -> bool {
     let kind = view.stream.aggregate_type();
     let Some(active) = app.router.current_types().activated_by(kind) else {

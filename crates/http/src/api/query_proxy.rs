@@ -60,7 +60,7 @@ pub(crate) const MAX_ANSWER: usize = 32 << 20;
 /// Marks a request that another member forwarded, with its time budget.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Forwarded {
-    /// How long the client had already waited on arrival.
+    /// How long the client had already waited when the request reached this node.
     waited: Duration,
     /// When the forwarding member times out.
     deadline: Instant,
@@ -125,7 +125,7 @@ pub(crate) fn forward_target(
     })
 }
 
-/// `Some(Any)` if queries must be forwarded, because this node lacks the view's store.
+/// Returns `Some(Any)` if this node lacks the view's store, so that queries must be forwarded.
 pub(crate) fn any_other(app: &App, view: &str) -> Option<QueryTarget> {
     let lacks_all = !app.roles.contains(&Role::Query) && !app.views.has_stores();
     (lacks_all || app.views.is_elsewhere(view)).then_some(QueryTarget::Any)
@@ -275,7 +275,7 @@ pub(crate) async fn ask_until(
             );
         }
         if matches!(error, Unanswered::Nobody(_)) && query.target.contains(FILTER_SEPARATOR) {
-            detail.push_str("; the caller's row filter needs a member of release 0.3.0 or later (0.4.0 for a list column)");
+            detail.push_str("; the caller's row filter needs a member running release 0.3.0 or later (0.4.0 for a list column)");
         }
         Box::new(match error {
             Unanswered::NoMember(_) => unknown_node(app, &detail).with("parameter", "node"),
@@ -284,7 +284,7 @@ pub(crate) async fn ask_until(
             }
             Unanswered::Busy => Problem::new(Code::Overloaded, detail),
             Unanswered::Late(reason) => {
-                phalanx_base::debug!(%reason, "no member has answered in time");
+                phalanx_base::debug!(%reason, "no member answered in time");
                 timed_out(false, app.limits.answer_within())
             }
             Unanswered::Unknown(_) => Problem::new(Code::OutcomeUnknown, detail),

@@ -86,7 +86,8 @@ pub(crate) async fn run(
         (None, Some(destination)) => match query_proxy::ask(app, &forwarded, destination).await {
             Ok((_, answer)) => answer,
             Err(problem) if problem.code() == Code::NotReady => {
-                let hint = "SQL needs a member of release 0.3.0 or later with the role `query`";
+                let hint =
+                    "SQL needs a member running release 0.3.0 or later with the role `query`";
                 return Err(Box::new(problem.and(hint)));
             }
             Err(problem) => return Err(problem),
@@ -98,8 +99,8 @@ pub(crate) async fn run(
     Ok(serde_json::from_slice(&answer.body).map_err(internal)?)
 }
 
-/// The views that a statement may read, all in one store. To choose the store, an exact view name beats a
-/// prefix match, such as a view's private table.
+/// Returns the views that a statement may read, which must all be in one store. When choosing that store, prefers a
+/// view that is named exactly to one whose name is only a prefix, as in the name of a private table.
 fn views_of(app: &App, query: &SqlQuery) -> Result<Vec<&'static str>, ViewError> {
     let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
     views.retain(|view| query.mentions(view));
@@ -177,7 +178,7 @@ pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<Q
     };
     Some(QueryResponse {
         status: status.as_u16(),
-        // The sender reads this only if it set `WHOLE` itself.
+        // The forwarding member reads this header only if its request had `WHOLE` too.
         headers: vec![(WHOLE.to_owned(), wants_whole.to_string().into_bytes())],
         body,
     })

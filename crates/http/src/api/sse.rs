@@ -88,7 +88,7 @@ impl StreamSlot {
         self.is_cut_off || self.end.is_set()
     }
 
-    /// Consumes a due heartbeat, if any, and rechecks for a partition.
+    /// Returns whether a heartbeat is due. If so, consumes it and checks again for a network partition.
     pub(crate) fn heartbeat_due(&mut self) -> bool {
         let heartbeat_due = self.beat.tick().now_or_never().is_some();
         self.is_cut_off |= heartbeat_due && self.router.is_cut_off();
@@ -153,8 +153,8 @@ pub(crate) fn respond(method: &Method, reader: impl Reader) -> Response<Body> {
     response
 }
 
-/// A keepalive comment, plus the `id` for a reader whose position advances without messages. `checkpoint`
-/// makes it a message with data, because some clients ignore an id without data.
+/// Renders a keepalive comment. `id` lets the client's position advance although no message was sent. With
+/// `checkpoint`, the id is sent in a message with data, because some clients ignore a bare id.
 pub(crate) fn heartbeat(id: Option<&str>, checkpoint: bool) -> Bytes {
     let mut out = BytesMut::new();
     out.put_slice(b": alive\n");

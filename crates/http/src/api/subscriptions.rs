@@ -207,7 +207,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post("/v1/subscriptions/{subscription}/extend", extend)
             .access(Permission::Subscription, NodeRole::Any)
             .describe("extendLease", Tag::SUBSCRIPTIONS, "Extend a batch's lease")
-            .details("The lease starts again with the length that the pull asked for. The token stays the same.")
+            .details("Renews the lease for the duration that the pull requested. The token stays the same.")
             .body::<ExtendBody>()
             .reply_schema(
                 200,

@@ -41,7 +41,7 @@ pub(crate) fn check(app: &App, headers: &HeaderMap) -> Result<(), Box<Problem>> 
     // A proxy or `fetch` may join repeated headers.
     for text in values.flat_map(|it| it.to_str().unwrap_or_default().split(',')) {
         let Ok(expected) = text.trim().parse::<u64>() else {
-            let detail = "Phalanx-Timeline takes the number from a response, or 0 if it had none";
+            let detail = "Phalanx-Timeline must be the number from an earlier response, or 0 if that response had no such header";
             return Err(Box::new(Problem::header("Phalanx-Timeline", detail)));
         };
         let timeline = app.timeline.start();

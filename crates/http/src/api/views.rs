@@ -56,10 +56,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "rows": array(slot("row")),
             "next_cursor": {"type": ["string", "null"], "description": next},
             "lag": reference("Lag"),
-            "total": {"type": "integer", "description": "With `page[count]`: the rows of all pages."},
+            "total": {"type": "integer", "description": "With `page[count]`: the number of rows across all pages."},
             "total_capped": {"type": "boolean", "description": "Whether there are more rows than `total`."},
             "groups": array(reference("Group")),
-            "truncated": {"type": "boolean", "description": "For a grouping or a walk: whether there are more groups or rows, also beyond the greatest depth that a walk can have."},
+            "truncated": {"type": "boolean", "description": "For a grouping or a walk: whether groups or rows were left out, including rows beyond the maximum depth of a walk."},
         }),
     );
     let sort = "Comma-separated columns; `-` before a column sorts it in descending order. Groups are also \
@@ -108,7 +108,7 @@ fn page_parameters() -> [Value; 2] {
     [
         query(
             "page[offset]",
-            "Skip this many rows. A `cursor` takes its place.",
+            "Skip this many rows. A `cursor` overrides it.",
             offset,
         ),
         query("page[count]", &count, json!({"type": "boolean"})),
@@ -154,7 +154,7 @@ fn freshness_parameters() -> [Value; 4] {
     [
         query(
             "after",
-            "Reflect the events at these comma-separated positions.",
+            "Wait until the view includes the events at these comma-separated positions.",
             positions,
         ),
         // No `default`: generated clients would send it, and it would override `Prefer`.
@@ -166,13 +166,13 @@ fn freshness_parameters() -> [Value; 4] {
         ),
         header(
             max_lag::HEADER,
-            "Such as `5s`: 504 `view-behind` in place of an answer that may be older.",
+            "The maximum lag, such as `5s`. If the result may be older, the response is 504 `view-behind`.",
             string(),
         ),
     ]
 }
 
-/// Answers with a page of rows, with groups, or with a walk.
+/// Answers with a page of rows, with groups, or with the edges of a graph walk.
 async fn list(
     State(app): AppState,
     Segments([view]): Segments<1>,
@@ -285,7 +285,8 @@ fn set_parameter(parts: &mut request::Parts, name: &str, value: &str) -> Result<
     Ok(())
 }
 
-/// Refuses positions lost in a restore. A view is already past them, so waiting would prove nothing.
+/// Refuses positions lost in a restore. A view's offsets are already beyond them, so the wait would succeed although
+/// the events are missing.
 async fn check_positions(app: &App, fresh: &Freshness) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + app.limits.answer_within();
     for position in &fresh.after {

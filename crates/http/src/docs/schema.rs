@@ -166,8 +166,9 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// The component for a `$ref`. `None` (untyped) if the target is undefined, as for a variant containing
-    /// its own enum, or closes an object-free cycle, which generators cannot express.
+    /// Returns the component name for a `$ref`, or `None` to leave the value untyped. That happens if the target is
+    /// undefined, as when a variant contains its own enum. It also happens for a reference cycle without any object,
+    /// which generators cannot express.
     fn component_of(&mut self, target: &str) -> Option<String> {
         if let Some(name) = self.names.get(target) {
             return (!self.open.contains(name)).then(|| name.clone());

@@ -85,7 +85,7 @@ impl Reservation {
             self.bytes -= bytes;
             return Err(Problem::new(
                 Code::Overloaded,
-                "the node's memory limit for request and response bodies is reached",
+                "the node has reached its memory limit for request and response bodies (http.max_buffered_bytes)",
             ));
         }
         Ok(())

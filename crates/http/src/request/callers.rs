@@ -87,7 +87,7 @@ impl Callers {
             Err(Problem::new(Code::InvalidHeader, detail).with("header", name.as_str()))
         };
         if values.next().is_some() {
-            return refused("the header that names the caller appears twice");
+            return refused("the principal header appears twice");
         }
         let text = std::str::from_utf8(value.as_bytes())
             .unwrap_or("\0")
@@ -97,8 +97,7 @@ impl Callers {
         }
         if !is_fit_for_principal(text) {
             return refused(
-                "the header that names the caller takes up to 255 bytes of UTF-8 without control \
-                 characters",
+                "the principal header must be at most 255 bytes of UTF-8, without control characters",
             );
         }
         Ok(Some(text.to_owned()))

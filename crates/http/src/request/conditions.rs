@@ -40,7 +40,7 @@ impl Tags {
             Some(tags) if !tags.is_empty() => Ok(Self::List(tags)),
             _ => Err(Problem::header(
                 name,
-                format!("{name} takes `*` or quoted entity tags, as in \"7\""),
+                format!("{name} must be `*` or quoted entity tags, as in \"7\""),
             )),
         }
     }
@@ -57,7 +57,7 @@ impl Tags {
             }
             _ => Err(Problem::header(
                 name,
-                format!("{name} takes `*` only on its own"),
+                format!("{name} cannot combine `*` with other values"),
             )),
         }
     }
@@ -121,7 +121,7 @@ fn tag_list(mut rest: &[u8]) -> Option<Vec<Tag>> {
     }
 }
 
-/// Tags are compared as text, so only the form that we send names a number: `"07"` does not.
+/// Parses a tag as a sequence number. Tags are compared as text, so `"7"` is accepted and `"07"` is not.
 fn canonical_number(text: &[u8]) -> Option<u64> {
     let plain = text == b"0" || text.first().is_some_and(|b| (b'1'..=b'9').contains(b));
     if !plain || !text.iter().all(u8::is_ascii_digit) {
@@ -133,10 +133,10 @@ fn canonical_number(text: &[u8]) -> Option<u64> {
 /// What must hold for a command to run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct CommandCondition {
-    /// Tried first.
+    /// The precondition of the first attempt.
     pub(crate) first: Precondition,
-    /// The other sequence numbers in `If-Match`, tried if a mismatch reports one of them. The
-    /// retries end, because sequence numbers only grow.
+    /// The remaining sequence numbers in `If-Match`. If the aggregate turns out to be at one of them, the command is
+    /// retried with it. Sequence numbers only grow, so the retries end.
     pub(crate) others: Vec<u64>,
 }
 

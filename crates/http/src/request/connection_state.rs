@@ -32,7 +32,7 @@ pub(crate) struct ConnectionState {
     pub(crate) is_surplus: bool,
     /// Set before the guard emits the synthetic request for a refused head.
     pub(crate) refusal: Mutex<Option<Refusal>>,
-    /// The time limits of the request in progress.
+    /// The timer that enforces the current request's timeouts.
     timer: Mutex<LazyTimer>,
     /// Responses in progress that suspend the idle timeout.
     answers: Mutex<Vec<Weak<()>>>,
@@ -104,7 +104,8 @@ impl ConnectionState {
 /// See [`ConnectionState::answering`].
 #[derive(Debug)]
 pub(crate) struct Answering {
-    /// Separate from `pending_since`, which the HTTP/2 stream's task keeps alive longer.
+    /// Marks the response as in progress until it is dropped. `pending_since` cannot serve this purpose, because the
+    /// HTTP/2 stream's task holds it for longer.
     alive: Arc<()>,
     pending_since: Arc<PendingSince>,
 }

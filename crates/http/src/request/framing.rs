@@ -173,7 +173,7 @@ impl HeadScanner {
 
     fn transfer_encoding(&mut self, value: &[u8]) -> Result<(), &'static str> {
         if !value.eq_ignore_ascii_case(b"chunked") {
-            return Err("the only Transfer-Encoding that is understood is chunked");
+            return Err("the only supported Transfer-Encoding is chunked");
         }
         if std::mem::replace(&mut self.chunked, true) {
             return Err("Transfer-Encoding appears twice");

@@ -226,7 +226,7 @@ pub fn check_idempotency_key(key: &str) -> Result<(), Problem> {
     }
     Err(Problem::header(
         "Idempotency-Key",
-        "Idempotency-Key takes 1 to 255 visible ASCII characters without spaces",
+        "Idempotency-Key must be 1 to 255 visible ASCII characters without spaces",
     ))
 }
 
@@ -248,7 +248,7 @@ fn occurred_at(value: &HeaderValue) -> Result<Timestamp, Problem> {
         Problem::header(
             "Phalanx-Occurred-At",
             format!(
-                "Phalanx-Occurred-At takes an RFC 3339 timestamp from {first} to {}, such as \
+                "Phalanx-Occurred-At must be an RFC 3339 timestamp from {first} to {}, such as \
                      2026-11-21T08:30:00Z",
                 end - 1
             ),

@@ -79,7 +79,7 @@ fn decode<'a>(text: &'a str, parameter: &str) -> Result<Cow<'a, str>, Problem> {
     decoded.map_err(|_| Problem::query(parameter, "the query is not UTF-8 after percent-decoding"))
 }
 
-/// A whole number in a range.
+/// Parses an integer that must be within a range.
 ///
 /// # Errors
 /// 400 `invalid-query` naming the parameter and the range.
@@ -135,7 +135,7 @@ pub(crate) fn boolean(name: &'static str, value: &str) -> Result<bool, Problem> 
     }
 }
 
-/// A parameter that is a duration.
+/// Parses a parameter as a duration.
 pub(crate) fn duration(name: &'static str, value: &str) -> Result<Duration, Problem> {
     let detail = || format!("`{name}` must be a duration such as 2s or 250ms");
     phalanx_base::util::duration::parse(value).ok_or_else(|| Problem::query(name, detail()))

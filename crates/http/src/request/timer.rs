@@ -37,7 +37,7 @@ impl LazyTimer {
         }
     }
 
-    /// Waits for `work`, but not longer than `limit` from the moment it first has to wait.
+    /// Awaits `work` with a timeout of `limit`, which starts when `work` first returns `Pending`.
     ///
     /// # Errors
     /// [`Elapsed`]; `work` is dropped then.
@@ -67,7 +67,7 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
-    /// Passes the outcome of a write on, or an error once writes have been stuck for `limit`.
+    /// Returns the result of a write unchanged, or an error once writes have been blocked for `limit`.
     pub(crate) fn watch<T>(
         &mut self,
         limit: Duration,

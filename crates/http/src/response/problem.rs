@@ -35,7 +35,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// A problem of this code. `detail` is for the person who reads the client's log.
+    /// Creates a problem with this code. `detail` is for the person who reads the client's log.
     pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
         let described = code.describe();
         let waits = matches!(
@@ -71,7 +71,7 @@ impl Problem {
         let members: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
         let text = |name: &str| members.get(name).and_then(Value::as_str);
         let code = text("code").and_then(Code::from_name);
-        let detail = text("detail").unwrap_or("a member's answer cannot be read");
+        let detail = text("detail").unwrap_or("failed to parse another member's response");
         let mut problem = Self::new(code.unwrap_or(Code::Internal), detail.to_owned());
         let retryable = members.get("retryable").and_then(Value::as_bool);
         problem.retryable = retryable.unwrap_or(problem.retryable);
@@ -79,17 +79,17 @@ impl Problem {
         problem
     }
 
-    /// A query parameter is wrong.
+    /// The problem for an invalid query parameter.
     pub fn query(parameter: &str, detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::InvalidQuery, detail).with("parameter", parameter)
     }
 
-    /// A request header is wrong.
+    /// The problem for an invalid request header.
     pub(crate) fn header(name: &'static str, detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::InvalidHeader, detail).with("header", name)
     }
 
-    /// The path exists, the method does not.
+    /// The 405 for a path that exists but does not support the request's method.
     pub(crate) fn method(allow: HeaderValue) -> Self {
         let mut problem = Self::new(
             Code::MethodNotAllowed,
@@ -242,7 +242,7 @@ impl Problem {
             headers.insert(RETRY_AFTER, HeaderValue::from(whole_seconds(after)));
         }
         if described.status == StatusCode::UNAUTHORIZED {
-            // A 401 requires a challenge, although only the proxy can meet this one.
+            // HTTP requires a challenge in every 401, even though only the reverse proxy can answer this one.
             let challenge = HeaderValue::from_static("Phalanx-Principal");
             headers.insert(WWW_AUTHENTICATE, challenge);
         }

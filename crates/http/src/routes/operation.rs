@@ -68,7 +68,7 @@ impl Tag {
     );
     pub(crate) const DESCRIPTION: Self = Self("description", "Types, schemas and problem codes.");
     pub(crate) const OPERATION: Self = Self("operation", "Health, metrics and administration.");
-    /// In the order of `/docs`.
+    /// All tags, in the order in which `/docs` shows them.
     pub(crate) const ALL: [Self; 9] = [
         Self::AGGREGATES,
         Self::TRANSACTIONS,

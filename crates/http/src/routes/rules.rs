@@ -39,14 +39,15 @@ impl Rules {
     }
 }
 
-/// What a caller needs under `[auth]`. `api::access` fills in the names from the request.
+/// The permission that a caller needs under `[auth]`. `api::access` takes the type, id and other names that it covers
+/// from the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permission {
-    /// No token, and any host name: load balancers probe under whatever name they have for the node.
+    /// Needs no token and accepts any host name, because load balancers may probe a node under any name.
     Probe,
     /// No token.
     Public,
-    /// A token, with whatever roles.
+    /// Any valid token, regardless of its roles.
     Authenticated,
     /// `command:` for the type, id and command in the path. The handler must call `access::require_body`.
     Command,
@@ -91,7 +92,7 @@ pub(crate) enum Permission {
     Metrics,
     /// `operate`. Requests that change something are audited.
     Operate,
-    /// As `Operate`, for an endpoint that shows aggregates' data.
+    /// Like `Operate`, but for an endpoint that exposes aggregate data.
     OperateOnData,
 }
 
@@ -141,11 +142,12 @@ pub(crate) enum NodeRole {
     Gateway,
     /// A member with the role `gateway` or `query`. A removed node gets no more events, and refuses.
     Events,
-    /// As `Events`. Without read models, the node forwards the request to a member that has them.
+    /// The same nodes as for `Events`. Without read models, the node forwards the request to a member that has them.
     Views,
-    /// As `Events`. The handler relays the stream from a member with read models.
+    /// The same nodes as for `Events`. The handler relays the stream from a member with read models.
     ViewChanges,
-    /// Every node. It forwards the request to the member in `?node=`, or as for `Views`.
+    /// Every node. The request is forwarded to the member in `?node=`. Without that parameter, it is routed like
+    /// `Views`.
     Projections,
 }
 

@@ -6,11 +6,11 @@
 /// The limit for a size line with its extensions, and for all trailers together.
 const MAX_LINE_BYTES: usize = 4 * 1024;
 
-/// Where in a chunked body we are.
+/// Tracks the current position within a chunked body.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkTracker {
     state: State,
-    /// Bytes of the present line, or of the trailers.
+    /// The bytes read so far of the current line, or of all trailers.
     line_bytes: usize,
 }
 

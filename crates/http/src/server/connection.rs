@@ -77,8 +77,8 @@ pub(crate) async fn serve_connection(
             .max_buf_size(READ_BUFFER_BYTES + app.limits.max_header_bytes)
             .serve_connection(TokioIo::new(guard), service);
         if drive(Pin::new(&mut connection), shutdown).await {
-            // After a request with `Upgrade`, hyper does not shut the socket down, and a client that is still
-            // sending would lose the response.
+            // After a request with `Upgrade`, hyper does not shut the socket down, so do it here. Otherwise a client
+            // that is still sending would lose the response.
             let mut socket = connection.into_parts().io.into_inner();
             // The socket may be closed already.
             socket.shutdown().await.ok();

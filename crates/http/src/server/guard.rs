@@ -63,7 +63,7 @@ impl Socket for TcpStream {
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut first = [0];
         match ready!(self.poll_peek(cx, &mut ReadBuf::new(&mut first))) {
-            // A pipelined request hides any EOF after it.
+            // The client has pipelined another request, so peeking cannot tell whether an EOF follows.
             Ok(1..) => Poll::Pending,
             Ok(0) | Err(_) => Poll::Ready(()),
         }
@@ -280,7 +280,7 @@ impl<S: Socket> AsyncRead for Guard<S> {
                 return Poll::Ready(Ok(()));
             }
             match this.phase {
-                // The answer to the refusal closes the connection.
+                // Read nothing more. Sending the error response will close the connection.
                 Phase::Refused => return Poll::Pending,
                 Phase::Broken => return Poll::Ready(Err(bad_chunk())),
                 Phase::Head(_) | Phase::Body(_) | Phase::Chunked(_) => {}

@@ -37,7 +37,7 @@ const ANY_METHOD: HeaderValue =
 /// A router, and where it is served.
 #[derive(Debug)]
 pub struct OwnRoutes {
-    /// Valid, not reserved, and without a slash at its end.
+    /// A valid, unreserved path prefix without a trailing slash.
     pub prefix: String,
     pub is_public: bool,
     pub router: axum::Router,
@@ -63,7 +63,8 @@ impl Mounts {
     /// `timeout` limits each handler.
     pub fn new(app: &Arc<App>, routes: Vec<OwnRoutes>, timeout: Duration) -> Self {
         let closed = watch::Sender::new(false);
-        // The prefixes split half of the connections, so hung handlers cannot starve the node or other prefixes.
+        // Half of the connection limit is divided among the prefixes, so that hung handlers cannot starve the node or
+        // other prefixes.
         let capacity = (app.limits.max_connections / 2 / routes.len().max(1)).max(1);
         let mount = |own: OwnRoutes| {
             // Metrics and rules need static names. The leak is bounded: one string per prefix.

@@ -27,7 +27,7 @@ use crate::routes::{NodeRole, Permission, Rules};
 
 /// The metrics label of requests that match no path.
 const NO_ROUTE: &str = "none";
-/// In the order in which `Allow` lists them.
+/// The methods, in the order in which `Allow` lists them.
 const METHODS: [Method; 4] = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
 
 /// The router, and the routes that have a handler.
@@ -70,7 +70,8 @@ pub(super) fn build(app: &Arc<App>, endpoints: Vec<Endpoint>) -> (axum::Router, 
             handlers = handlers.merge(admitted(endpoint.handler, Arc::clone(&route)));
             routes.push(route);
         }
-        // axum matches an empty parameter only inside a path. An empty id or command is a bad name, not a bad path.
+        // axum does not match an empty parameter at the end of a path. Add a route for that case, so that an empty id
+        // or command is reported as an invalid name instead of an unknown path.
         if [state::PATH, command::PATH].contains(&template) {
             let without_last = template.trim_end_matches(|c| c != '/');
             router = router.route(without_last, handlers.clone());

@@ -151,7 +151,7 @@ fn transaction_name(parts: &Parts) -> Option<&str> {
 struct Target<'p> {
     aggregate_type: &'p str,
     id: &'p str,
-    /// `None` for a read.
+    /// The command's name, or `None` for a state read.
     command: Option<&'p str>,
 }
 

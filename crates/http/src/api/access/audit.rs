@@ -194,7 +194,7 @@ async fn store(app: Arc<App>, entry: Entry) {
     let mut stop_signal = app.stop_signal.subscribe();
     let Auditor { writer, pending } = &app.auditor;
     let slot = pending.try_acquire();
-    let mut reason = "too many entries are waiting".to_owned();
+    let mut reason = "too many audit entries are waiting to be stored".to_owned();
     while slot.is_ok() && Instant::now() < deadline {
         let append = writer.append(&app.router, &entry, &key, app.limits.answer_within());
         match Box::pin(append).await {

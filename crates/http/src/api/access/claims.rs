@@ -25,7 +25,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::{Permission, Rules};
 
-/// How long cached claims admit new requests. The remainder of [`MAX_AGE`] is left for answering.
+/// How long cached claims may be used to admit new requests. The rest of [`MAX_AGE`] leaves time to answer them.
 const REUSE_FOR: Duration = Duration::from_millis(1500);
 /// The problem field that names the claim.
 const CLAIM: &str = "claim";
@@ -56,13 +56,14 @@ fn fail_for<'a>(claims: impl Iterator<Item = &'a ViewClaim>) -> Result<(), Box<P
         ),
         _ => Problem::new(
             Code::NotReady,
-            "the caller's claim may have changed during the request",
+            "the caller's claim may have changed during the request; retry it",
         ),
     };
     Err(Box::new(problem.with(CLAIM, name)))
 }
 
-/// Called before a 403. Fails if a fresh lookup of a claim might allow the request.
+/// Checks that a denial is final. Fails if a fresh lookup of one of the caller's claims might still allow the
+/// request.
 pub(super) fn require_confirmed(caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>> {
     let claims = caller.view_claims().iter();
     fail_for(
@@ -70,7 +71,7 @@ pub(super) fn require_confirmed(caller: &Caller, need: Need<'_>) -> Result<(), B
     )
 }
 
-/// Fails if a claim whose values are unknown could widen the response's filter.
+/// Fails if a claim whose values are still unknown could let the caller see more data.
 pub(super) fn require_read(caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>> {
     let claims = caller.view_claims().iter();
     fail_for(

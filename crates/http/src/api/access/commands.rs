@@ -165,8 +165,8 @@ fn require_one_partition(
     if participants.iter().all(|it| it.partition() == first) {
         return Ok(());
     }
-    let detail = "the caller's roles allow the transaction only with conditions, so if one of its \
-                  aggregates has a partition, all must share it";
+    let detail = "the caller's permission for this transaction has conditions, so its aggregates must all be in \
+                  the same partition, or all have none";
     Err(refuse(app, parts, detail))
 }
 
@@ -179,7 +179,7 @@ fn unmet(app: &App, parts: &request::Parts, need: Need<'_>, what: &str) -> Box<P
         (caller.principal(), caller.restricted_fields(need))
     });
     let hint = format!(
-        "its roles allow the {what} only with certain values in `{}`, which /v1/whoami?permissions=true shows",
+        "its roles allow the {what} only with certain values in `{}`; /v1/whoami?permissions=true lists them",
         fields.join("` and `")
     );
     Box::new(forbidden(app, principal, need).and(&hint))

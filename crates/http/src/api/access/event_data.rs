@@ -16,8 +16,8 @@ use crate::response::problem::Problem;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sender {
     Client,
-    /// A named transaction, which may reach aggregates that the caller cannot. Their event data needs at least
-    /// `read:`.
+    /// The command came from a named transaction, which may reach aggregates that the caller cannot. To see their
+    /// event data, the caller needs at least `read:`.
     NamedTransaction,
 }
 

@@ -14,8 +14,8 @@ use crate::response::problem::Problem;
 
 /// Admits a request for events.
 ///
-/// A grant for a whole type never filters the stream, so that no consumer silently misses events. A grant for
-/// certain ids does.
+/// Only grants for specific ids filter the stream. Grants for whole types either admit the request or refuse it, so
+/// that no consumer silently misses events.
 ///
 /// # Errors
 /// 403 for a type of which the caller may read nothing.

@@ -52,8 +52,8 @@ pub(crate) fn refund_items(parts: &request::Parts, reply: &Reply, items: usize) 
     }
 }
 
-/// Takes a permit from the caller's share, held until `parts` is dropped. Routes that describe or operate the
-/// node need none, so operators get in under any load.
+/// Takes a permit from the caller's share of the node's capacity, and holds it until `parts` is dropped. Routes that
+/// describe or operate the node need no permit, so that operators can reach it under any load.
 ///
 /// # Errors
 /// 429 `rate-limited`; 503 `overloaded` when the whole pool is exhausted.
@@ -139,8 +139,8 @@ impl<'a> BatchLimits<'a> {
 
     /// Counts an item against the rate limit. Keep the guard until the item has its result and is refunded.
     ///
-    /// Over the limit, an item first waits for the refunds of running items. Otherwise the replays at the
-    /// start of a resent batch would use up the limit every time.
+    /// An item that exceeds the limit first waits for the running items, which are refunded if they are idempotent
+    /// replays. Otherwise the replays at the start of a resent batch would use up the limit every time.
     ///
     /// # Errors
     /// 429 `rate-limited`.

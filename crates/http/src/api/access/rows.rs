@@ -23,7 +23,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::{Permission, Rules};
 
-/// Narrows a request of a caller who may not read all rows of `view`.
+/// Adds a row filter to the request of a caller who may not read all rows of `view`.
 ///
 /// # Errors
 /// 403 when the caller may read no rows, or asks for those of somebody else.
@@ -67,8 +67,8 @@ pub(super) fn restrict(
         parts.extensions.insert(Arc::new(filter));
         return Ok(());
     };
-    // A change stream's query string filters only by key, and may lose a column named like an `EventSource`
-    // polyfill's parameter.
+    // For a change stream, the filter can go in the query string only if it is on the key column. It must not share
+    // its name with an `EventSource` polyfill's parameter either, since those may be dropped.
     let is_key = app
         .served()
         .view_keys
@@ -81,7 +81,8 @@ pub(super) fn restrict(
         (true, true) => return Ok(()),
         (true, false) => {
             let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
-            // Release 0.4.0 refuses this prefix, and cursors made with it.
+            // Use the prefix only from data format 5 on: release 0.4.0 rejects it, as well as the cursors of queries
+            // that use it.
             let is_marked = permission == Permission::ViewPage && app.router.accepts_format_now(5);
             let prefix = if is_marked { GRANTED_PREFIX } else { "" };
             format!("{prefix}{column}={value}&{sent}")
@@ -180,7 +181,7 @@ fn with_query(uri: &Uri, query: &str) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// The rows of a view that the caller may read, unless that is all of them.
+/// The filter for the rows that the caller may read, or `None` if the caller may read them all.
 pub(crate) fn visible_rows(app: &App, caller: &Caller, view: &str) -> Option<RowFilter> {
     let granted = caller.row_filters(view);
     let columns = granted

@@ -97,7 +97,7 @@ async fn may_deliver(
             senders = Vec::from_iter(authenticator.caller_with(&effect.principal, &authority));
         }
     } else {
-        // No authority was stored before format 5, so only API tokens can be checked.
+        // Before data format 5, schedules did not store the sender's roles, so only API tokens can be checked.
         let mut claims = senders.iter().flat_map(|it| it.view_claims());
         if !claims.any(|it| it.could_allow(need)) {
             return Ok(true);

@@ -139,7 +139,7 @@ pub(super) async fn redeem(
     };
     token.ok_or_else(|| {
         let reason =
-            "the ticket is unknown or has expired; POST /v1/stream-tickets gives a new one";
+            "the ticket is unknown or has expired; get a new one with POST /v1/stream-tickets";
         note_unauthenticated(app, Some(connection), Some(rules), &reason);
         Box::new(Problem::new(Code::Unauthenticated, reason).challenge(INVALID_TOKEN))
     })
@@ -163,12 +163,12 @@ async fn ask_issuer(app: &App, ticket: &StreamTicket) -> Result<Option<String>, 
         deadline: since + app.limits.answer_within(),
     };
     match Box::pin(queries.ask(&query, QueryTarget::Only(ticket.node))).await {
-        // No status check: an error body fails to decrypt.
+        // There is no need to check the status, because an error body fails to decrypt.
         Ok((_, answer)) => Ok(ticket.open(&answer.body)),
         Err(Unanswered::NoMember(_)) => Ok(None),
         Err(_) => {
-            let detail = "the node that issued the ticket is unreachable; POST /v1/stream-tickets \
-                          gives a new one";
+            let detail = "the node that issued the ticket is unreachable; get a new ticket with POST \
+                          /v1/stream-tickets";
             Err(Problem::new(Code::NotReady, detail))
         }
     }

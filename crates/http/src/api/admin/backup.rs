@@ -65,7 +65,7 @@ async fn make_point(
     JsonBody(NewPoint { name }): JsonBody<NewPoint>,
 ) -> Answered {
     if !is_point_name(&name) {
-        let detail = "a point's name must be 1 to 100 of A-Z a-z 0-9 . _ : - and start with a letter or digit";
+        let detail = "a point's name must be 1 to 100 characters from A-Z a-z 0-9 . _ : - and start with a letter or digit";
         let problem = Problem::new(Code::MalformedBody, detail).with("pointer", "/name");
         return Err(Box::new(problem));
     }

@@ -280,7 +280,7 @@ pub(crate) fn unknown_node(app: &App, cause: &str) -> Problem {
 fn unknown_shard(app: &App, cause: &str) -> Problem {
     let shards = app.router.shards();
     let detail = match shards {
-        1 => format!("{cause}; the only one is 0"),
+        1 => format!("{cause}; the only shard is 0"),
         _ => format!("{cause}; the shards are 0 to {}", shards.saturating_sub(1)),
     };
     Problem::new(Code::UnknownShard, detail).with("shards", shards)

@@ -201,11 +201,11 @@ async fn search_leftovers(app: &App, doctor: &Doctor) -> Result<Option<Leftovers
 fn of_erasures(leftovers: &Leftovers) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(names) = named(&leftovers.refused) {
-        let detail = format!("aggregates have refused their erasure, among them {names}");
+        let detail = format!("some aggregates refused to be erased, including {names}");
         findings.push(finding::ERASURE_REFUSED.found(detail));
     }
     if let Some(names) = named(&leftovers.claim_holders) {
-        let detail = format!("erased aggregates hold unique values, among them {names}");
+        let detail = format!("erased aggregates still hold unique values, including {names}");
         findings.push(finding::CLAIM_OF_ERASED.found(detail));
     }
     findings
@@ -239,12 +239,13 @@ fn of_unique_type(status: &UniqueStatus) -> Vec<Finding> {
         let first = status.duplicates.iter().take(MAX_NAMED);
         let pairs = first.map(|it| format!("`{}` ({})", it.ids.join("` and `"), it.unique));
         let pairs = Vec::from_iter(pairs).join(", ");
-        let detail = format!("aggregates of `{kind}` share unique values, among them {pairs}");
+        let detail = format!("aggregates of `{kind}` share unique values, including {pairs}");
         findings.push(finding::UNIQUE_DUPLICATES.found(detail));
     }
     if let Some(ids) = named(&status.unreadable) {
-        let detail =
-            format!("the unique values of some `{kind}` cannot be computed, among them {ids}");
+        let detail = format!(
+            "the unique values of some `{kind}` aggregates cannot be computed, including {ids}"
+        );
         findings.push(finding::UNIQUE_UNREADABLE.found(detail));
     }
     findings

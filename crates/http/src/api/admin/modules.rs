@@ -41,7 +41,7 @@ const OPTIONS: [(&str, &str); 4] = [
     ("dry_run", "Only checks, and answers with the plan."),
     (
         "accept_loss",
-        "Accepts the loss of a field that stored events or pending commands have, or that another module reads.",
+        "Allows removing a field that is present in stored events or pending commands, or that another module reads.",
     ),
     (
         "keep_rows",
@@ -70,7 +70,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters(options())
             .body::<Sources>()
             .reply::<AllDeployed>(201, "They are active, and at least one is new.")
-            .reply::<AllDeployed>(200, "They were stored before, and are active; or a dry run.")
+            .reply::<AllDeployed>(200, "The sources were already stored and are now active, or this was a dry run.")
             .problems(&refusals),
         Endpoint::get("/v1/modules/{module}", show)
             .access(Permission::Deploy, NodeRole::Any)
@@ -84,13 +84,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::MODULES,
                 "Check, store and activate a module",
             )
-            .details("The body is the source, also as `text/javascript`. After a success, every later command is decided by this version.")
+            .details("The body is the source, which may also be sent as `text/javascript`. After a success, every \
+                later command is decided by this version.")
             .parameters(options())
             .body_file(BYTES)
             .reply::<Deployed>(201, "The new version is active.")
             .reply::<Deployed>(
                 200,
-                "These bytes were stored before, and their version is active; or a dry run.",
+                "This source was already stored and its version is now active, or this was a dry run.",
             )
             .problems(&refusals),
         Endpoint::post("/v1/modules/{module}/activate", activate)
@@ -98,7 +99,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe(
                 "activateModule",
                 Tag::MODULES,
-                "Activate a stored version, with the checks of a deployment",
+                "Activate a stored version, with the same checks as a deployment",
             )
             .parameters(options())
             .body::<Activate>()
@@ -364,7 +365,7 @@ async fn run(
 ) -> Result<Vec<Deployed>, Box<Problem>> {
     let modules = find(app)?;
     if !modules.allows_deployments {
-        let detail = "this node does not accept deployments; they need `[auth]` or a listener on loopback, or else \
+        let detail = "this node does not accept deployments; configure `[auth]`, listen on loopback, or set \
                       `[modules] allow_deploy = true`";
         return Err(Box::new(Problem::new(Code::Forbidden, detail)));
     }

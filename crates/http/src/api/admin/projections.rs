@@ -30,7 +30,7 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
-/// Long, because a retry also handles every event that the dead letter blocks.
+/// This timeout is long, because a retry also handles every event that the dead letter blocks.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -197,7 +197,7 @@ async fn dead_letters(State(app): AppState, Segments([name]): Segments<1>, uri: 
     rendered(&json!({ "node": app.node_id, "dead_letters": letters }))
 }
 
-/// Retries a dead letter; with `skip`, only its aggregate's later events.
+/// Retries a dead letter. With `skip`, drops the failed event and processes the aggregate's later ones.
 async fn retry(
     State(app): AppState,
     Segments([name, letter]): Segments<2>,

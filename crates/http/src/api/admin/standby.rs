@@ -24,14 +24,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Show this standby, or the standbys of this cluster",
             )
-            .reply::<SwitchStatus>(200, "The cluster as a standby, and as a source.")
+            .reply::<SwitchStatus>(200, "The cluster's own standby status, and the standbys that follow it.")
             .problems(&[400, 503]),
         Endpoint::post("/v1/standby/promote", promote)
             .access(Permission::Operate, NodeRole::Any)
             .describe("promoteStandby", Tag::OPERATION, "Make this standby serve")
             .details(
                 "Give exactly one of `seal`, `source_lost` and `dry_run`. A dry run checks that the standby is \
-                 ready, and waits until it has the source's `positions`. A promotion may go on after a 503, so \
+                 ready, and waits until it has the source's `positions`. A promotion may continue after a 503, so \
                  repeat the request.",
             )
             .body::<PromoteRequest>()
@@ -45,7 +45,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Stop serving, so that a standby can take over",
             )
             .details(
-                "`standby` is the standby's timeline. The cluster then answers clients with 503 `sealed`, also \
+                "`standby` is the standby's timeline. The cluster then answers clients with 503 `sealed`, even \
                  after a restart. Some shards may be sealed after a 503, so repeat the request, or unseal.",
             )
             .body::<SealRequest>()
@@ -124,7 +124,7 @@ fn validate(request: &PromoteRequest) -> Result<(), Problem> {
     let (pointer, detail) = if kinds.into_iter().filter(|is_given| *is_given).count() != 1 {
         (
             "",
-            "give exactly one of `seal`, `source_lost` and `dry_run`",
+            "specify exactly one of `seal`, `source_lost` and `dry_run`",
         )
     } else if request.seal == Some(0) {
         ("/seal", "seals are numbered from 1")

@@ -102,7 +102,8 @@ impl AfterWrite {
         within: Duration,
     ) -> Result<Timestamp, Failure> {
         let page = router.history(stream, sequence, 1, 1, within).await?;
-        // The page is empty if an upcaster drops the event. An earlier release wrote it, so treat it as old.
+        // The page is empty if an upcaster drops the event. Such an event was written by older code, so treat it as
+        // old.
         let written = page
             .events
             .first()

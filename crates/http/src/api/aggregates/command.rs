@@ -59,8 +59,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     // A schema here would change the type of every command's reply in generated clients.
     let scheduled = Response::new(
         202,
-        "Scheduled. The body is JSON with `schedule_id` and `due`, and with the `status` `cancelled` if the \
-         key's schedule is cancelled.",
+        "Scheduled. The body is JSON with `schedule_id` and `due`. If the schedule for this idempotency key was \
+         cancelled, `status` is `cancelled`.",
     );
     let refused = json!({"oneOf": [slot("rejection"), reference("Problem")]});
     vec![
@@ -82,7 +82,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// Headers have neither `const` nor `format`: Python generators drop an operation that has such a header.
+/// The OpenAPI parameters of a command. Header schemas avoid `const` and `format`, because Python generators drop any
+/// operation whose headers use them.
 pub(super) fn parameters() -> Vec<Value> {
     vec![
         query(
@@ -192,7 +193,8 @@ impl Command {
         Ok(reply)
     }
 
-    /// Submits the command, and retries if a mismatch reports another sequence number that `If-Match` allows.
+    /// Submits the command. After a sequence mismatch, retries with the aggregate's current sequence number if
+    /// `If-Match` lists that number too.
     pub(crate) async fn route(&self, app: &App, within: Duration) -> Result<Answer, RequestError> {
         let Self {
             stream,
@@ -238,7 +240,7 @@ impl Command {
 /// The query parameters of a command.
 pub(super) struct Options {
     pub(super) dry_run: bool,
-    /// The deadline for the command's effects, with `?wait=`.
+    /// With `?wait=`, the deadline for the command's effects to finish.
     pub(super) wait_until: Option<Instant>,
     /// The deadline for reading the state, with `?state=true`.
     pub(super) state_until: Option<Instant>,
@@ -286,7 +288,7 @@ async fn handler(
     answer(&app, &connection, &parts, stream, &name, &mut body).await
 }
 
-/// Answers a command, also on the fast path. `name` is still percent-encoded.
+/// Handles a command request, from either the axum route or the fast path. `name` is still percent-encoded.
 pub(crate) async fn answer(
     app: &App,
     connection: &ConnectionState,
@@ -409,7 +411,8 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     let headers = reply.headers_mut();
     headers.reserve(6);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    // A dry run's sequence number was never stored, unless the reply is an idempotent replay.
+    // A dry run gets no ETag, because its sequence number was never stored. An idempotent replay does describe stored
+    // events.
     if !dry_run || accepted.replayed {
         app.after_write.note(&app.router, accepted);
         headers.insert(ETAG, rendered.etag);

@@ -158,7 +158,7 @@ async fn what_if(
     let mut timer = connection.borrow_timer();
     let found = compare(&app, &mut timer, &stream, &Comparison::WhatIf(body)).await;
     let Compared { before, after, .. } = found?;
-    // Only GET and HEAD answer 304 (RFC 9110, section 13.1.2).
+    // Answer 412, because 304 is allowed only for GET and HEAD (RFC 9110, section 13.1.2).
     if is_unmodified(&headers, before.sequence_number)? {
         return Err(sequence_mismatch(before.sequence_number).into());
     }
@@ -210,7 +210,7 @@ async fn diff(
             .collect(),
     };
     let mut reply = rendered(&after, &answer)?;
-    // A short list is complete even if it ends before `to`: upcasters dropped the rest.
+    // A list below the limit is complete even if it ends before `to`, because upcasters dropped the remaining events.
     if answer.events.len() >= MAX_EVENTS_BETWEEN && named < to {
         let (path, next) = (app.public_url.aggregate_path(&stream), named + 1);
         let link = format!("<{path}/events?from_sequence={next}>; rel=\"next\"");

@@ -69,8 +69,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .content(JSON, erased);
     let scheduled = Response::new(
         202,
-        "Scheduled. The body is JSON with `schedule_id` and `due`, and with the `status` `cancelled` if the \
-         key's schedule is cancelled.",
+        "Scheduled. The body is JSON with `schedule_id` and `due`. If the schedule for this idempotency key was \
+         cancelled, `status` is `cancelled`.",
     );
     let mut waiting_for = array(string());
     waiting_for["description"] =
@@ -79,16 +79,16 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let status = json!({"state": state, "waiting_for": waiting_for});
     let count = |description: &str| json!({"type": "integer", "description": description});
     let progress = json!({
-        "erased": count("Erased aggregates that wait for the next purge."),
-        "due": count("Aggregates whose due purge has not begun."),
-        "blocked": count("Aggregates whose due purge waits for their effects."),
+        "erased": count("Erased aggregates waiting for the next purge."),
+        "due": count("Aggregates whose purge is due but has not started."),
+        "blocked": count("Aggregates whose purge is due but is waiting for their effects to finish."),
         "shards": integer(),
         "shards_purged": count("Shards that have finished every purge that is due."),
         "waiting_for": waiting_for,
         "views_to_rebuild": {
             "type": "object",
             "additionalProperties": array(integer()),
-            "description": "By view, the members that must still rebuild it. Absent if no member names one.",
+            "description": "For each view, the members that must still rebuild it. Absent if no member reports such a view.",
         },
     });
     let required = [
@@ -104,7 +104,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Erase, NodeRole::Gateway)
             .describe("eraseAggregate", Tag::AGGREGATES, "Erase an aggregate")
             .details(
-                "Hides the aggregate for ever, if its type allows that; the next purge removes its data. \
+                "Hides the aggregate permanently, if its type allows that; the next purge removes its data. \
                  A repeat gets the same reply. The request has no body.",
             )
             .parameters(command::parameters().into_iter().filter(is_shared))
@@ -126,7 +126,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post("/v1/erasures/purge", purge)
             .access(Permission::Operate, NodeRole::Any)
             .describe("startPurge", Tag::OPERATION, "Purge the erased aggregates now")
-            .details("Their erasure can no longer be undone afterwards.")
+            .details("After the purge, their erasure cannot be undone.")
             .reply_schema(
                 202,
                 "The purge is due.",
@@ -183,7 +183,7 @@ async fn erase(
     let detail =
         "an erasure takes no body fields; give `dry_run`, `wait`, `at` or `delay` in the query";
     refuse_fields(body, detail).await?;
-    // Some clients give an empty body the media type of a form.
+    // Some clients send a form's `Content-Type` even with an empty body.
     parts.headers.remove(CONTENT_TYPE);
     let headers = CommandHeaders::read(&parts.headers, app.callers.principal(&parts)?)?;
     let name = ERASE_COMMAND.to_owned();
@@ -233,7 +233,7 @@ async fn refuse_impossible(app: &App, command: &Command) -> Result<(), Problem> 
     let within = app.limits.answer_within();
     match app.router.submit(&command.stream, &dry_run, within).await? {
         Answer::Accepted(_) => Ok(()),
-        // The aggregate's state may allow the erasure when it is due.
+        // Schedule it despite the rejection: the aggregate's state may change before the erasure is due.
         Answer::Rejected { detail, .. } if detail != NOT_ERASABLE => Ok(()),
         other => Err(erasure_refusal(other)),
     }

@@ -115,7 +115,7 @@ async fn read(
     let page = router
         .history(stream, from, limit, max_bytes, within)
         .await?;
-    // An empty page is valid past the end, or if upcasters dropped all events. Only a missing aggregate gives 404.
+    // An empty page is valid past the end, or if upcasters dropped all events. Only a missing aggregate is a 404.
     let first = At::Sequence(1);
     let exists = !page.events.is_empty()
         || page.next_sequence.is_some()
@@ -123,8 +123,8 @@ async fn read(
     if exists { Ok(page) } else { Err(not_found()) }
 }
 
-/// Reads the page that ends at `newest` or at the end of the history. Its events are in ascending
-/// order, and its `next_sequence` is where the page before it ends.
+/// Reads the page that ends at `newest`, or at the last event if that is earlier. The events are in ascending order.
+/// `next_sequence` is the last sequence number of the next older page.
 async fn read_back(
     app: &App,
     stream: &StreamName,
@@ -144,7 +144,7 @@ async fn read_back(
         let max_bytes = app.limits.max_history_bytes;
         let page = router.history(stream, before + 1, count, max_bytes, within);
         let mut page = page.await?;
-        // The size limit cut off the newest events, which are the ones wanted: read fewer.
+        // The size limit cut off the newest events, which this page must include. Retry with a shorter range.
         if span > 1 && page.next_sequence.is_some_and(|next| next <= newest) {
             span /= 2;
             continue;

@@ -1,4 +1,5 @@
-//! `GET /v1/aggregates/{type}`: the aggregates of a type, by id prefix, as far as the caller may read them.
+//! `GET /v1/aggregates/{type}`: lists the aggregates of a type by id prefix. Only those that the caller may read are
+//! included.
 
 use axum::extract::State;
 use base64::Engine as _;

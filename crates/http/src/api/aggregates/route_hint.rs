@@ -19,7 +19,7 @@ pub(crate) fn add(app: &App, shard: Option<ShardId>, reply: &mut Reply) {
     write(app, shard, false, reply);
 }
 
-/// Like [`add`], and also tells whether a boundary determines the shard of `stream`.
+/// Like [`add`], but the header also says whether a boundary assigns the stream's whole type to one shard.
 pub(crate) fn add_for(app: &App, stream: &StreamName, shard: ShardId, reply: &mut Reply) {
     let layout = app.router.layout();
     let is_by_type =

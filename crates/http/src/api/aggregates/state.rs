@@ -75,8 +75,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .details(
                 "A fresh read needs `after` or a justification; `at_sequence` and `as_of` do not. If the type \
-                 has `present`, a fresh read gives that form. A past state is always the real one, as typed \
-                 in `diff`.",
+                 has `present`, a fresh read returns its output. A past state is always the full state, with the \
+                 same schema as in `diff`.",
             )
             .specialized_as("read")
             .parameters([
@@ -109,7 +109,7 @@ async fn handler(
     answer(&app, &connection, &parts, stream).await
 }
 
-/// Answers a read, also on the fast path.
+/// Handles a state read, from either the axum route or the fast path.
 pub(crate) async fn answer(
     app: &App,
     connection: &ConnectionState,
@@ -132,7 +132,7 @@ pub(crate) async fn answer(
             } else {
                 "as_of"
             };
-            let detail = "after, at_sequence and as_of exclude each other";
+            let detail = "after, at_sequence and as_of are mutually exclusive";
             return Err(Box::new(Problem::query(one, detail)));
         }
     };
@@ -167,8 +167,8 @@ pub(crate) async fn answer(
     let (view, node) = view.unwrap_or_else(|_| Err(Box::new(timed_out(false, limit))))?;
     let names_it =
         |tags: &Tags| !matches!(tags, Tags::Star) && tags.matches(view.sequence_number, true);
-    // The ETag is only the sequence number, as `If-Match` requires. So never answer 304 if the caller or new
-    // code could change the state shown.
+    // The ETag holds only the sequence number, because `If-Match` needs that form. It does not change with the caller
+    // or with a deployment, so never answer 304 if either could have changed the returned state.
     if headers.if_none_match.as_ref().is_some_and(names_it)
         && (is_presented || Box::pin(may_be_refolded(app, &view)).await)
     {

@@ -74,8 +74,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "Run a named transaction",
         )
         .details(
-            "The problem of a command that it sends has that command's `index`, and a rejection also its \
-             `aggregate_type` and `aggregate_id`. Events have `data` only for a caller who may read their aggregate.",
+            "If one of its commands fails, the problem includes that command's `index`. A rejection also \
+             includes its `aggregate_type` and `aggregate_id`. Events have `data` only for a caller who may read \
+             their aggregate.",
         )
         .specialized_as("transaction")
         .body_schema(slot("transaction"));
@@ -172,7 +173,7 @@ async fn run_named(
     answer_named(&app, &connection, &parts, &name, &mut body).await
 }
 
-/// Answers a named transaction, also on the fast path. `name` is still percent-encoded.
+/// Handles a named transaction, from either the axum route or the fast path. `name` is still percent-encoded.
 pub(crate) async fn answer_named(
     app: &App,
     connection: &ConnectionState,
@@ -279,7 +280,7 @@ pub(crate) async fn route(
     Ok(answer)
 }
 
-/// `name` is empty for a list.
+/// Runs a transaction. `name` is empty if the client sent a list of commands.
 async fn run(
     app: &App,
     parts: &request::Parts,
@@ -339,7 +340,8 @@ async fn run(
     Ok(reply)
 }
 
-/// A client cannot see what a named transaction sends, so a command's rejection names its aggregate.
+/// Converts a named transaction's refusal into a problem. A rejection includes the aggregate's type and id, because
+/// the client does not know which commands were sent.
 fn named_refusal(answer: TransactionAnswer) -> Problem {
     let TransactionAnswer::Aborted {
         item: Some((_, stream)),

@@ -50,7 +50,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details("Includes effects that are blocked by an earlier parked one.")
             .reply_schema(
                 200,
-                "Their number and new state.",
+                "The number of effects changed, and their new state.",
                 object(&["count", "state"], reply),
             )
             .problems(&[400, 503, 504, 507])
@@ -125,8 +125,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Any)
             .describe("rejectEffect", Tag::OPERATION, "Reject a parked effect")
             .details(
-                "It gets the rejection `given-up`, which starts its source's compensation. If its target \
-                 has decided it already, that outcome stands and the source is told of it instead.",
+                "The effect is rejected as `given-up`, so that its source can compensate. If the target has \
+                 already handled the command, the source receives that outcome instead.",
             )
             .reply_schema(200, "Its outcome.", reference("EffectOutcome"))
             .problems(&[400, 404, 409, 503, 504, 507]),
@@ -256,7 +256,7 @@ fn not_found() -> Problem {
 }
 
 fn not_parked(action: &str) -> Problem {
-    let detail = format!("only a parked effect can be {action}; this one may be under way");
+    let detail = format!("only a parked effect can be {action}; this one may already be in flight");
     Problem::new(Code::EffectNotParked, detail)
 }
 

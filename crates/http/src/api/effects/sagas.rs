@@ -58,8 +58,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let shown = json!({"type": "string", "enum": statuses});
     let saga =
         json!({"status": shown, "complete": {"type": "boolean"}, "steps": array(step_schema())});
-    let from = "An event of the command that began it; by default the first. If that command sent no \
-                other, `status` is `none`.";
+    let from = "The sequence number of any event of the command that started the saga. Defaults to the first \
+                event. If that command triggered no other commands, `status` is `none`.";
     vec![
         Endpoint::get("/v1/sagas", search)
             .access(Permission::OperateOnData, NodeRole::Events)
@@ -269,8 +269,8 @@ fn summarize((start, saga): &(Record, Saga)) -> Summary<'_> {
     }
 }
 
-/// A rejection's code is always shown, since the source aggregate receives it. The rejection's text and the
-/// target's sequence number need `shows_target`.
+/// Renders a step. The rejection code is always included, since the source aggregate receives it. The rejection's
+/// text and the target's sequence number are included only if `shows_target` is set.
 fn show_step(step: &SagaStep, shows_target: bool) -> Shown<'_> {
     let (effect, delivery) = (&step.effect, &step.effect.delivery);
     let detail = match &step.refusal {

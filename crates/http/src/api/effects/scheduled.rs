@@ -93,7 +93,7 @@ pub(crate) fn when(at: Option<&str>, delay: Option<&str>) -> Result<Option<When>
             let delay_us = delay_us.ok_or_else(|| Problem::query("delay", detail))?;
             Ok(Some(When::After(delay_us)))
         }
-        (Some(_), Some(_)) => Err(Problem::query("delay", "give `at` or `delay`, not both")),
+        (Some(_), Some(_)) => Err(Problem::query("delay", "specify `at` or `delay`, not both")),
     }
 }
 
@@ -253,11 +253,11 @@ async fn why_not_pending(app: &App, stream: &StreamName) -> Result<&'static str,
     let state = read(app, stream).await?;
     Ok(match delivery(app, stream, &state).await? {
         Delivery::Parked => {
-            "the command is past its due time and parked, and may still run; only an operator can give it \
-             up, by rejecting its effect"
+            "the command is past its due time and parked, and may still run; only an operator can stop it, by \
+             rejecting its effect"
         }
         Delivery::Pending => "the command is past its due time and on its way to its target",
-        Delivery::None => "the command has ended or was cancelled",
+        Delivery::None => "the command has already finished or was cancelled",
     })
 }
 
@@ -295,8 +295,8 @@ async fn permitted(
         })
         .await?;
     } else if !(is_own && access::may_send(app, parts, target, command, body)) {
-        // Answer 404: ids derive from the target and idempotency key, so a 403 would reveal other tenants'
-        // schedules. A caller without claims gets 403, as in 0.2.0.
+        // Answer 404. A schedule's id is derived from its target and idempotency key, so a 403 would let callers
+        // probe for other tenants' schedules. A caller without claims still gets 403, for compatibility with 0.2.0.
         if access::caller(parts).is_some_and(|caller| !caller.claims().is_empty()) {
             return Err(not_found().into());
         }

@@ -12,7 +12,8 @@ use phalanx_actors::format::record::{FLAG_LASTING_KEY, Record, RecordView};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::fold;
 
-/// What an export, or one page of it, omits. A page that releases claims has a negative count.
+/// Counts what an export, or one page of it, omits. `claims` is negative for a page that releases more claims than it
+/// takes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Omitted {
     pub claims: i64,
@@ -75,8 +76,8 @@ fn has_inbox_key(record: &Record) -> bool {
         && RecordView::open(&record.bytes).is_ok_and(|it| it.head.key.starts_with("inbox "))
 }
 
-/// Whether an inbox owns this claim, to pin a signature or a transaction's key holder. Such claims are never
-/// released.
+/// Whether an inbox created this claim, either to record a used signature or to record which aggregate stores a
+/// transaction's idempotency key. Such claims are never released.
 fn is_signature(claim: &Record) -> bool {
     let events = RecordView::open(&claim.bytes).and_then(|it| fold::decode_events::<Claim>(&it));
     events.is_ok_and(|events| {

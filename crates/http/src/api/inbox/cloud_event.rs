@@ -1,6 +1,6 @@
 //! Reads CloudEvents 1.0 from a request, in the three forms of the HTTP binding.
 //!
-//! An event gives the same attributes and data in every form, so a repeat is recognised in any of them.
+//! All forms yield the same attributes and data, so a duplicate is recognised whichever form it arrives in.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ pub(super) enum Form {
 pub(super) struct Event {
     pub(super) form: Form,
     pub(super) attributes: Attributes,
-    /// JSON. An error here counts only if the inbox handles the event's type.
+    /// The event's data as JSON. An error is reported only if the inbox handles the event's type.
     pub(super) data: Result<Bytes, Box<Problem>>,
 }
 
@@ -166,7 +166,7 @@ fn event(form: Form, json: &[u8]) -> Result<Event, Box<Problem>> {
         (None, Some(encoded)) => {
             base64(encoded).ok_or_else(|| form.invalid("data_base64", "must be a base64 string"))
         }
-        (Some(_), Some(_)) => Err(form.invalid("data_base64", "and `data` exclude each other")),
+        (Some(_), Some(_)) => Err(form.invalid("data_base64", "and `data` are mutually exclusive")),
     };
     let mut values = BTreeMap::new();
     for (name, value) in members {

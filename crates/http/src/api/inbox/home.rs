@@ -1,5 +1,5 @@
-//! Finds an inbox transaction's home: the aggregate that stores its idempotency key, the same for
-//! every retry.
+//! Finds the aggregate that stores an inbox transaction's idempotency key, called its home. Every retry uses the same
+//! one.
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Precondition};
@@ -9,8 +9,8 @@ use crate::api::app::App;
 use crate::response::answers::refusal;
 use crate::response::problem::Problem;
 
-/// Returns the aggregate that stores the idempotency key. The first attempt chooses the first
-/// participant. Has no overall timeout.
+/// Returns the aggregate that stores the idempotency key. On the first attempt, records the transaction's first
+/// participant as that aggregate. The caller must apply an overall timeout.
 pub(super) async fn find(
     app: &App,
     sent: &InboxCommand,
@@ -34,7 +34,7 @@ pub(super) async fn find(
         let claimed = router.send(&claim, &command, Precondition::Any, within);
         match claimed.await.map_err(Problem::from)? {
             Answer::Accepted(_) => return Ok(home),
-            // A concurrent attempt chose another aggregate; read it.
+            // A concurrent attempt has chosen another aggregate. The next iteration reads its choice.
             Answer::Rejected { .. } => {}
             other => return Err(Box::new(refusal(other))),
         }

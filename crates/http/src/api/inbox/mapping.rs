@@ -95,7 +95,8 @@ impl Mapper<'_> {
         for command in commands {
             if let Err(error) = self.inbox.check_target(self.types, &command) {
                 let problem = self.unmapped(event, error);
-                // A deployment may add a missing type at any time, and a lagging node may lack a command.
+                // Both errors may be temporary: a deployment may add the missing type, and this node may not have
+                // loaded the module with the command yet.
                 return Err(Box::new(
                     match self.types.get(command.target.aggregate_type()) {
                         Some(_) => problem.not_applied().by_local_modules(),

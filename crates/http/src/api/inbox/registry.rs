@@ -43,8 +43,8 @@ pub(super) struct Section {
 pub struct Inboxes(BTreeMap<String, Section>);
 
 impl Inboxes {
-    /// Reads the secrets. A section for a module's inbox must set `signature`. That distinguishes it from a
-    /// misspelt section, which would leave a compiled-in inbox unprotected.
+    /// Loads each inbox's secrets. If the inbox is not compiled in, a section with secrets must also set `signature`.
+    /// Otherwise a misspelt name would pass for a module's inbox, and leave the intended inbox unprotected.
     pub fn new(
         program: &InboxRegistry,
         settings: &BTreeMap<String, InboxSettings>,

@@ -351,7 +351,8 @@ fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> 
     })
 }
 
-/// A 503 promises that nothing was applied, so a retryable problem becomes 504.
+/// Adapts a problem for a request whose commands were partly applied. A retryable problem becomes a 504, because a
+/// 503 promises that nothing was applied.
 fn partly_done(problem: Problem, done: usize, all: usize) -> Problem {
     let problem = problem.and(&format!("{done} of {all} commands have completed"));
     match problem.is_retryable() {

@@ -7,7 +7,8 @@ use tokio::sync::watch;
 pub(crate) struct EndSignal {
     stop_signal: watch::Receiver<bool>,
     mode: watch::Receiver<Mode>,
-    /// The cluster's mode when the stream opened; `None` if already sealed, which ends the stream.
+    /// The cluster's mode when the stream opened. `None` if the cluster was already sealed, in which case the stream
+    /// ends at once.
     opened_in: Option<Mode>,
 }
 

@@ -26,9 +26,9 @@ pub(crate) fn is_polyfill_parameter(name: &str) -> bool {
 pub(crate) fn resume_parameters() -> [Value; 3] {
     let last = "The last `id` received. The stream resumes after it, whatever `after` says.";
     let fallback = "`Last-Event-ID` for clients that cannot set headers. The header wins.";
-    let checkpoints = "Send an `id` that has no event of its own as a message `checkpoint` with data, \
-        for clients that ignore an `id` alone. On a watch, ids then carry a checksum, so that an id of \
-        another history is refused.";
+    let checkpoints = "When the `id` advances without an event, send it in a `checkpoint` message with data, for \
+        clients that ignore a bare `id`. On a watch, ids then carry a checksum, so that an id from another \
+        history is refused.";
     [
         header("Last-Event-ID", last, string()),
         query(ID_PARAMETER, fallback, string()),
@@ -54,7 +54,7 @@ pub(crate) struct Options<'a> {
 #[derive(Debug)]
 pub(crate) struct LastEventId {
     pub(crate) text: String,
-    /// The query parameter that carried it; `None` for the header.
+    /// The query parameter that held the id, or `None` if the id came in the header.
     pub(crate) parameter: Option<&'static str>,
 }
 

@@ -30,9 +30,9 @@ pub(super) enum IdError {
     #[error("it names shard {0} twice: join only ids of consumers that have no shard in common")]
     Repeated(ShardId),
     #[error(
-        "the id is from a stream with other `shards`, and has no position in the shards {0:?}. Leave \
-         those out of `shards`, or append a comma and the last id of their consumer, or `,SHARD:0` \
-         to read one from its start"
+        "the id is from a stream with other `shards`, and has no position in the shards {0:?}. Remove them from \
+         `shards`, or append a comma and the last id of the consumer that read them. To read a shard from its \
+         start, append `,SHARD:0`"
     )]
     Uncovered(Vec<ShardId>),
 }

@@ -57,10 +57,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Events, NodeRole::Events)
             .describe("followEvents", Tag::EVENTS, "Stream the committed events of all shards")
             .details(
-                "An endless stream. Its `id` lines resume it without a gap or a repeat. A keepalive \
-                 comment is sent every 15 seconds. A caller whose permissions cover only some ids gets \
-                 only their events. Consumers share the stream by `shards`. An id resumes the shards \
-                 that it was issued for, or some of them; ids joined by a comma resume the shards of all.",
+                "An endless stream. Its `id` lines resume it without a gap or a repeat. A keepalive comment is \
+                 sent every 15 seconds. A caller whose permissions cover only some ids gets only their events. \
+                 Consumers can divide the stream with `shards`. An id can resume any of the shards that it was \
+                 issued for. Join ids with commas to resume all of their shards.",
             )
             .parameters([
                 query("after", after, string()),
@@ -137,8 +137,8 @@ async fn answer(
     Ok(sse::respond(&parts.method, reader))
 }
 
-/// Refuses an id from a cluster with more shards. Without a checksum, an unknown shard is treated as a typo
-/// instead.
+/// Refuses an id that was issued by a cluster with more shards. A position without a checksum passes this check,
+/// because its unknown shard is probably a typo.
 fn check_shards(list: &str, shards: u32) -> Result<(), Problem> {
     let mut places = event_id::elements(list).filter_map(Seen::parse);
     match places.find(|(shard, seen)| *shard >= shards && seen.checksum.is_some()) {
@@ -257,14 +257,14 @@ struct Reader {
     selection: Selection,
     /// One for each selected shard.
     cursors: Vec<FeedCursor>,
-    /// What the client has seen, by shard; a cursor may be ahead within its record.
+    /// The client's position in each shard. The shard's cursor may be further ahead within the same record.
     seen: Vec<Seen>,
     /// `None` if the client may read all requested aggregates.
     filter: Option<EventFilter>,
     types: Vec<String>,
     events: Vec<String>,
     checkpoints: bool,
-    /// The cursor that is read first, so that a busy shard does not keep the others waiting.
+    /// The index of the cursor to read first. It rotates, so that a busy shard cannot starve the others.
     turn: usize,
     /// Whether the initial id was sent. A client that disconnects before the first event resumes from it.
     has_sent_start_id: bool,
@@ -420,7 +420,7 @@ impl Reader {
         let aggregate = format!("{}/{}", stream.aggregate_type(), stream.id());
         let position = format!("{shard}:{}", record.first_position);
         let logged = (self.app.router.current_types()).loggable(stream.aggregate_type(), reason);
-        phalanx_base::error!(%aggregate, %position, reason = logged, "an event stream ended");
+        phalanx_base::error!(%aggregate, %position, reason = logged, "an event stream ended with an error");
         self.ended = true;
         let mut after_record = self.seen.clone();
         if let Some(seen) = after_record.get_mut(shard) {
@@ -462,7 +462,7 @@ impl Reader {
 
     /// Ends the stream with the reason.
     fn fail(&mut self, out: &mut BytesMut, reason: &str) {
-        phalanx_base::error!(reason, "an event stream ended");
+        phalanx_base::error!(reason, "an event stream ended with an error");
         self.ended = true;
         let shown = match self.filter {
             Some(_) => UNREADABLE_JOURNAL,

@@ -1,7 +1,7 @@
 //! Reads the logs of the shards backwards, for the searches of past events and of sagas.
 //!
-//! There is no index by time, and an import or a change of leader can put a log out of time order. So a search
-//! skips nothing: it reads for a while, and hands out a cursor with its position in every shard.
+//! There is no index by time, and an import or a change of leader can put a log out of time order. So a search skips
+//! nothing: it reads until its time is up, and returns a cursor with its position in every shard.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -272,7 +272,9 @@ fn read_cursor(text: &str, selection: &Selection) -> Result<Vec<Position>, Probl
             let number = number.parse().map_err(|_| malformed())?;
             positions.push(Position { shard, number });
         } else if selection.contains(shard) {
-            let detail = format!("`cursor` is from a search whose `shards` left out shard {shard}");
+            let detail = format!(
+                "`cursor` comes from a search that excluded shard {shard}; use the same `shards` for every page"
+            );
             return Err(Problem::query("cursor", detail));
         }
     }

@@ -39,8 +39,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::OperateOnData, NodeRole::Events)
             .describe("searchEvents", Tag::EVENTS, "Search past events")
             .details(
-                "Reads the logs backwards for about a second, so a page may be empty. Only a null \
-                 `next_cursor` ends the search. It needs `events:` for the type, or for all, too.",
+                "Reads the logs backwards for about a second, so a page may be empty. Only a null `next_cursor` \
+                 ends the search. The caller also needs `events:` for the searched type, or for all types if \
+                 none is given.",
             )
             .parameters([
                 selection::parameter(),

@@ -46,9 +46,9 @@ impl Selection {
         }
         let refusal = |cause: &str| {
             let existing = match shard_count {
-                1 => "the cluster has 1 shard, 0".to_owned(),
+                1 => "the cluster has 1 shard, numbered 0".to_owned(),
                 _ => format!(
-                    "the cluster has {shard_count} shards, 0 to {}",
+                    "the cluster has {shard_count} shards, numbered 0 to {}",
                     shard_count.saturating_sub(1)
                 ),
             };
@@ -62,7 +62,7 @@ impl Selection {
         for item in items.map(str::trim).filter(|item| !item.is_empty()) {
             let (first, last) = range(item).ok_or_else(|| {
                 refusal(&format!(
-                    "takes numbers and ascending ranges with commas between them, such as 0,3 or \
+                    "must be comma-separated numbers and ascending ranges, such as 0,3 or \
                      0-3, not `{item}`"
                 ))
             })?;
@@ -83,7 +83,7 @@ impl Selection {
         Ok((selection, rest.join("&")))
     }
 
-    /// In ascending order.
+    /// The selected shards, in ascending order.
     pub(super) fn shards(&self) -> &[ShardId] {
         &self.shards
     }

@@ -191,8 +191,8 @@ async fn begin(
             // Resend the state: `present` may now run with different roles or code.
             sequence = known;
         } else if may_see_past || missed(MAX_EVENTS).await?.next_sequence.is_none() {
-            // Catching up shows the state after each page of events. So more than one page needs `history:`, or a
-            // caller could read any past state.
+            // A client that catches up receives the state after each page of events. Catching up on more than one
+            // page therefore requires `history:`, or a caller could read any past state.
             return Ok(resumed);
         }
     }

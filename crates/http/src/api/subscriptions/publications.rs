@@ -43,7 +43,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "Get a public event's schema",
         )
         .details(
-            "For an earlier version it is the current schema without `required`, because versions only add.",
+            "For an earlier version it is the current schema without `required`, because versions only add fields.",
         )
         .response(Response::new(200, "A JSON Schema.").content(SCHEMA_JSON, any_object()))
         .problems(PROBLEMS),

@@ -13,8 +13,8 @@ use super::undecided;
 use crate::api::app::App;
 use crate::response::problem::Problem;
 
-/// For this long after a switch, every `after` also waits for all copied events. Clients keep one position per shard,
-/// so their first write here replaces the old cluster's position.
+/// For this long after a switch, every `after` also waits for all events copied from the old cluster. Clients keep
+/// only one position per shard, so their first write here overwrites the position that covered their earlier writes.
 const OVERLAP_US: i64 = 60_000_000;
 
 /// Translates `after` into positions of this cluster's log.
@@ -30,7 +30,8 @@ pub(crate) fn translate(app: &App, after: Vec<Position>) -> Result<Vec<Position>
     translate_as(&app.timeline.role(), start, now_us, after)
 }
 
-/// The position that a fresh read in `shard` must check for `after`; `None` if `after` belongs to another shard.
+/// Translates `after` into the position that a fresh read in `shard` must reflect. Returns `None` if `after` belongs
+/// to another shard.
 ///
 /// # Errors
 /// As [`translate`].
@@ -48,7 +49,8 @@ pub(crate) fn for_fresh_read(
             Some(promotion) if is_inherited(promotion, after) => {
                 return Ok(Some(Position { shard, number: 0 }));
             }
-            // The aggregate may have changed shards, so let the caller report a lost position, not a wrong shard.
+            // The switch may have moved the aggregate to another shard. Return the position unchanged, so that it is
+            // reported as lost instead of as belonging to the wrong shard.
             Some(_) if after.shard < app.router.shards() => return Ok(Some(after)),
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! Refuses the requests that a standby or a sealed cluster does not serve.
 //!
-//! A node learns its cluster's mode with a delay. So the shards refuse commands and fresh reads themselves, and these
-//! checks only answer earlier. For views, histories and streams there is no other check.
+//! A node learns its cluster's mode with a delay. The shards therefore refuse commands and fresh reads themselves,
+//! and these checks merely fail such requests sooner. For views, histories and streams there is no other check.
 
 use phalanx_actors::request::Failure;
 use phalanx_base::timeline::Mode;
@@ -46,12 +46,14 @@ pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
 fn uses_data(rules: &Rules) -> bool {
     match rules.permission {
         Permission::Deploy | Permission::SomeDeploy => !rules.is_read_only,
-        // Live queries are authorized individually, so the endpoint's permission does not identify them.
+        // Check the node role too, to cover live queries. Their endpoint needs no data permission, because each query
+        // is authorized separately.
         other => other.needs_principal() || rules.role == NodeRole::Events,
     }
 }
 
-/// `State` and `Route` endpoints pass here, and refuse fresh reads themselves.
+/// Whether a standby serves the endpoint. `State` and `Route` endpoints are allowed, because their handlers refuse
+/// fresh reads themselves.
 fn is_served_by_standby(rules: &Rules) -> bool {
     matches!(
         rules.role,

@@ -45,12 +45,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::ViewChanges, NodeRole::ViewChanges)
             .describe("followRows", Tag::VIEWS, "Stream the keys of changed rows")
             .details(
-                "An endless stream. The message `change` names the rows that one event has changed or \
-                 removed, once they are stored; query them with its `position` as `after`. The message \
-                 `reset` means that all rows must be read again: at the beginning, after a rebuild, \
-                 when the changes are no longer known, and for an id of another history. A filter on \
-                 the view's key column limits the stream to those rows. A caller whose permissions cover \
-                 only some rows hears only of those, and a row that leaves them counts as removed.",
+                "An endless stream. The message `change` names the rows that one event has changed or removed, \
+                 once they are stored; query them with its `position` as `after`. The message `reset` means that \
+                 all rows must be read again: at the beginning, after a rebuild, when the changes are no longer \
+                 known, and for an id of another history. A filter on the view's key column limits the stream to \
+                 those rows. A caller whose permissions cover only some rows is notified only of those, and a \
+                 row that is no longer covered is reported as removed.",
             )
             .specialized_as("changes")
             .parameters([slot("key_filters")])
@@ -84,7 +84,7 @@ async fn answer(
     let source = match Source::open(&app, &parts, &options, &view).await? {
         Ok(source) => source,
         Err(ViewError::Elsewhere { writer }) if app.queries.is_some() => {
-            // Any member can redirect to the writer.
+            // If the writer's id is unknown, ask any member, which redirects to the writer.
             let destination = writer.parse().map_or(QueryTarget::Any, QueryTarget::First);
             return relay::answer(&app, &connection, &parts, &options, destination).await;
         }
@@ -138,7 +138,7 @@ async fn page(app: &App, parts: &request::Parts, view: &str) -> Answered {
     Ok(reply)
 }
 
-/// The error for a relaying member, which names the view's writer if known.
+/// Builds the error response for a relaying member. If another node writes the view, a header names that node.
 fn elsewhere(app: &App, parts: &request::Parts, error: ViewError) -> Answered {
     let ViewError::Elsewhere { writer } = &error else {
         return Err(error.into());
@@ -199,7 +199,7 @@ fn follow(
 struct Source {
     subscription: ChangeSubscription,
     checksums: Checksums,
-    /// Whether the client's id is from another log, which the next `reset` reports.
+    /// Whether the client's id came from another log. If so, the next `reset` message says so.
     id_was_unknown: bool,
 }
 
@@ -225,7 +225,8 @@ impl Source {
         };
         if id_was_unknown {
             followed = follow(app, parts, options, view, None)?;
-            // Rows in an external database may also be from another log. Resetting to them would loop.
+            // The rows in an external database may come from another log too. A reset would then hand the client
+            // another unknown id, and repeat forever.
             if let Ok(subscription) = &followed
                 && !id::is_known(app, &subscription.id(), &mut checksums, deadline).await?
             {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! source (this node or a member) --updates, results--> topic --newest answer--> subscriber --> stream
-//!                                                      one a view               one a query    one a client
+//!                                                      one per view             one per query  one per client
 //! ```
 //!
 //! Nothing is queued for a client: a message is made from the newest answer when the previous one has been taken.
@@ -46,16 +46,16 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let max_lag = "Such as `5s`: an `error` with `view-behind` while a view lags more.";
+    let max_lag = "The maximum lag, such as `5s`. While a view lags by more, its queries get an `error` with `view-behind`.";
     vec![
         Endpoint::post("/v1/live", open)
             .access(Permission::Authenticated, NodeRole::Events)
             .describe("followQueries", Tag::VIEWS, "Stream the results of queries")
             .details(
-                "An endless stream. The message `result` has what a GET of a query's path gives, at the start and \
-                 whenever that changes. `status` has the view's lag and how far the last result holds, and `error` \
-                 the problem of one query. Each query needs the permissions of its GET. A keepalive comment is sent \
-                 after two seconds of silence.",
+                "An endless stream. The message `result` contains what a GET of the query's path would return, \
+                 and is sent at the start and after each change. `status` reports the view's lag and the cursor \
+                 up to which the last result is valid. `error` reports a problem with one query. Each query \
+                 needs the permissions of its GET. A keepalive comment is sent after two seconds of silence.",
             )
             .read_only()
             .parameters([header(max_lag::HEADER, max_lag, string())])
@@ -103,8 +103,8 @@ async fn open(
     Ok(sse::respond(&parts.method, reader))
 }
 
-/// Refuses the stream if this node's modules may be outdated, or a needed member may predate live queries. The
-/// client can then fall back.
+/// Refuses the stream if this node's modules may be outdated, or if it depends on a member that may be too old for
+/// live queries. The client can then fall back to ordinary queries.
 async fn require_servable(app: &App, targets: &[&Target]) -> Result<(), Problem> {
     let (since, served) = (std::time::Instant::now(), app.served());
     let is_known = |target: &&Target| served.view_keys.contains_key(target.view.as_str());
@@ -144,8 +144,8 @@ impl Reader {
         }
     }
 
-    /// Waits for an update. If the caller's claims have expired, nothing may be sent, so waits for their renewal
-    /// instead.
+    /// Waits for an update. While the caller's claims are expired nothing may be sent, so this waits for their
+    /// renewal instead.
     async fn wait(&mut self, has_current_claims: bool) {
         let mut changed = None;
         let renewed = OptionFuture::from(self.claims.as_mut().map(ClaimWatch::renew));

@@ -44,8 +44,8 @@ impl MaxLag {
         }
     }
 
-    /// Adds the leaders' committed positions to `after` if the allowed lag is shorter than partition
-    /// detection takes. Until detection, a partitioned node reports no lag.
+    /// A partitioned node reports no lag until it detects the partition. If the allowed lag is shorter than that
+    /// delay, this adds the leaders' committed positions to `after`, so that the query has to wait for them.
     pub(crate) async fn confirm(self, app: &App, parts: &mut Parts) -> Result<(), Problem> {
         if self.0 >= app.router.isolation_delay() {
             return Ok(());

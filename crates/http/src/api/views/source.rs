@@ -19,10 +19,11 @@ use crate::response::problem::Problem;
 use crate::response::{Answered, Reply};
 use crate::routes::{Permission, Rules};
 
-/// Between nodes only. A request with this header needs a caught-up view; the response says whether it had one.
+/// An internal header between nodes. In a request, it asks for a view that has caught up. In a response, it says
+/// whether the view had caught up.
 pub(crate) const WHOLE: &str = "phalanx-whole";
 
-/// Earlier releases do not send [`WHOLE`]. Up to this lag their views count as caught up.
+/// Older releases do not send [`WHOLE`]. Their views count as caught up if they lag by no more than this.
 const MAX_UNMARKED_LAG_SECONDS: f64 = 2.0;
 
 /// Where the rows for a client come from.
@@ -59,7 +60,7 @@ pub(crate) fn is_stale(app: &App, view: &str) -> bool {
     views.is_ok_and(|views| views.coverage(view) == Some(Coverage::Stale))
 }
 
-/// Whether to look for a member whose view has caught up. Pointless if the nodes share a database.
+/// Whether to look for a member whose view has caught up. That is pointless if the nodes share a database.
 pub(crate) fn needs_member(app: &App, view: &str) -> bool {
     match app.views.of(view) {
         Ok(views) if views.is_shared() => false,
@@ -92,7 +93,8 @@ pub(crate) async fn choose(
 ) -> Result<Source, Box<Problem>> {
     let mut query = query_proxy::query_of(app, parts);
     query.is_large = rules.permission != Permission::ViewRow;
-    // The view may move here while the query is in flight to its old node, which then refuses.
+    // The view may move to this node while the query is in flight. Its old node then answers 503, and the query runs
+    // locally instead.
     let is_here = || fallback.is_none() || app.views.of(view).is_ok();
     let is_final = |answer: &QueryResponse| {
         answer.status != StatusCode::SERVICE_UNAVAILABLE.as_u16() || !is_here()
@@ -104,7 +106,7 @@ pub(crate) async fn choose(
     let Some(destination) = fallback.filter(|_| !is_here()) else {
         return Ok(Source::Local);
     };
-    // During a deployment, only some members have a new view.
+    // During a deployment, a new view exists on only some members, so skip those that lack it.
     let is_usable =
         |answer: &QueryResponse| has_view(answer) || !app.served().view_keys.contains_key(view);
     let (_, answer) = match ask_until(app, &query, destination, &is_usable).await {

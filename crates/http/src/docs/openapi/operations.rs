@@ -73,7 +73,7 @@ impl<'a> Renderer<'a> {
             problems.extend(required.then_some(401));
         }
         if self.callers.authenticator.is_some() {
-            // On each operation: some generators do not apply the document's default.
+            // Set `security` on every operation, because some generators ignore the document's default.
             operation["security"] = json!([]);
             if permission.needs_token() {
                 operation["security"] = json!([{"bearer": []}]);

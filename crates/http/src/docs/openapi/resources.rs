@@ -50,8 +50,8 @@ fn add_projections(components: &mut Components) {
     let lag = json!({
         "events": described(integer(), "Committed events that are not in the rows yet."),
         "seconds": described(number.clone(), age),
-        "dead_letters": described(integer(), "In a view's answer: the aggregates whose newest events its rows lack."),
-        "outdated": {"type": "boolean", "description": "In a view's answer: whether a rebuild will replace its rows, usually because earlier code made them."},
+        "dead_letters": described(integer(), "In a view's response: the number of aggregates whose newest events are missing from the rows."),
+        "outdated": {"type": "boolean", "description": "In a view's response: whether a rebuild will replace the rows, usually because older code wrote them."},
     });
     components.add(
         "Lag",
@@ -128,7 +128,7 @@ fn add_projections(components: &mut Components) {
     components.add("DeadLetter", described(letter, waits));
     let cluster_wide = json!({
         "type": "boolean",
-        "description": "Whether the result holds for all nodes and later rebuilds, as it does once all run 0.4.0.",
+        "description": "Whether the result applies to all nodes and to later rebuilds. True once all nodes run 0.4.0 or later.",
     });
     let retried = json!({
         "cluster_wide": cluster_wide,
@@ -145,7 +145,7 @@ fn add_projections(components: &mut Components) {
         "failed": described(count.clone(), "Attempted dead letters that remain."),
         "handled": described(count, "Events that were applied."),
         "reason": described(nullable_string(), "The first failure's reason."),
-        "next_cursor": described(nullable_string(), "Unless null, some are left: send it as `cursor` to the same node."),
+        "next_cursor": described(nullable_string(), "Null when no dead letters are left to attempt. Otherwise, send it as `cursor` to the same node."),
     });
     let required = ["node", "attempted", "failed", "handled", "next_cursor"];
     components.add("RetriedAll", object(&required, all));
@@ -161,7 +161,7 @@ fn add_effects(components: &mut Components) {
         "aggregate_id": string(),
         "command": string(),
         "body": {
-            "description": "The command's fields. Only in the list.",
+            "description": "The command's fields. Present only when listing schedules.",
             "oneOf": [any_object(), {"type": "null"}],
         },
         "principal": described(nullable_string(), "Who scheduled it."),
@@ -215,7 +215,7 @@ fn add_effects(components: &mut Components) {
         "command": string(),
         "body": any_object(),
         "idempotency_key": string(),
-        "if_match": {"type": ["integer", "string"], "description": "A sequence number, or as in `If-Match`."},
+        "if_match": {"type": ["integer", "string"], "description": "A sequence number, or a value in the syntax of `If-Match`."},
         "occurred_at": string(),
     });
     components.add(

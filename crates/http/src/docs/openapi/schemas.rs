@@ -130,7 +130,7 @@ pub(crate) fn command_reply(event: &Value) -> Value {
             "state": {"description": "With `state=true`: the state as of this command; null if the aggregate has no events."},
             "state_error": {
                 "type": "object",
-                "description": "In place of `state` if that could not be read. The command is stored all the same.",
+                "description": "Replaces `state` if the state could not be read. The command was still stored.",
                 "required": ["code", "detail"],
                 "properties": {"code": {"type": "string"}, "detail": {"type": "string"}},
             },
@@ -142,8 +142,8 @@ fn saga_outcome() -> Value {
     let text = json!({"type": "string"});
     json!({
         "type": "object",
-        "description": "What the effects of a settled command have led to. Absent for a dry run, or if an \
-            older build leads the shard of a step.",
+        "description": "The outcome of the command's effects, once they have finished. Absent for a dry run, or \
+            if a step's shard leader runs an older release.",
         "required": ["sequence_number", "events", "rejections", "after"],
         "properties": {
             "sequence_number": {"type": "integer", "description": "The aggregate's sequence number after the last of `events`."},
@@ -154,7 +154,7 @@ fn saga_outcome() -> Value {
             },
             "rejections": {
                 "type": "array",
-                "description": "The codes with which any step was rejected, each once.",
+                "description": "The distinct rejection codes of all steps.",
                 "items": text,
             },
             "after": {"type": "string", "description": "For a view's `after`: positions that cover every step."},
@@ -227,8 +227,8 @@ pub(crate) fn cloud_event() -> Value {
             "sequence": {"type": "string", "pattern": "^[0-9]{20}$", "description": "The sequence \
                 number, zero-padded to 20 digits so that it sorts as text."},
             "position": text,
-            "part": {"type": "string", "description": "The part's number, from the second part of a \
-                stored event that an upcaster splits. Parts share its sequence number and position."},
+            "part": {"type": "string", "description": "If an upcaster splits a stored event, the number of this \
+                part. Absent for the first part. All parts share the event's sequence number and position."},
             "command": {"type": "string", "description": "The name of the command that caused it."},
             "causationid": {"type": "string", "description": "The id of the event whose effect sent that command, or else its idempotency key."},
             "correlationid": text,

@@ -70,7 +70,8 @@ pub(super) fn slots(
     if !reasons.is_empty() {
         justification["enum"] = reasons.iter().map(|it| it.name).collect();
     }
-    // The examples of `/docs` must work: a fresh read if a justification is switched on, or else a past state.
+    // The example request in `/docs` must succeed. It makes a fresh read if any justification is enabled, and
+    // otherwise reads a past state.
     let usable = reasons.iter().find(|it| it.rate_limit_per_second > 0);
     let slots = json!({
         "state": state,

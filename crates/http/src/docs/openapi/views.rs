@@ -93,12 +93,12 @@ fn filters(table: &Table, column: &Column) -> Vec<Value> {
     if table.is_searchable(&column.name) {
         filters.push(operator(
             "search",
-            "Has all of these words, in any letter case.",
+            "Contains all of these words, ignoring case.",
             &value,
         ));
         filters.push(operator(
             "match",
-            "Like `search`, but accents do not count, and the last word is a prefix.",
+            "Like `search`, but accents are ignored, and the last word is a prefix.",
             &value,
         ));
     }
@@ -130,7 +130,7 @@ fn any_of(table: &Table, column: &Column) -> Value {
     let values = one_of(table, column)["schema"].take();
     query(
         &format!("{}[any]", column.name),
-        "One of these values, each in a parameter of its own.",
+        "Matches any of these values. Repeat the parameter for each value.",
         values,
     )
 }

@@ -106,7 +106,8 @@ async fn complete(
     let mut response = route
         .respond(connection, parts, answer, body, started)
         .await;
-    // The status differs if a problem replaced the reply, as at the buffer limit.
+    // Restore the header unless the reply was replaced by a problem, for example because the buffer limit was
+    // reached.
     if let Some((_, value)) = chosen.filter(|(status, _)| *status == response.status()) {
         response.headers_mut().insert(CACHE_CONTROL, value);
     }
@@ -192,12 +193,13 @@ impl Gate {
             content = body::read(app, &parts.headers, body, &mut timer).await?;
             access::claims::recheck(app, parts).await?;
         }
-        // No permit of the command model covers this body, so count it as a buffer while the handler holds it.
+        // This body bypasses the memory limit for commands, so charge it to the buffer budget while the handler holds
+        // it.
         let content = app.buffers.answer(content)?;
         let _slot = self.slots.try_acquire().map_err(|_| {
             let (prefix, capacity) = (self.prefix, self.capacity);
             let detail = format!(
-                "{capacity} requests under {prefix} are in flight, its share of http.max_connections"
+                "{capacity} requests under {prefix} are in flight, which uses up that prefix's share of http.max_connections"
             );
             Problem::new(Code::Overloaded, detail)
         })?;

@@ -42,9 +42,9 @@ const REQUEST_HEADER: &str = "phalanx-claims";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Recency {
-    /// Reflects all committed events.
+    /// The result reflects all committed events.
     Now,
-    /// Up to [`REUSE_HEADS_FOR`] stale.
+    /// The result may be stale by up to [`REUSE_HEADS_FOR`].
     Recent,
 }
 
@@ -301,7 +301,7 @@ pub(crate) async fn answer_member(
             "this node lacks the view, has paused it, or has not caught up",
         ));
     }
-    // Half of the time is left for another member.
+    // Use only half of the remaining time, so that the sender can still try another member.
     let deadline = Instant::now() + Duration::from_millis(request.time_left_ms.into()) / 2;
     let found = read_here(app, &lookup, deadline).await?;
     Ok(QueryResponse {

@@ -77,7 +77,7 @@ async fn renewed(app: Arc<App>, caller: Arc<Caller>) -> Arc<Caller> {
 }
 
 impl ClaimWatch {
-    /// `None` if no claim was looked up.
+    /// Starts watching the caller's claims. Returns `None` if no claim was looked up.
     pub(crate) fn new(app: &Arc<App>, parts: &Parts) -> Option<Self> {
         let caller = caller(parts).filter(|it| !watched(it).is_empty())?;
         Some(Self {
@@ -129,7 +129,7 @@ impl Guarded {
                 biased;
                 changed = self.watch.renew() => {
                     if changed.is_some_and(|now| self.ends_for(&now)) {
-                        return self.is_download.then(|| Err(axum::Error::new("a claim has changed")));
+                        return self.is_download.then(|| Err(axum::Error::new("the download was aborted because one of the caller's claims changed")));
                     }
                 }
                 piece = self.pieces.next(), if held.is_none() => held = Some(piece?),
@@ -147,7 +147,7 @@ impl Guarded {
 /// Ends a stream when its caller loses a claim value, or a claim cannot be read. A download then fails.
 pub(crate) fn guard(app: &Arc<App>, parts: &Parts, body: Body, is_download: bool) -> Body {
     let permission = parts.extensions.get::<Rules>().map(|it| it.permission);
-    // An `Authenticated` handler authorizes by itself, with its own `ClaimWatch`.
+    // Skip `Authenticated` endpoints, whose handlers authorize the caller with their own `ClaimWatch`.
     let watch =
         ClaimWatch::new(app, parts).filter(|_| permission != Some(Permission::Authenticated));
     let Some(watch) = watch else {

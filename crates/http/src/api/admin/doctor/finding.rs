@@ -226,11 +226,11 @@ pub(super) const CERTIFICATE_EXPIRING: Kind = Kind(
 );
 pub(super) const SINK_FAILING: Kind = Kind(
     "sink-failing",
-    "`GET /v1/subscriptions` shows the last error. Delivery goes on once the receiver works.",
+    "`GET /v1/subscriptions` shows the last error. Delivery resumes once the receiver works.",
 );
 pub(super) const CALL_FAILING: Kind = Kind(
     "call-failing",
-    "`phalanx effects calls` shows the last error. Calls go on once the endpoint works.",
+    "`phalanx effects calls` shows the last error. Calls resume once the endpoint works.",
 );
 pub(super) const WEBHOOKS_REFUSED: Kind = Kind(
     "webhooks-refused",

@@ -20,7 +20,7 @@ use crate::api::inbox::refusals::Refused;
 /// The internal path that members query. No route serves it to clients.
 pub(super) const MEMBER_PATH: &str = "/members/health";
 const MAX_DURATION: Duration = Duration::from_secs(5);
-/// Below this multiple of the disk reserve, views are no longer rebuilt.
+/// Views are not rebuilt while free disk space is below this multiple of the reserve.
 const MIN_FREE_RESERVES: u64 = 3;
 const MIN_CERTIFICATE_LIFE: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// Shorter outages of a sink or endpoint are ignored as likely restarts.
@@ -34,7 +34,7 @@ pub(super) async fn check(app: &App) -> Vec<Finding> {
         Box::pin(of_replicas(app)),
         timeout(within, Box::pin(of_sinks(app))),
         timeout(within, Box::pin(of_purges(app, within))),
-        // Half the limit, so that the status arrives even if the store is silent.
+        // The inner timeout is shorter, so that the check still returns a status if the backup store hangs.
         timeout(within, Box::pin(standby::check(app, within / 2))),
     );
     let mut findings = [members.concat(), replicas].concat();
@@ -57,7 +57,7 @@ async fn ask_member(app: &App, node: NodeId, within: Duration) -> Vec<Finding> {
     findings.into_iter().map(|it| it.at(node)).collect()
 }
 
-/// This member's own findings.
+/// Runs the health checks on this member.
 pub(super) fn examine(app: &App) -> Option<Vec<Finding>> {
     let doctor = app.doctor.as_ref()?;
     let mut findings = of_gauges(&app.prometheus.render(), app.router.now());
@@ -100,7 +100,8 @@ fn of_disk(doctor: &Doctor) -> Option<Finding> {
         reserve_bytes,
     } = doctor.journal.disk_space()?;
     let (free, reserve) = (free_bytes >> 20, reserve_bytes >> 20);
-    let detail = format!("{free} MiB are free on the disk, and commands need more than {reserve}");
+    let detail =
+        format!("{free} MiB are free on the disk, and commands need more than {reserve} MiB");
     if doctor.journal.is_full() {
         return Some(finding::DISK_FULL.found(detail));
     }
@@ -204,10 +205,10 @@ async fn of_purges(app: &App, within: Duration) -> Vec<Finding> {
     };
     let of_obstacle = |it: Obstacle| match it {
         Obstacle::Timeline(_) => Some(finding::PURGE_WAITS_FOR_TIMELINE.found(format!(
-            "a purge waits, because the backup's folder `{it}` may hold erased data"
+            "a purge is blocked because the backup's folder `{it}` may hold erased data"
         ))),
         Obstacle::Standby(timeline) => Some(finding::PURGE_WAITS_FOR_STANDBY.found(format!(
-            "a purge waits, because the standby with timeline {timeline} may hold erased data"
+            "a purge is blocked because the standby with timeline {timeline} may hold erased data"
         ))),
         _ => None,
     };

@@ -176,8 +176,9 @@ fn of_leader_zones(app: &App, preferred: &[String]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for zone in preferred {
         if !zones.values().any(|it| it == zone) {
-            let detail =
-                format!("`cluster.leader_zones` has `{zone}`, which no member has announced");
+            let detail = format!(
+                "`cluster.leader_zones` lists `{zone}`, but no member has announced that zone"
+            );
             findings.push(finding::LEADER_ZONE_UNKNOWN.found(detail));
         }
     }
@@ -200,7 +201,8 @@ fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
         .keys()
         .filter(|it| types.call(it).is_none())
     {
-        let detail = format!("[calls.{name}] names no call of this binary or of a module");
+        let detail =
+            format!("[calls.{name}] does not match any call in this binary or in a module");
         findings.push(finding::SETTINGS_WARNING.found(detail));
     }
     findings
@@ -211,7 +213,7 @@ async fn of_backup(app: &App) -> Option<Finding> {
     if app.timeline.mode() == Mode::Standby {
         return None;
     }
-    // Half the limit, so that the report arrives before the requesting member times out.
+    // Use half of the time limit, so that the report arrives before the requesting member times out.
     let status = match app.backup.as_ref()?.status(time_limit(app) / 2).await {
         Ok(status) => status,
         Err(failure) => return Some(unchecked("the backup", failure)),

@@ -35,8 +35,9 @@ fn code_revision(app: &App, stream: &StreamName) -> u64 {
 }
 
 impl Shown {
-    /// Schedules a recheck of an initial state, since the leader may have run an older module revision. A
-    /// resumed client's state is rechecked only if a deployment followed event `seen`.
+    /// Starts tracking the client's state. A newly sent state is checked again later, because the leader may have
+    /// computed it with an older module revision. A resuming client's state is checked only if there was a deployment
+    /// after event `seen`.
     pub(super) async fn new(
         app: &App,
         stream: &StreamName,
@@ -72,7 +73,7 @@ impl Shown {
         }
     }
 
-    /// A `state` message, if the state at `seen` has changed.
+    /// Recomputes the state at sequence number `seen`. Returns a `state` message if it differs from the client's.
     pub(super) async fn check(
         &mut self,
         app: &App,
@@ -90,8 +91,8 @@ impl Shown {
             .router
             .marked_revision(shard, app.limits.answer_within())
             .await?;
-        // Until a deployment's background check ends, a long stream may be replayed from older code's
-        // snapshot.
+        // Until a deployment's background check ends, a long stream may be replayed from a snapshot that older code
+        // wrote.
         let is_verified = match app.modules.as_ref().filter(|_| seen > SHORT_STREAM_EVENTS) {
             Some(modules) => modules.is_checked().await?,
             None => true,

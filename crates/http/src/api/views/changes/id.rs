@@ -34,7 +34,7 @@ pub(crate) async fn with_checksum(
 /// Whether a well-formed id belongs to this history.
 ///
 /// # Errors
-/// 503 when that cannot be found out now.
+/// 503 if that cannot be determined yet.
 pub(crate) async fn is_known(
     app: &App,
     id: &str,
@@ -76,7 +76,7 @@ async fn checksum(
     Ok(Checksum::combine(&all))
 }
 
-/// The checksum of an id, if it has one, and its positions above 0.
+/// Splits an id into its optional checksum and its non-zero positions.
 fn split(id: &str) -> (Option<Checksum>, Vec<Position>) {
     let list = id.split_once('/').map_or("", |(_, list)| list);
     let mut positions: Vec<Position> = list.split(',').filter_map(|p| p.parse().ok()).collect();

@@ -38,7 +38,7 @@ pub(crate) async fn answer(
     Ok(reader.respond(parts, answer))
 }
 
-/// Like [`answer`], from a member whose view has caught up; `None` if none answers.
+/// Like [`answer`], but relays only from a member whose view has caught up. Returns `None` if no such member answers.
 pub(crate) async fn from_whole(
     app: &Arc<App>,
     connection: &ConnectionState,

@@ -19,6 +19,8 @@ pub(super) struct Answer {
 }
 
 impl Answer {
+    /// Prepares a query's JSON result for sending.
+    ///
     /// # Errors
     /// 503 `overloaded` when `buffers` is full.
     pub(super) fn new(

@@ -43,7 +43,7 @@ impl LiveRequest {
     pub(super) fn schema() -> Value {
         let by_name = |description: &str| json!({"type": "object", "additionalProperties": string(), "description": description});
         let properties = json!({
-            "queries": by_name("Up to 100 paths of views or rows, with their query strings, by a name of your choice."),
+            "queries": by_name("Up to 100 paths of views or rows, with their query strings, each under a name of your choice."),
             "cursors": by_name("The last `cursor` of each query. No result will be older."),
         });
         let mut schema = object(&["queries"], properties);
@@ -56,7 +56,7 @@ impl LiveRequest {
         let detail = if !(1..=MAX_QUERIES).contains(&self.queries.len()) {
             format!("a stream takes 1 to {MAX_QUERIES} queries")
         } else if !self.queries.keys().all(is_name) {
-            format!("the name of a query must have 1 to {MAX_NAME_BYTES} bytes")
+            format!("the name of a query must be 1 to {MAX_NAME_BYTES} bytes long")
         } else {
             return Ok(());
         };

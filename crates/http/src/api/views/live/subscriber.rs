@@ -145,8 +145,8 @@ impl Subscriber {
         vec![head.into(), before, tail.into()]
     }
 
-    /// The cursor of an unchanged result. It stops where the caller's claims were read, because a later
-    /// grant may add rows.
+    /// Returns the cursor to report for an unchanged result. It does not advance past the positions at which the
+    /// caller's claims were read, because a later grant may reveal more rows.
     fn confirmed(&self, mut lower: Offsets, claims: Option<&ClaimWatch>) -> LiveCursor {
         for head in claims.into_iter().flat_map(ClaimWatch::heads) {
             lower.limit_to(*head);
@@ -189,7 +189,7 @@ impl Subscriber {
     }
 }
 
-/// The only message of a query that the stream will never serve.
+/// Renders the error for a query that has failed permanently. No other message is sent for that query.
 pub(super) fn final_error(app: &App, name: &str, problem: Problem) -> Bytes {
     let members = format!(r#""name":{},"final":true"#, json!(name));
     error_message(app, &members, "/v1/live", problem)

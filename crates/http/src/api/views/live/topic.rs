@@ -89,7 +89,7 @@ struct SharedQuery {
     interest: Interest,
     /// When `answer` was first invalidated.
     outdated_at: Option<Instant>,
-    /// The first invalidation since the last run began.
+    /// When the result was first invalidated after the last run began.
     due_at: Option<Instant>,
     due: Arc<Notify>,
     subscriptions: HashMap<u64, Arc<Notify>>,

@@ -123,6 +123,6 @@ export function verdict() {
   const isChecked = status.cluster && (status.health || !serves("/v1/doctor"));
   if (idleMode() && (isChecked || !may("operate"))) return { tone: "info", title: "Standby", reasons };
   if (may("operate")) return isChecked ? { tone: "good", title: "Healthy", reasons } : { tone: "quiet", title: "Checking", reasons };
-  const text = "This covers one node. The health of the cluster needs the permission “operate”.";
+  const text = "This covers only one node. To see the cluster's health, you need the permission “operate”.";
   return { tone: "info", title: `Node ${session.node} is ready`, reasons: [{ tone: "info", text }] };
 }

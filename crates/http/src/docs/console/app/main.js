@@ -146,7 +146,7 @@ function signOut(reason) {
 
 function frame() {
   const { principal, roles } = session.caller;
-  const skip = h("button", { class: "skip" }, "Skip to the content");
+  const skip = h("button", { class: "skip" }, "Skip to content");
   skip.addEventListener("click", () => main.focus());
   const leave = h("button", {}, "Sign out");
   leave.addEventListener("click", () => signOut());

@@ -11,7 +11,7 @@ import { may, serves } from "./session.js";
 /** @import { Finding } from "../views/doctor.js" */
 /** @import { Reading } from "./metrics.js" */
 
-/** For routes that ask every shard's leader. */
+/** The polling interval for routes that ask every shard's leader. */
 const SLOW_INTERVAL_MS = 5000;
 const TIMEOUT_MS = 8000;
 const MAX_MOVES = 8;

@@ -28,7 +28,7 @@ export const session = {
 
 /** Tells when to refetch the OpenAPI document, which is too large to poll. */
 let fingerprint = "";
-/** Views whose columns differ from the OpenAPI document, which `/v1/types` does not reveal. @type {Map<string, string>} */
+/** Views whose columns no longer match the OpenAPI document. Polling `/v1/types` misses such changes. @type {Map<string, string>} */
 const changedViews = new Map();
 
 export async function load() {

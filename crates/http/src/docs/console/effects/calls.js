@@ -20,5 +20,5 @@ export async function callsCard() {
     calls.length
       ? table(["Call", "State", "Running", "Waiting", "Last error"], calls.map((one) => [
         h("span", { class: "id" }, one.name), stateBadge(one), one.in_flight, one.waiting, one.last_error && h("div", { class: "reason" }, one.last_error)]))
-      : empty("No calls", "This program registers no call to another system."));
+      : empty("No calls", "No calls to other systems are registered."));
 }

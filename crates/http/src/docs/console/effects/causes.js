@@ -1,4 +1,4 @@
-// Draws a saga: its steps in a lane per aggregate, with an arrow from each cause.
+// Draws a saga: its steps in one column per aggregate, with an arrow from each cause.
 
 import { href } from "../app/router.js";
 import { aggregateLink, maySearch, nameOf } from "../app/session.js";
@@ -34,7 +34,7 @@ function outcomeOf({ state, rejection }) {
 /** @param {Link[]} links @param {CloudEvent} chosen */
 function diagram(links, chosen) {
   const lanes = [...new Set(links.map((link) => link.aggregate))];
-  // Each box has a row of its own, so on a phone the lanes can overlap. Their names then take two rows.
+  // Each box has a row of its own, so on a phone the columns can overlap. Their names then take two rows.
   const [spacing, stagger] = PHONE.matches ? [130, 32] : [lanes.length > 4 ? 210 : 250, 0];
   const top = 54 + stagger;
   const [width, height] = [(lanes.length - 1) * spacing + BOX + 4, top + links.length * ROW];
@@ -87,9 +87,9 @@ export function causesTab({ target, query, signal }) {
     return [
       card("Chain of causes", `${count(links.filter((link) => link.event).length, "event")} around event ${Number(start.sequence)}`, diagram(links, start),
         transactions.map((participants) => notice("info", "One transaction stored events of ", participants.map((name, index) => [index > 0 && ", ", aggregateLink(name)]), ".")),
-        links.length === 1 && !isPartial && h("small", {}, "No other event is known to belong to this one."),
+        links.length === 1 && !isPartial && h("small", {}, "No related events were found."),
         refusals.map((step) => notice("warn", `${step.source} rejected the reply to ${step.command} as ${step.reply_rejection}.`)),
-        isPartial && h("small", {}, "This is a part of the chain: the rest is too long, not available now, or not allowed by your roles.")),
+        isPartial && h("small", {}, "This is only part of the chain. The rest is too long to show, is unavailable, or is hidden from your roles.")),
       card("Steps", [related, rawButton("the steps", links.map((link) => link.event ?? link.step))],
         table(["Time", "Aggregate", "Command", "Outcome", "Data"], links.map(stepRow))),
     ];

@@ -89,7 +89,7 @@ class Chain {
   /** Adds the other events of the chain's transactions, and returns their links. */
   async readTransactions() {
     const known = new Map(this.events);
-    // An event does not say whether a transaction stored it. Only a saga step can rule that out.
+    // Events do not record whether they belong to a transaction. Search for each, unless a saga step shows that a single command stored it.
     const ofCommands = [...this.steps.values()].flatMap((step) => [replyOf(step), isTransaction(step) ? "" : eventOf(step)]);
     const skipped = new Set(ofCommands.map((id) => known.get(id)?.time));
     for (const event of known.values()) {
@@ -112,7 +112,7 @@ class Chain {
     this.participants.set(time, [...new Set(together.map(aggregateOf))]);
   }
 
-  /** Fetches the saga steps. One response covers an event's consequences, excluding timers. @param {Link[]} links */
+  /** Fetches the saga steps. Each response lists all steps that an event caused, except timers. @param {Link[]} links */
   async readSteps(links) {
     const covered = new Set();
     for (const { id, aggregate, event } of links) {
@@ -166,7 +166,7 @@ export async function chainOf(start) {
     await chain.readEvents();
   }
   const steps = [...chain.steps.values()];
-  // The search for a transaction's events needs the permission, and one event to start from.
+  // A transaction's events are found only if the user may search, and one of the events is already known.
   const mayLackEvents = steps.some((step) => isTransaction(step) && step.state === "done" && !chain.participants.get(step.time)?.length);
   const transactions = [...chain.participants.values()].filter((names) => names.length > 1);
   const refusals = steps.filter((step) => step.reply_rejection);

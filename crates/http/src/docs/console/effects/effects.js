@@ -22,8 +22,8 @@ const SCHEDULE = "_schedule/";
 
 /** @param {Effect} effect */
 function buttons({ id, command, target }) {
-  const text = `${command} is never sent to ${target}, and a saga that waits for it gets no reply.`;
-  const compensates = `${target} rejects ${command} as given-up, and a saga that waits for it starts its compensation.`;
+  const text = `${command} will never be sent to ${target}, and any saga waiting for it will get no reply.`;
+  const compensates = `${target} will reject ${command} as given-up, and any saga waiting for it will start its compensation.`;
   const reject = async () => {
     const { rejection } = await post(path`/v1/effects/${id}/reject`);
     return rejection ? `${command} is rejected as ${rejection}.` : `${command} is done: ${target} had accepted it already.`;
@@ -41,7 +41,7 @@ function buttonsForAll() {
     const answer = await post(`/v1/effects/${verb}`);
     return `${count(answer.count, "effect")} ${done}.`;
   };
-  const text = "No parked effect is ever sent, including those that only wait behind another. Sagas that wait for them get no reply.";
+  const text = "None of the parked effects will be sent, including those that are only blocked by another. Sagas waiting for them will get no reply.";
   return [
     action("Retry all", resolve("retry", "attempted again")),
     action("Discard all", resolve("discard", "discarded"), { ask: { title: "Discard all parked effects?", text, verb: "Discard all" } }),
@@ -53,7 +53,7 @@ function scheduleIdOf({ source, timer }) {
   return timer && source.startsWith(SCHEDULE) ? source.slice(SCHEDULE.length) : null;
 }
 
-/** A schedule's timer does not include the scheduled command. @param {Effect} effect @param {Schedule | undefined} schedule */
+/** Renders a schedule's timer. The command comes from `schedule`, since the timer lacks it. @param {Effect} effect @param {Schedule | undefined} schedule */
 function scheduleRow(effect, schedule) {
   const state = [badge("info", "scheduled"), effect.due && h("div", {}, due(effect.due))];
   if (!schedule) return [aggregateLink(effect.source), h("a", { href: href(["effects"], { state: "scheduled" }) }, "See the scheduled commands"), null, state, null];

@@ -24,7 +24,7 @@ export function targetOf(schedule) {
 /** @param {Schedule} schedule */
 export function cancelButton(schedule) {
   const { schedule_id: id, aggregate_type: type, aggregate_id: aggregate, command } = schedule;
-  const text = `${command} is not sent to ${targetOf(schedule)}. It is due at ${zoned(schedule.due)}.`;
+  const text = `${command} will not be sent to ${targetOf(schedule)}. It is due at ${zoned(schedule.due)}.`;
   const cancel = () => call(path`/v1/scheduled/${id}`, { method: "DELETE" }).then(() => `The scheduled ${command} is cancelled.`);
   const maySend = command === "_erase" ? may("erase", type, aggregate) : may("command", type, aggregate, command);
   return maySend && h("div", { class: "actions end" },

@@ -68,7 +68,7 @@ export async function send(target, { method = "GET", body, headers = {}, signal 
     signal: AbortSignal.any([requests.signal, signal ?? AbortSignal.timeout(TIMEOUT_MS)]),
   };
   const response = await fetch(BASE + target, request).catch(() => {
-    throw new ApiError(0, "The node does not answer.");
+    throw new ApiError(0, "The node is not responding.");
   });
   if (response.ok) return response;
   const problem = await response.text().then(parse).catch(() => null);

@@ -1,4 +1,4 @@
-// A small line chart of the last minutes.
+// A small line chart of the last few minutes.
 
 import { h, svg } from "./dom.js";
 import { duration } from "./format.js";

@@ -16,7 +16,7 @@ export function sleep(ms) {
 }
 
 /**
- * Wraps `work` so that one run is in flight at a time. Calls during a run cause one more.
+ * Wraps `work` so that one run is in flight at a time. If it is called during a run, it runs once more afterwards.
  * @param {() => Promise<void>} work
  */
 export function coalesce(work) {

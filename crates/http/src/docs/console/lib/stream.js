@@ -27,7 +27,7 @@ export async function follow(target, { signal, position = { id: "" }, onMessage,
         for (const message of messages) {
           const [id, data] = [field(message, "id"), field(message, "data")];
           if (id) position.id = id;
-          // An error ends the stream; the reconnect gets it as an error response.
+          // The stream ends after an error message. Ignore it, since reconnecting returns the same error as a response.
           if (data && field(message, "event") !== "error") onMessage(/** @type {T} */ (parse(data)));
         }
       }

@@ -17,7 +17,7 @@ import { bars, columns } from "./bars.js";
 /** @typedef {[value: string, text: string]} Choice */
 
 const MAX_GROUPS = "1000";
-/** Each refresh reads all matching rows. */
+/** Refresh rarely, because each refresh reads all matching rows. */
 const REFRESH_MS = 60_000;
 const DAY_MS = 86_400_000;
 /** Each bucket's usual length, and how many characters of its start form its label. */
@@ -94,7 +94,7 @@ function keyValue(group, key) {
   return group.by?.[key.split(":")[0] ?? ""] ?? null;
 }
 
-/** Buckets stay in the query's time zone. The offset distinguishes the buckets of a repeated hour. @param {Group} group @param {string} key */
+/** Labels time buckets in the query's zone. The UTC offset tells apart an hour that repeats when clocks go back. @param {Group} group @param {string} key */
 function shortValue(group, key) {
   const [value, bucket] = [keyValue(group, key), bucketOf(key)];
   if (!bucket || typeof value !== "string") return value;
@@ -150,7 +150,7 @@ export function groupsOf(view, { query, signal }) {
     const found = await call(`${path`/v1/views/${view}`}?${request}`);
     const { groups } = found;
     const setAside = found.lag.dead_letters ?? 0;
-    const incomplete = setAside > 0 && notice("warn", `The view has ${count(setAside, "dead letter")}, whose events these figures lack.`);
+    const incomplete = setAside > 0 && notice("warn", `The view has ${count(setAside, "dead letter")}, so these figures are missing some events.`);
     if (!groups.length) return [incomplete, empty("No rows")];
     const zone = keys.some(bucketOf) && ` in ${query.get("group[zone]") ?? "UTC"}`;
     return [

@@ -24,7 +24,7 @@ import { whatIfTab } from "./what-if.js";
 const SCHEDULES_REFRESH_MS = 10_000;
 const LONG_ID = 48;
 
-/** The present state, from the watch stream. @param {AggregatePage} page */
+/** The current state, from the watch stream. @param {AggregatePage} page */
 function stateCard({ target, signal }) {
   const [status, content] = [h("div"), h("div")];
   follow(`${target}/watch`, {
@@ -89,6 +89,6 @@ export function aggregateView(type, id, page) {
   return [
     heading([h("a", { href: href(["aggregates", type.name]) }, type.name), " / ", h("span", { class: id.length > LONG_ID && "long" }, id)], type.description),
     tabs(offered.map((tab) => [tab[1], href(["aggregates", type.name, id, tab[0]]), tab === chosen])),
-    chosen ? chosen[2]({ ...page, type, id, target: path`/v1/aggregates/${type.name}/${id}` }) : empty("Your roles do not allow this aggregate"),
+    chosen ? chosen[2]({ ...page, type, id, target: path`/v1/aggregates/${type.name}/${id}` }) : empty("Your roles do not allow access to this aggregate"),
   ];
 }

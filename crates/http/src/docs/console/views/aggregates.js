@@ -21,7 +21,7 @@ export function aggregatesView(page) {
   const types = session.types.filter(({ name }) => mayOpen(name, null));
   const [name = types[0]?.name, id] = page.path;
   const type = types.find((one) => one.name === name);
-  if (!type) return empty(`There is no aggregate type “${name}”`, "Or your roles do not allow it.");
+  if (!type) return empty(`There is no aggregate type “${name}”`, "If it exists, your roles do not give you access to it.");
   if (id) return aggregateView(type, id, page);
 
   const input = h("input", { type: "search", value: page.query.get("prefix"), autocomplete: "off", spellcheck: "false" });
@@ -31,7 +31,7 @@ export function aggregatesView(page) {
   const results = live(page.signal, async () => {
     const prefix = input.value.trim();
     if (prefix && !PREFIX.test(prefix)) return empty("This is not a valid id", "Ids have up to 200 letters, digits and . _ ~ : @ + | = -, and one ! after a partition");
-    if (!mayList(type.name)) return empty("Enter a whole id", `Listing needs the permission history:${type.name}/*.`);
+    if (!mayList(type.name)) return empty("Enter a complete id", `Listing needs the permission history:${type.name}/*.`);
     const found = await list(prefix, PAGE_SIZE, cursor);
     const isNew = prefix && !prefix.endsWith("!") && !cursor && found.aggregates[0]?.aggregate_id !== prefix && may("command", type.name, prefix, null);
     const create = isNew && h("a", { href: href(["aggregates", type.name, prefix, "commands"]) }, `Create “${prefix}”`);

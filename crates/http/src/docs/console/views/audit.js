@@ -50,5 +50,5 @@ export function auditView({ query, signal }) {
       pager(["Newest", until > 0 && href(["audit"])], ["Older", start > 0 && href(["audit"], { until: start })]),
     ];
   };
-  return [heading("Audit", "Who has operated the cluster. Commands carry their principal in their events."), card("Operator actions", "newest first", live(signal, draw, REFRESH_MS).element)];
+  return [heading("Audit", "Operator actions on this cluster. A command's sender is recorded in its events."), card("Operator actions", "newest first", live(signal, draw, REFRESH_MS).element)];
 }

@@ -1,4 +1,4 @@
-// A form for each command or transaction, with dry run. One submission is stored once at most.
+// A form for each command or transaction, with dry run. Each submission is stored at most once.
 
 import { remember } from "../app/router.js";
 import { may } from "../app/session.js";
@@ -105,7 +105,7 @@ export function requestForm(label, choices, query, addressOf, summarize) {
       replace(result, outcome(summarize(reply), isReplay, isDryRun));
     } catch (error) {
       const isUnknown = !isDryRun && error instanceof ApiError && !wasRefused(error);
-      replace(result, failure(error), isUnknown && notice("warn", "It may have been stored. Send it again unchanged: it is stored once at most."));
+      replace(result, failure(error), isUnknown && notice("warn", "It may have been stored. Send it again unchanged: it will not be stored twice."));
     }
     isBusy = false;
   };

@@ -1,4 +1,4 @@
-// The dead letters of a view or a subscription, with retry and skip for one and for all.
+// The dead letters of a view or a subscription, with buttons to retry or skip them.
 
 import { aggregateLink } from "../app/session.js";
 import { path, post } from "../lib/api.js";
@@ -21,9 +21,9 @@ export function deadLetters(owner, letters, total, attemptAll) {
       if (resolved === false) throw new Error(`${name} failed again: ${reason}`);
       if (resolved) return `The dead letter of ${name} is resolved.`;
       // A subscription delivers in the background.
-      return verb === "skip" ? `Delivery of ${name} goes on without this event.` : `Delivery of ${name} is attempted again.`;
+      return verb === "skip" ? `Delivery of ${name} continues without this event.` : `Delivery of ${name} is being retried.`;
     };
-    const text = `Event ${letter.sequence_number} of ${name} is left out, and its later events are handled without it.`;
+    const text = `Event ${letter.sequence_number} of ${name} will be skipped, and the later events will be processed.`;
     return [
       aggregateLink(name, letter.sequence_number), `${letter.event_type ?? "unreadable"} (${letter.sequence_number})`,
       [letter.provisional && badge("warn", "auto-retry"), h("div", { class: "reason" }, letter.reason)], letter.attempts, time(letter.parked_at),
@@ -31,7 +31,7 @@ export function deadLetters(owner, letters, total, attemptAll) {
         action("Retry", attempt("retry")), action("Skip", attempt("skip"), { ask: { title: "Skip this event?", text, verb: "Skip" } })),
     ];
   });
-  const each = "The failed event of every dead letter is left out, and the later events are handled without it.";
+  const each = "The failed event of every dead letter will be skipped, and the later events will be processed.";
   return rows.length > 0 && card("Dead letters", [
     total > rows.length && `the first ${rows.length} of ${total}`,
     action("Retry all", () => attemptAll("retry")),

@@ -9,7 +9,7 @@ import { badge, card, empty, heading, table } from "../lib/widgets.js";
 /** @import { Page } from "../lib/types.js" */
 /** @typedef {{code: string, detail: string, remedy: string, nodes: number[]}} Finding */
 
-// Infrequent, because a check may scan every unique-value claim.
+// Refresh rarely, because a check may scan every unique-value claim.
 const REFRESH_MS = 600_000;
 
 /** Renders text between backticks as code. @param {string} text */

@@ -17,7 +17,7 @@ import { badge, card, heading, notice, stats, table } from "../lib/widgets.js";
 const OBSTACLES = {
   purge: "No purge has covered it yet.",
   effects: "An effect of an erased aggregate is pending or parked.",
-  node: "This member is still at work, or does not answer.",
+  node: "This member is still purging, or is not responding.",
   backup: "The backup still holds the data, perhaps as old versions, or does not answer.",
   timeline: "This backup folder belongs to another timeline. Delete it.",
   standby: "The standby with this timeline has not confirmed the purge. If it is gone for good, run phalanx standby forget.",
@@ -40,7 +40,7 @@ function eraseButton({ type, id, target }) {
     /** @type {{outcome?: {rejections: string[]}}} */
     const { outcome } = await post(`${target}/erase?wait=5s`);
     if (outcome?.rejections.includes("erasure-refused")) {
-      throw new Error(`${name} is erased, but a dependent aggregate has refused its own erasure.`);
+      throw new Error(`${name} is erased, but a dependent aggregate refused to be erased.`);
     }
     return `${name} is erased.`;
   };

@@ -98,9 +98,9 @@ function tailCard({ query, signal }) {
     patch(toggle, isPaused ? "Resume" : "Pause");
     patch(status, `${count(received, "event")} received`,
       isPaused ? badge("quiet", "paused") : badge(isConnected ? "good" : "warn", isConnected ? "live" : "not connected"));
-    patch(rows, shown.length ? eventTable(shown) : empty("Waiting for events", "Those that match appear here as they are committed."));
+    patch(rows, shown.length ? eventTable(shown) : empty("Waiting for events", "Matching events appear here as they are committed."));
   };
-  // A pause closes the stream, and resuming goes on from its position.
+  // Pausing closes the stream, and resuming reopens it at the last position.
   const connect = async () => {
     connection = new AbortController();
     const { signal: connected } = connection;

@@ -134,10 +134,10 @@ function planText({ states, views, modules, pending }) {
     ...states.map(stateChanges),
     ...views.map(({ name, events, estimated, stops_at: stops }) => {
       const meanwhile = stops.length ? ` Meanwhile, its old rows stop updating at the next ${stops.join(" or ")}.` : "";
-      return `The view ${name} is rebuilt over ${estimated ? "about " : ""}${count(events, "event")}.${meanwhile}`;
+      return `The view ${name} will be rebuilt from ${estimated ? "about " : ""}${count(events, "event")}.${meanwhile}`;
     }),
     ...modules.map(({ name, detail }) => `The module ${name} ${detail}.`),
-    ...pending.map((one) => `${one.name}: ${one.count} pending, ${one.losing} losing a field.`),
+    ...pending.map((one) => `${one.name}: ${one.count} pending, of which ${one.losing} would lose a field.`),
   ];
 }
 
@@ -158,8 +158,8 @@ function activation(name, version) {
   return action(`Activate version ${version}`, async () => {
     const { tried: { plan, warnings }, refolds } = await dryRun(target, version);
     const effect = refolds
-      ? `That takes a refold: version ${version} recomputes the current states from the stored events.`
-      : "It has passed the checks of a deployment, and will decide every command.";
+      ? `This requires a refold: version ${version} recomputes the current states from the stored events.`
+      : "It passed the deployment checks. Once active, it will handle every command.";
     const text = h("span", { class: "reason" }, [effect, ...(plan ? planText(plan) : []), ...warnings.map((one) => `Warning: ${one}.`)].join("\n\n"));
     if (!(await confirm({ title: `Activate version ${version} of ${name}?`, text, verb: refolds ? "Refold" : "Activate" }))) return "Nothing was activated.";
     await post(refolds ? `${target}?refold=true` : target, { version });

@@ -15,7 +15,7 @@ import { topology } from "./topology.js";
 function banner() {
   const { tone, title, reasons } = verdict();
   return h("section", { class: `verdict ${tone}`, "aria-label": "Health" }, h("h2", {}, title),
-    tone === "good" && h("p", {}, "Every node is connected, every shard has a leader, and nothing waits for an operator."),
+    tone === "good" && h("p", {}, "Every node is connected, every shard has a leader, and nothing needs attention."),
     reasons.length > 0 && h("ul", {}, reasons.map(({ text, link }) => h("li", {}, link ? h("a", { href: link }, text) : text))));
 }
 

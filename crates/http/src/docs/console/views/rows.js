@@ -40,7 +40,7 @@ function parametersOf(view) {
 /** A field for each searchable column. @param {string} view @param {URLSearchParams} query */
 function searchForm(view, query) {
   const inputs = [...parametersOf(view)].filter((name) => name.endsWith("[search]")).map((name) =>
-    ({ name, input: h("input", { type: "search", value: query.get(name), placeholder: "Whole words, in any case" }) }));
+    ({ name, input: h("input", { type: "search", value: query.get(name), placeholder: "Whole words, case-insensitive" }) }));
   const submit = () => go(withQuery({ ...Object.fromEntries(inputs.map(({ name, input }) => [name, input.value.trim()])), cursor: null }));
   return inputs.length > 0 && form("toolbar", submit,
     inputs.map(({ name, input }) => field(`Search ${name.replace("[search]", "")}`, input)), h("button", {}, "Search"));

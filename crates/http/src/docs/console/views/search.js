@@ -18,7 +18,7 @@ const PAGE_SIZE = 50;
 const MAX_REQUESTS = 10;
 const MAX_WARNINGS = 5;
 
-/** An input of local time. @param {string | null} value RFC 3339 */
+/** An input field for a local time. @param {string | null} value RFC 3339 */
 function moment(value) {
   const date = new Date(value ?? "");
   return h("input", { type: "datetime-local", step: 1, value: !Number.isNaN(date.getTime()) && date.toLocaleString("sv").replace(" ", "T") });

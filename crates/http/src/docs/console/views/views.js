@@ -107,7 +107,7 @@ async function operations(name) {
 export function viewsView(page) {
   const [name] = page.path;
   if (!name) return [heading("Views", "Read models that follow the events."), card("All views", null, live(page.signal, list).element)];
-  if (!viewNames().includes(name)) return empty(`There is no view “${name}”`, "Or your roles do not allow it.");
+  if (!viewNames().includes(name)) return empty(`There is no view “${name}”`, "If it exists, your roles do not give you access to it.");
   return [
     heading([h("a", { href: href(["views"]) }, "Views"), " / ", name], description(name)),
     may("operate") && live(page.signal, () => operations(name)).element,
