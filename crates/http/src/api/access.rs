@@ -131,7 +131,7 @@ pub(crate) async fn admit(
     } else {
         Box::pin(claims::admit(app, caller, rules, parts)).await?
     };
-    limits::occupy(app, &caller, rules, parts)?;
+    limits::acquire_permit(app, &caller, rules, parts)?;
     parts.extensions.insert(caller);
     Ok(())
 }
@@ -213,7 +213,7 @@ pub(crate) fn authorize(
         Permission::PerItem if caller.may_read_any() => return Ok(()),
         Permission::PerCommand | Permission::PerItem | Permission::OperateOrOwn => Need::AnyCommand,
         Permission::Transaction => Need::SomeTransaction(&first),
-        Permission::State if asks_for_the_past(parts)? => Need::History(&first, Some(&*second)),
+        Permission::State if is_historical_read(parts)? => Need::History(&first, Some(&*second)),
         Permission::Read | Permission::State => Need::Read(&first, &second),
         Permission::History => Need::History(&first, Some(&*second)),
         Permission::Erase => Need::Erase(&first, &second),
@@ -270,7 +270,7 @@ fn require_handler_claims(
     }
 }
 
-fn asks_for_the_past(parts: &request::Parts) -> Result<bool, Problem> {
+fn is_historical_read(parts: &request::Parts) -> Result<bool, Problem> {
     let pairs = query::pairs(parts.uri.query())?;
     let mut names = pairs.iter().map(|(name, _)| name);
     Ok(names.any(|name| name == "at_sequence" || name == "as_of"))
@@ -282,12 +282,12 @@ fn check(app: &App, caller: &Caller, need: Need<'_>) -> Result<(), Box<Problem>>
     }
     claims::require_confirmed(caller, need)?;
     let refused = forbidden(app, caller.principal(), need);
-    Err(explained(caller, refused, need))
+    Err(with_permission_hint(caller, refused, need))
 }
 
 /// Adds a hint to a 403 if the token lacks its roles claim, or if a relevant permission has a placeholder that cannot
 /// be filled for this caller.
-fn explained(caller: &Caller, refused: Box<Problem>, need: Need<'_>) -> Box<Problem> {
+fn with_permission_hint(caller: &Caller, refused: Box<Problem>, need: Need<'_>) -> Box<Problem> {
     if let Some(claim) = &caller.missing_roles_claim {
         let hint = format!("the token lacks the claim `{claim}`, which should list its roles");
         return Box::new(refused.and(&hint));
@@ -325,7 +325,7 @@ fn unauthenticated(
     rules: &Rules,
     denial: Denial,
 ) -> Box<Problem> {
-    note_unauthenticated(app, Some(connection), Some(rules), &denial);
+    record_unauthenticated(app, Some(connection), Some(rules), &denial);
     let problem = |code| Problem::new(code, denial.to_string());
     Box::new(match denial {
         Denial::KeysUnavailable => problem(Code::NotReady),
@@ -337,7 +337,7 @@ fn unauthenticated(
 /// The 401 for an inbox request with a missing or invalid signature.
 pub(crate) fn unsigned(app: &App, parts: &request::Parts, reason: &dyn Display) -> Box<Problem> {
     let connection = parts.extensions.get::<Arc<ConnectionState>>();
-    note_unauthenticated(
+    record_unauthenticated(
         app,
         connection.map(|it| &**it),
         parts.extensions.get(),
@@ -347,7 +347,7 @@ pub(crate) fn unsigned(app: &App, parts: &request::Parts, reason: &dyn Display) 
     Box::new(problem.challenge("Standard-Webhooks"))
 }
 
-fn note_unauthenticated(
+fn record_unauthenticated(
     app: &App,
     connection: Option<&ConnectionState>,
     rules: Option<&Rules>,
@@ -412,7 +412,7 @@ pub(crate) fn keep_private(parts: &request::Parts, reply: &mut Reply) {
         let headers = reply.headers_mut();
         if headers
             .get(CACHE_CONTROL)
-            .is_none_or(|it| *it != audience::NEVER_STORED)
+            .is_none_or(|it| *it != audience::PRIVATE_NO_STORE)
         {
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
         }

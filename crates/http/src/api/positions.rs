@@ -94,7 +94,7 @@ pub(crate) async fn require_reached(
     deadline: Instant,
 ) -> Result<(), Problem> {
     require_within_log(app, position, deadline).await?;
-    require_kept(app, position, deadline).await
+    require_not_lost(app, position, deadline).await
 }
 
 /// Like [`require_reached`], but also accepts the last position of a range that a restore omitted. A reader that has
@@ -115,7 +115,7 @@ pub(crate) async fn require_resumable(
 ///
 /// # Errors
 /// 409 `position-unknown`; 503 when the record cannot be read here.
-pub(crate) async fn require_kept(
+pub(crate) async fn require_not_lost(
     app: &App,
     position: Position,
     deadline: Instant,

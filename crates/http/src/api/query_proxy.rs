@@ -121,12 +121,12 @@ pub(crate) fn forward_target(
     Ok(match named {
         Some(node) if node == app.node_id => None,
         Some(node) => Some(QueryTarget::Only(node)),
-        None => any_other(app, &subject(parts.uri.path())),
+        None => fallback_target(app, &subject(parts.uri.path())),
     })
 }
 
 /// Returns `Some(Any)` if this node lacks the view's store, so that queries must be forwarded.
-pub(crate) fn any_other(app: &App, view: &str) -> Option<QueryTarget> {
+pub(crate) fn fallback_target(app: &App, view: &str) -> Option<QueryTarget> {
     let lacks_all = !app.roles.contains(&Role::Query) && !app.views.has_stores();
     (lacks_all || app.views.is_elsewhere(view)).then_some(QueryTarget::Any)
 }
@@ -177,7 +177,7 @@ fn take_node(parts: &mut request::Parts) -> Result<Option<u64>, Box<Problem>> {
 pub(crate) fn query_of(app: &App, parts: &request::Parts) -> Query {
     let since = Instant::now();
     let target = parts.uri.path_and_query().map(PathAndQuery::as_str);
-    let mut headers = picked(&parts.headers, FORWARDED_REQUEST_HEADERS);
+    let mut headers = select_headers(&parts.headers, FORWARDED_REQUEST_HEADERS);
     headers.push(link_grants(parts).unwrap_or(&LinkGrants::All).header());
     Query {
         posts: parts.method == Method::POST,
@@ -307,7 +307,7 @@ pub(crate) fn reply_of(answer: QueryResponse) -> Reply {
 }
 
 /// The named headers, in wire form.
-pub(crate) fn picked<'n>(
+pub(crate) fn select_headers<'n>(
     headers: &http::HeaderMap,
     names: impl IntoIterator<Item = &'n str>,
 ) -> Vec<Header> {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use super::app::App;
-use super::positions::require_kept;
+use super::positions::require_not_lost;
 use super::query_proxy::{self, Forwarded};
 use super::timeline::inherited;
 use super::views::source::{self, WHOLE};
@@ -50,7 +50,7 @@ pub(crate) async fn run(
     let deadline = since + app.limits.answer_within();
     let views = views_of(app, query)?;
     let subject = views.first().copied().unwrap_or_default();
-    let fallback = query_proxy::any_other(app, subject);
+    let fallback = query_proxy::fallback_target(app, subject);
     if fallback.is_none() && !views.iter().any(|view| source::needs_member(app, view)) {
         return run_here(app, subject, query, fresh, deadline).await;
     }
@@ -79,7 +79,7 @@ pub(crate) async fn run(
     let is_final = |answer: &QueryResponse| {
         fallback.is_some() || answer.status != StatusCode::SERVICE_UNAVAILABLE.as_u16()
     };
-    let whole = source::ask_for_whole(app, &forwarded).await;
+    let whole = source::ask_caught_up_member(app, &forwarded).await;
     let answer = match (whole.filter(is_final), fallback) {
         (Some(answer), _) => answer,
         (None, None) => return run_here(app, subject, query, fresh, deadline).await,
@@ -134,7 +134,7 @@ async fn run_here(
 ) -> Result<SqlRows, Box<Problem>> {
     let after = inherited::translate(app, fresh.after.clone())?;
     for position in &after {
-        require_kept(app, *position, deadline).await?;
+        require_not_lost(app, *position, deadline).await?;
     }
     // End the wait before the deadline, so that the error is `view-behind`, not a timeout.
     let fresh = Freshness {

@@ -27,7 +27,7 @@ use super::query_proxy::{Forwarded, link_grants, row_filter};
 use super::segments::decode;
 use crate::api::Endpoint;
 use crate::api::extract::{AppState, Segments};
-use crate::api::positions::require_kept;
+use crate::api::positions::require_not_lost;
 use crate::api::timeline::inherited;
 use crate::request::headers::{PREFER, PREFERENCE_APPLIED};
 use crate::request::query;
@@ -290,7 +290,7 @@ fn set_parameter(parts: &mut request::Parts, name: &str, value: &str) -> Result<
 async fn check_positions(app: &App, fresh: &Freshness) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + app.limits.answer_within();
     for position in &fresh.after {
-        require_kept(app, *position, deadline).await?;
+        require_not_lost(app, *position, deadline).await?;
     }
     Ok(())
 }

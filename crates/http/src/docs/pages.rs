@@ -26,11 +26,11 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 
 /// The documentation: a viewer that reads `/openapi.json`.
 pub(super) async fn docs(State(app): AppState) -> Reply {
-    html(assembled(DOCS, app.public_url.path()))
+    html(inline_assets(DOCS, app.public_url.path()))
 }
 
 /// Inlines the style sheet, script and path prefix.
-fn assembled(page: &str, prefix: &str) -> String {
+fn inline_assets(page: &str, prefix: &str) -> String {
     page.replace("/* page.css */", STYLE)
         .replace("/* page.js */", SCRIPT)
         .replace("{prefix}", prefix)
@@ -197,7 +197,7 @@ mod tests {
             }
         }
         assert!(DOCS.contains("/openapi.json"));
-        let assembled = assembled(DOCS, "");
+        let assembled = inline_assets(DOCS, "");
         assert!(!assembled.contains("/* page.") && assembled.contains("function make("));
     }
 

@@ -59,7 +59,7 @@ impl Buffers {
     }
 
     /// Like [`Self::answer`], but ignores the limit, for a request that has already taken effect.
-    pub(crate) fn answer_anyway(self: &Arc<Self>, body: Bytes) -> Bytes {
+    pub(crate) fn answer_ignoring_limit(self: &Arc<Self>, body: Bytes) -> Bytes {
         if body.len() <= SMALL_ANSWER_BYTES {
             return body;
         }

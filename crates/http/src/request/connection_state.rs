@@ -42,7 +42,7 @@ pub(crate) struct ConnectionState {
 #[derive(Debug)]
 pub(crate) struct BorrowedTimer<'a> {
     timer: LazyTimer,
-    home: &'a Mutex<LazyTimer>,
+    shared_timer: &'a Mutex<LazyTimer>,
 }
 
 impl Deref for BorrowedTimer<'_> {
@@ -61,7 +61,7 @@ impl DerefMut for BorrowedTimer<'_> {
 
 impl Drop for BorrowedTimer<'_> {
     fn drop(&mut self) {
-        *self.home.lock() = std::mem::take(&mut self.timer);
+        *self.shared_timer.lock() = std::mem::take(&mut self.timer);
     }
 }
 
@@ -78,7 +78,7 @@ impl ConnectionState {
     pub(crate) fn borrow_timer(&self) -> BorrowedTimer<'_> {
         BorrowedTimer {
             timer: std::mem::take(&mut *self.timer.lock()),
-            home: &self.timer,
+            shared_timer: &self.timer,
         }
     }
 

@@ -184,7 +184,7 @@ impl<S: Socket> Guard<S> {
     }
 
     /// Polls the current phase's timeout while the socket has no data.
-    fn poll_wait(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Waited>> {
+    fn poll_wait(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<TimeoutOutcome>> {
         let limit = match &self.phase {
             Phase::Head(_) if self.held.is_empty() && self.seen_head => self.limits.idle_timeout,
             Phase::Head(_) => self.limits.header_timeout,
@@ -202,9 +202,9 @@ impl<S: Socket> Guard<S> {
         Poll::Ready(match &self.phase {
             Phase::Head(_) if !self.held.is_empty() => {
                 self.refuse(Violation::Timeout);
-                Ok(Waited::Refused)
+                Ok(TimeoutOutcome::Refused)
             }
-            Phase::Head(_) | Phase::Refused | Phase::Broken => Ok(Waited::TooLong),
+            Phase::Head(_) | Phase::Refused | Phase::Broken => Ok(TimeoutOutcome::IdleTimeout),
             Phase::Body(_) | Phase::Chunked(_) => Err(io::ErrorKind::TimedOut.into()),
         })
     }
@@ -253,9 +253,9 @@ impl<S: Socket> Guard<S> {
     }
 }
 
-enum Waited {
+enum TimeoutOutcome {
     /// The connection was idle for too long.
-    TooLong,
+    IdleTimeout,
     /// A synthetic request for a timed-out head is ready.
     Refused,
 }
@@ -299,8 +299,8 @@ impl<S: Socket> AsyncRead for Guard<S> {
                 }
                 Poll::Ready(_) => {}
                 Poll::Pending => match ready!(this.poll_wait(cx))? {
-                    Waited::TooLong => return Poll::Ready(Ok(())),
-                    Waited::Refused => {}
+                    TimeoutOutcome::IdleTimeout => return Poll::Ready(Ok(())),
+                    TimeoutOutcome::Refused => {}
                 },
             }
         }

@@ -234,7 +234,7 @@ impl Route {
             // Filter here even if another member read the row: only this node knows the caller.
             answered = access::hide_foreign_row(app, rules, parts, answered);
             if is_stale {
-                answered = source::refuse_absence(&view, answered);
+                answered = source::refuse_stale_not_found(&view, answered);
             }
         }
         Ok(etag::apply(&parts.headers, answered?))
@@ -311,7 +311,7 @@ impl Route {
         } else if self.rules.is_read_only {
             self.app.buffers.answer(body)?
         } else {
-            self.app.buffers.answer_anyway(body)
+            self.app.buffers.answer_ignoring_limit(body)
         };
         Ok(Reply::from_parts(head, Content(body)))
     }

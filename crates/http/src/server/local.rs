@@ -49,7 +49,7 @@ pub(super) async fn track_commands<T>(
     HAS_STORED.scope(Cell::new(false), tracked).await
 }
 
-fn note_stored() {
+fn mark_stored() {
     // `HAS_STORED` is unset outside a handler, as in tasks and tests.
     let _untracked = HAS_STORED.try_with(|has_stored| has_stored.set(true));
 }
@@ -68,7 +68,7 @@ impl InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         if !self.is_answered {
-            note_stored();
+            mark_stored();
         }
     }
 }
@@ -125,14 +125,14 @@ impl LocalApi {
         let answer = answer.map_err(|_| timed_out(true, limit));
         let answer = answer.and_then(|answer| answer.map_err(Problem::from));
         if answer.as_ref().is_err_and(Problem::may_be_applied) {
-            note_stored();
+            mark_stored();
         }
         let answer = answer?;
         let mut settlement = Settlement::Unsettled;
         if let Answer::Accepted(accepted) = &answer {
-            app.after_write.note(&app.router, accepted);
+            app.after_write.record_write(&app.router, accepted);
             if !accepted.events.is_empty() {
-                note_stored();
+                mark_stored();
             }
             if let Some(until) = wait_until {
                 settlement = Box::pin(wait::until(app, accepted, until)).await;
@@ -160,7 +160,7 @@ impl LocalApi {
             Err(problem) => problem.may_be_applied(),
         };
         if may_be_stored && !envelope.request.dry_run {
-            note_stored();
+            mark_stored();
         }
         answer
     }

@@ -12,7 +12,7 @@ use super::service::Site;
 use crate::api::access::claims::lookup;
 use crate::api::admin::{activity, doctor};
 use crate::api::query_proxy::{
-    MAX_ANSWER, RELAYED_RESPONSE_HEADERS, RESUME_ID_NAME, picked, request_of, subject,
+    MAX_ANSWER, RELAYED_RESPONSE_HEADERS, RESUME_ID_NAME, request_of, select_headers, subject,
 };
 use crate::api::sql;
 use crate::api::views::live;
@@ -88,7 +88,7 @@ impl QueryHandler for SiteQueryHandler {
             let body = axum::body::to_bytes(body, MAX_ANSWER).await;
             let inner = [RESUME_ID_NAME, queries::ASK];
             let names = RELAYED_RESPONSE_HEADERS.into_iter().chain(inner);
-            let mut headers = picked(&head.headers, names);
+            let mut headers = select_headers(&head.headers, names);
             if let Some(is_stale) = is_stale() {
                 let is_whole = !was_stale && !is_stale;
                 headers.push((WHOLE.to_owned(), is_whole.to_string().into_bytes()));

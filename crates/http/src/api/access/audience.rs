@@ -16,7 +16,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 
 /// The `Cache-Control` of a state filtered by `present`.
-pub(crate) const NEVER_STORED: &str = "private, no-store";
+pub(crate) const PRIVATE_NO_STORE: &str = "private, no-store";
 
 /// The audience of a non-streaming request.
 pub(crate) fn of(app: &App, parts: &request::Parts, stream: &StreamName) -> Audience {

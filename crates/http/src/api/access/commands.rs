@@ -112,7 +112,7 @@ pub(crate) fn require_body(
             .check_command(kind, command, body, false);
         checked.map_err(Problem::from)?;
     }
-    let problem = unmet(app, parts, need, "command");
+    let problem = unmet_conditions(app, parts, need, "command");
     // Conditions depend on the command's schema, which a newer module may change.
     match app.router.compiled_types().get(kind) {
         Some(_) => Err(problem),
@@ -147,7 +147,7 @@ pub(crate) fn require_transaction(
             .participants_in(Some(name), body, layout)
             .map_err(Problem::from)?;
     }
-    Err(unmet(app, parts, need, "transaction"))
+    Err(unmet_conditions(app, parts, need, "transaction"))
 }
 
 /// Requires all participants to share a partition, because a grant's conditions cannot restrict ids in nested
@@ -171,7 +171,7 @@ fn require_one_partition(
 }
 
 /// The 403 for a body that fails every grant's conditions.
-fn unmet(app: &App, parts: &request::Parts, need: Need<'_>, what: &str) -> Box<Problem> {
+fn unmet_conditions(app: &App, parts: &request::Parts, need: Need<'_>, what: &str) -> Box<Problem> {
     if let Some(Err(undecided)) = caller(parts).map(|it| claims::require_confirmed(it, need)) {
         return undecided;
     }

@@ -57,7 +57,7 @@ pub(crate) fn refund_items(parts: &request::Parts, reply: &Reply, items: usize) 
 ///
 /// # Errors
 /// 429 `rate-limited`; 503 `overloaded` when the whole pool is exhausted.
-pub(super) fn occupy(
+pub(super) fn acquire_permit(
     app: &App,
     caller: &Caller,
     rules: &Rules,
@@ -67,7 +67,7 @@ pub(super) fn occupy(
     let is_own_schedule =
         rules.permission == Permission::OperateOrOwn && !caller.may(Need::Operate);
     let is_forwarded =
-        || query_proxy::any_other(app, &query_proxy::subject(parts.uri.path())).is_some();
+        || query_proxy::fallback_target(app, &query_proxy::subject(parts.uri.path())).is_some();
     let resource = match rules.role {
         _ if rules.is_stream => Resource::Streams,
         _ if is_pull => Resource::Pulls,
@@ -84,7 +84,7 @@ pub(super) fn occupy(
     Ok(())
 }
 
-/// The permit from [`occupy`], for a response that outlives its request.
+/// The permit from [`acquire_permit`], for a response that outlives its request.
 pub(super) fn permit(parts: &request::Parts) -> Option<Arc<Permit>> {
     parts.extensions.get::<Arc<Permit>>().cloned()
 }

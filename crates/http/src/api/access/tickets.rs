@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{INVALID_TOKEN, bearer_token, caller, limits, note_unauthenticated};
+use super::{INVALID_TOKEN, bearer_token, caller, limits, record_unauthenticated};
 use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::{AppState, NoQuery};
@@ -140,7 +140,7 @@ pub(super) async fn redeem(
     token.ok_or_else(|| {
         let reason =
             "the ticket is unknown or has expired; get a new one with POST /v1/stream-tickets";
-        note_unauthenticated(app, Some(connection), Some(rules), &reason);
+        record_unauthenticated(app, Some(connection), Some(rules), &reason);
         Box::new(Problem::new(Code::Unauthenticated, reason).challenge(INVALID_TOKEN))
     })
 }

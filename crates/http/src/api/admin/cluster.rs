@@ -130,10 +130,10 @@ async fn transfer(
 ) -> Answered {
     match app.manager.transfer(shard, to).await {
         Ok(moved) => rendered(&moved),
-        Err(error @ MoveError::NoMember { .. }) => {
-            Err(Box::new(not_moved(&app, error).with("pointer", "/to")))
-        }
-        Err(error) => Err(Box::new(not_moved(&app, error))),
+        Err(error @ MoveError::NoMember { .. }) => Err(Box::new(
+            transfer_problem(&app, error).with("pointer", "/to"),
+        )),
+        Err(error) => Err(Box::new(transfer_problem(&app, error))),
     }
 }
 
@@ -181,7 +181,7 @@ async fn remove_node(State(app): AppState, NodePath(node): NodePath, _: NoQuery)
 
 /// 202 while replicas are still moving.
 fn changed(app: &App, outcome: Result<MemberChange, ChangeError>) -> Answered {
-    let change = outcome.map_err(|error| Box::new(not_changed(app, error)))?;
+    let change = outcome.map_err(|error| Box::new(membership_problem(app, error)))?;
     let mut reply = rendered(&change)?;
     if matches!(
         change.standing,
@@ -195,7 +195,7 @@ fn changed(app: &App, outcome: Result<MemberChange, ChangeError>) -> Answered {
 async fn drain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> Answered {
     match app.manager.drain(node).await {
         Ok(drained) => rendered(&drained),
-        Err(error) => Err(Box::new(not_moved(&app, error))),
+        Err(error) => Err(Box::new(transfer_problem(&app, error))),
     }
 }
 
@@ -209,7 +209,7 @@ async fn undrain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> 
         Problem::new(Code::MembershipRefused, detail.clone()).with("rejection", rejection)
     };
     Err(Box::new(match error {
-        UndrainError::Move(error) => not_moved(&app, error),
+        UndrainError::Move(error) => transfer_problem(&app, error),
         UndrainError::StaysDrained(StaysDrained::Leaving { .. }) => refused("leaving"),
         UndrainError::StaysDrained(StaysDrained::Stopping { .. }) => {
             Problem::new(Code::ShuttingDown, detail)
@@ -286,7 +286,7 @@ fn unknown_shard(app: &App, cause: &str) -> Problem {
     Problem::new(Code::UnknownShard, detail).with("shards", shards)
 }
 
-fn not_changed(app: &App, error: ChangeError) -> Problem {
+fn membership_problem(app: &App, error: ChangeError) -> Problem {
     let detail = error.to_string();
     match error {
         ChangeError::Failed(failure) => failure.into(),
@@ -309,7 +309,7 @@ fn not_changed(app: &App, error: ChangeError) -> Problem {
     }
 }
 
-fn not_moved(app: &App, error: MoveError) -> Problem {
+fn transfer_problem(app: &App, error: MoveError) -> Problem {
     let code = match error {
         MoveError::NoShard { shard, .. } => {
             return unknown_shard(app, &format!("there is no shard {shard}"));

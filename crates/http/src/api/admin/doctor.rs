@@ -92,7 +92,7 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
         Box::pin(of_effects(app)),
         Box::pin(of_unique_values(app)),
         timeout(within, Box::pin(of_subscriptions(app))),
-        timeout(within, Box::pin(of_shape(app))),
+        timeout(within, Box::pin(of_topology(app))),
     );
     findings.extend([health, effects, values].concat());
     // Check again: the search may just have discovered damage.
@@ -300,7 +300,7 @@ async fn of_subscriptions(app: &App) -> Vec<Finding> {
 }
 
 /// Findings about zones and the shard count.
-async fn of_shape(app: &App) -> Vec<Finding> {
+async fn of_topology(app: &App) -> Vec<Finding> {
     let (cluster, zones) = tokio::join!(app.manager.cluster(), app.manager.zone_advice());
     let shards = too_few_shards(&cluster, app.manager.replication_factor());
     let shards = shards.map(|it| finding::TOO_FEW_SHARDS.found(it));

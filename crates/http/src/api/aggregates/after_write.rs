@@ -46,7 +46,7 @@ impl AfterWrite {
     }
 
     /// Caches the write time of a command that was just accepted. Not for dry runs.
-    pub(crate) fn note(&self, router: &Router, accepted: &Accepted) {
+    pub(crate) fn record_write(&self, router: &Router, accepted: &Accepted) {
         if !accepted.replayed && !accepted.events.is_empty() {
             self.remember(accepted.position, router.now());
         }

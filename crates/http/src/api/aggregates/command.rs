@@ -365,7 +365,8 @@ async fn state_member(
     deadline: Instant,
 ) -> String {
     let audience = access::audience::of(app, parts, &accepted.stream);
-    let read = tokio::time::timeout_at(deadline, state::as_left_by(app, accepted, &audience)).await;
+    let read =
+        tokio::time::timeout_at(deadline, state::after_command(app, accepted, &audience)).await;
     let late = |_| Err(Box::new(timed_out(false, app.limits.request_timeout())));
     match read.unwrap_or_else(late) {
         Ok(Some(view)) => format!("\"state\":{}", view.state.get()),
@@ -414,7 +415,7 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     // A dry run gets no ETag, because its sequence number was never stored. An idempotent replay does describe stored
     // events.
     if !dry_run || accepted.replayed {
-        app.after_write.note(&app.router, accepted);
+        app.after_write.record_write(&app.router, accepted);
         headers.insert(ETAG, rendered.etag);
     }
     headers.insert(POSITION, rendered.position);

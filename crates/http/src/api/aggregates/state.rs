@@ -20,7 +20,7 @@ use crate::api::Endpoint;
 use crate::api::access::{self, audience};
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
-use crate::api::positions::{may_be_refolded, require_kept, require_reached};
+use crate::api::positions::{may_be_refolded, require_not_lost, require_reached};
 use crate::api::timeline::{inherited, mode};
 use crate::request::conditions::Tags;
 use crate::request::connection_state::ConnectionState;
@@ -160,7 +160,7 @@ pub(crate) async fn answer(
                 }
                 Ok((view, node))
             }
-            Some(at) => of_the_past(app, &stream, at).await,
+            Some(at) => read_past_state(app, &stream, at).await,
         }
     };
     let view = timer.within(limit, read).await;
@@ -177,7 +177,7 @@ pub(crate) async fn answer(
     let mut reply = render_state(node, &view, &headers)?;
     route_hint::add_for(app, &view.stream, view.position.shard, &mut reply);
     if is_presented {
-        let never_stored = HeaderValue::from_static(audience::NEVER_STORED);
+        let never_stored = HeaderValue::from_static(audience::PRIVATE_NO_STORE);
         reply.headers_mut().insert(CACHE_CONTROL, never_stored);
     }
     Ok(reply)
@@ -279,7 +279,7 @@ pub(crate) async fn fresh(
         && after != view.position
         && after.number < app.timeline.start()
     {
-        Box::pin(require_kept(app, after, Instant::now() + within)).await?;
+        Box::pin(require_not_lost(app, after, Instant::now() + within)).await?;
     }
     match answer {
         Answer::State(view) => Ok((view, node)),
@@ -289,7 +289,7 @@ pub(crate) async fn fresh(
 
 /// The state right after a command; `None` if the aggregate still has no events. It is replayed only if a
 /// later command has changed it.
-pub(super) async fn as_left_by(
+pub(super) async fn after_command(
     app: &App,
     accepted: &Accepted,
     audience: &Audience,
@@ -313,7 +313,7 @@ pub(super) async fn as_left_by(
     Ok(Some(view))
 }
 
-async fn of_the_past(
+async fn read_past_state(
     app: &App,
     stream: &StreamName,
     at: At,

@@ -196,13 +196,13 @@ pub(crate) async fn answer_named(
     let options = Options::read(app, parts)?;
     let check = |parts: &request::Parts| access::require_transaction(app, parts, name, &body);
     let decided = access::claims::decide(app, parts, check).await;
-    let ((), decided) = decided.map_err(|it| by_own_code(app, name, *it))?;
+    let ((), decided) = decided.map_err(|it| mark_module_dependent(app, name, *it))?;
     let parts = decided.as_deref().unwrap_or(parts);
     run(app, parts, name, body, options).await
 }
 
 /// Marks a refusal as dependent on this node's modules, unless the transaction is compiled in.
-fn by_own_code(app: &App, name: &str, problem: Problem) -> Box<Problem> {
+fn mark_module_dependent(app: &App, name: &str, problem: Problem) -> Box<Problem> {
     Box::new(match app.router.compiled_types().transaction(name) {
         Some(_) => problem,
         None => problem.by_local_modules(),
@@ -230,7 +230,7 @@ fn authorize_list(app: &App, parts: &request::Parts, body: &[u8]) -> Result<usiz
     }
     let items = list_items(body).map_err(Problem::from)?;
     for (index, item) in items.iter().enumerate() {
-        authorize_item(app, parts, item).map_err(|problem| of_item(*problem, index))?;
+        authorize_item(app, parts, item).map_err(|problem| with_item_index(*problem, index))?;
     }
     Ok(items.len())
 }
@@ -249,7 +249,7 @@ fn authorize_item(app: &App, parts: &request::Parts, item: &ListItem) -> Result<
 }
 
 /// Adds the item's `index` to a problem, and rebases its `pointer`.
-fn of_item(problem: Problem, index: usize) -> Problem {
+fn with_item_index(problem: Problem, index: usize) -> Problem {
     let pointer = problem.member("pointer").and_then(Value::as_str);
     let pointer = pointer.map(|pointer| format!("/commands/{index}/body{pointer}"));
     let problem = problem.with("index", index);
@@ -274,7 +274,7 @@ pub(crate) async fn route(
     let answer = answer.map_err(Problem::from)?;
     if !dry_run && let TransactionAnswer::Accepted { results, .. } = &answer {
         for result in results {
-            app.after_write.note(&app.router, result);
+            app.after_write.record_write(&app.router, result);
         }
     }
     Ok(answer)
@@ -311,7 +311,9 @@ async fn run(
             results,
         } => (position, replayed, results),
         other if name.is_empty() => return Err(Box::new(transaction_refusal(other))),
-        TransactionAnswer::Invalid(invalid) => return Err(by_own_code(app, name, invalid.into())),
+        TransactionAnswer::Invalid(invalid) => {
+            return Err(mark_module_dependent(app, name, invalid.into()));
+        }
         other => return Err(Box::new(named_refusal(other))),
     };
     let withheld = withhold_data(app, parts, name, &mut results);

@@ -345,7 +345,9 @@ impl Run<'_> {
             other => (other, false),
         };
         if let Ok(Answer::Accepted(accepted)) = &answer {
-            self.app.after_write.note(&self.app.router, accepted);
+            self.app
+                .after_write
+                .record_write(&self.app.router, accepted);
         }
         let name = &command.envelope.request.command;
         let (status, body) = command_reply(self.app, self.parts, &command.stream, name, answer);

@@ -169,7 +169,7 @@ async fn search(State(app): AppState, head: request::Parts) -> Answered {
     let [kind, status, since, until, limit, cursor] = query::parse(head.uri.query(), names)?;
     let scope = Scope::read(&app, kind.as_deref(), since.as_deref(), until.as_deref())?;
     let (status, limit) = (
-        scan::given(status.as_deref()),
+        scan::non_blank(status.as_deref()),
         scan::limit(limit.as_deref())?,
     );
     if status.is_some_and(|status| !Saga::STATUSES.contains(&status)) {

@@ -85,7 +85,7 @@ async fn answer(
         Selection::take(&options.route_parameters(), app.router.shards())?;
     let [after, aggregate_type, event_type] = query::parse(Some(&parameters), names)?;
     let feed = app.feed.clone().ok_or_else(no_feed)?;
-    let types = words(aggregate_type.as_deref());
+    let types = split_list(aggregate_type.as_deref());
     if let Some(unknown) = types
         .iter()
         .find(|t| app.router.current_types().get(t).is_none())
@@ -95,7 +95,7 @@ async fn answer(
             Problem::query("aggregate_type", detail).by_local_modules(),
         ));
     }
-    let events = words(event_type.as_deref());
+    let events = split_list(event_type.as_deref());
     check_events(&app, &types, &events)?;
     let sent = options.last_event_id.as_ref();
     let from = sent.map(|id| &*id.text).or(after.as_deref());
@@ -226,7 +226,7 @@ pub(super) fn check_events(app: &App, types: &[String], events: &[String]) -> Re
 }
 
 /// Splits a comma-separated list.
-fn words(list: Option<&str>) -> Vec<String> {
+fn split_list(list: Option<&str>) -> Vec<String> {
     let list = list.unwrap_or_default().split(',');
     let words = list.filter(|word| !word.is_empty());
     words.map(str::to_owned).collect()
@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn words_stand_between_commas() {
-        assert_eq!(words(Some("a,b,")), ["a", "b"]);
-        assert!(words(None).is_empty() && words(Some("")).is_empty());
+        assert_eq!(split_list(Some("a,b,")), ["a", "b"]);
+        assert!(split_list(None).is_empty() && split_list(Some("")).is_empty());
     }
 }

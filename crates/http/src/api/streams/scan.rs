@@ -62,13 +62,13 @@ pub(crate) fn page_schema(name: &str, result: Value) -> Value {
 }
 
 /// Trims a parameter. As in an HTML form, an empty value counts as absent.
-pub(crate) fn given(value: Option<&str>) -> Option<&str> {
+pub(crate) fn non_blank(value: Option<&str>) -> Option<&str> {
     value.map(str::trim).filter(|it| !it.is_empty())
 }
 
 pub(crate) fn limit(value: Option<&str>) -> Result<usize, Problem> {
     let read = |text| query::number("limit", text, 1..=MAX_LIMIT);
-    let limit = given(value).map_or(Ok(DEFAULT_LIMIT), read)?;
+    let limit = non_blank(value).map_or(Ok(DEFAULT_LIMIT), read)?;
     Ok(usize::try_from(limit).unwrap_or_default())
 }
 
@@ -86,7 +86,7 @@ impl<'a> Scope<'a> {
         since: Option<&str>,
         until: Option<&str>,
     ) -> Result<Self, Problem> {
-        let aggregate_type = given(aggregate_type);
+        let aggregate_type = non_blank(aggregate_type);
         if aggregate_type.is_some_and(|kind| app.router.current_types().get(kind).is_none()) {
             let detail = "this node has no such aggregate type; /v1/types lists them";
             return Err(Problem::query("aggregate_type", detail).by_local_modules());
@@ -112,7 +112,7 @@ impl<'a> Scope<'a> {
 }
 
 fn moment_us(name: &str, value: Option<&str>) -> Result<Option<i64>, Problem> {
-    let Some(text) = given(value) else {
+    let Some(text) = non_blank(value) else {
         return Ok(None);
     };
     let moment = time::rfc3339(text).ok_or_else(|| {
@@ -171,7 +171,7 @@ impl<'a> Scan<'a> {
         let feed = app.feed.as_deref().ok_or_else(no_feed)?;
         let within = app.limits.answer_within();
         let deadline = Instant::now() + within;
-        let resumed = given(cursor).map(|text| read_cursor(text, selection));
+        let resumed = non_blank(cursor).map(|text| read_cursor(text, selection));
         let resumed = resumed.transpose()?;
         let missing = unreadable(feed, |shard| selection.contains(*shard)).await;
         if !missing.is_empty() {

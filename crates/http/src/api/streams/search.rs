@@ -98,9 +98,9 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
     let need = Need::Events(scope.aggregate_type);
     access::claims::decide(&app, &head, |head| access::require(&app, head, need)).await?;
     let limit = scan::limit(limit.as_deref())?;
-    let name = scan::given(name.as_deref());
-    let correlation = scan::given(correlation.as_deref());
-    let near = scan::given(near.as_deref()).map(|text| read_near(text, &selection));
+    let name = scan::non_blank(name.as_deref());
+    let correlation = scan::non_blank(correlation.as_deref());
+    let near = scan::non_blank(near.as_deref()).map(|text| read_near(text, &selection));
     let near = near.transpose()?;
     let list = |one: Option<&str>| Vec::from_iter(one.map(str::to_owned));
     check_events(&app, &list(scope.aggregate_type), &list(name))?;

@@ -31,7 +31,7 @@ use phalanx_auth::Need;
 use phalanx_base::util::Backoff;
 
 use self::hub::Subscription;
-use self::shown::{Shown, hash_of};
+use self::shown::{ClientState, hash_of};
 use super::events::{no_feed, no_reachable_replica, unreadable};
 use crate::api::Endpoint;
 use crate::api::access::audience::{Recipient, masked, state_at};
@@ -118,7 +118,7 @@ async fn answer(
         Duration::ZERO
     };
     let hash = first.as_ref().map(|it| it.state_hash);
-    let shown = Box::pin(Shown::new(&app, &stream, &audience, hash, seen)).await;
+    let shown = Box::pin(ClientState::new(&app, &stream, &audience, hash, seen)).await;
     let watcher = Watcher {
         app: Arc::clone(&app),
         shown,
@@ -260,7 +260,7 @@ struct Watcher {
     subscription: Subscription,
     /// The last event that the client knows of.
     seen: u64,
-    shown: Shown,
+    shown: ClientState,
     recipient: Recipient,
     /// Whether ids carry a checksum.
     checksums: bool,
@@ -339,7 +339,7 @@ impl Watcher {
             if failing {
                 std::future::pending::<()>().await;
             }
-            *ended = !subscription.beyond(seen).await;
+            *ended = !subscription.wait_for_event_after(seen).await;
         };
         let deployed = self.shown.wait(&self.app, &self.stream);
         self.stream_slot
@@ -455,13 +455,13 @@ async fn change(
 }
 
 fn state_message(id: &str, view: &StateView) -> Bytes {
-    let mut out = begun_message("state", id, view);
+    let mut out = start_message("state", id, view);
     put_state(&mut out, view);
     out.freeze()
 }
 
 fn change_message(id: &str, view: &StateView, page: &HistoryPage) -> Bytes {
-    let mut out = begun_message("change", id, view);
+    let mut out = start_message("change", id, view);
     out.put_slice(b",\"events\":[");
     for (at, event) in page.events.iter().enumerate() {
         if at > 0 {
@@ -478,7 +478,7 @@ fn change_message(id: &str, view: &StateView, page: &HistoryPage) -> Bytes {
     out.freeze()
 }
 
-fn begun_message(kind: &str, id: &str, view: &StateView) -> BytesMut {
+fn start_message(kind: &str, id: &str, view: &StateView) -> BytesMut {
     let mut out = BytesMut::with_capacity(512 + view.state.get().len());
     sse::put_line(&mut out, b"event: ", kind);
     sse::put_line(&mut out, b"id: ", id);

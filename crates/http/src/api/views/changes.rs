@@ -73,12 +73,17 @@ async fn answer(
     let options = Options::read(&parts)?;
     let name = super::decode(&view).unwrap_or_default();
     if super::source::needs_member(&app, &name)
-        && let Some(stream) =
-            Box::pin(relay::from_whole(&app, &connection, &parts, &options)).await?
+        && let Some(stream) = Box::pin(relay::from_caught_up_member(
+            &app,
+            &connection,
+            &parts,
+            &options,
+        ))
+        .await?
     {
         return Ok(stream);
     }
-    if let Some(destination) = query_proxy::any_other(&app, &name) {
+    if let Some(destination) = query_proxy::fallback_target(&app, &name) {
         return relay::answer(&app, &connection, &parts, &options, destination).await;
     }
     let source = match Source::open(&app, &parts, &options, &view).await? {
@@ -105,7 +110,7 @@ async fn page(app: &App, parts: &request::Parts, view: &str) -> Answered {
     let options = Options::read(parts)?;
     let mut source = match Box::pin(Source::open(app, parts, &options, view)).await? {
         Ok(source) => source,
-        Err(error) => return elsewhere(app, parts, error),
+        Err(error) => return error_for_relay(app, parts, error),
     };
     let mut resume_id = source.subscription.id();
     let deadline = Instant::now() + page_wait(parts);
@@ -127,7 +132,7 @@ async fn page(app: &App, parts: &request::Parts, view: &str) -> Answered {
             }
             ChangeNotification::Incomplete => match follow(app, parts, &options, view, None)? {
                 Ok(_) => break Bytes::new(),
-                Err(error) => return elsewhere(app, parts, error),
+                Err(error) => return error_for_relay(app, parts, error),
             },
         }
     };
@@ -139,7 +144,7 @@ async fn page(app: &App, parts: &request::Parts, view: &str) -> Answered {
 }
 
 /// Builds the error response for a relaying member. If another node writes the view, a header names that node.
-fn elsewhere(app: &App, parts: &request::Parts, error: ViewError) -> Answered {
+fn error_for_relay(app: &App, parts: &request::Parts, error: ViewError) -> Answered {
     let ViewError::Elsewhere { writer } = &error else {
         return Err(error.into());
     };

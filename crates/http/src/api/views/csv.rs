@@ -138,7 +138,7 @@ pub(crate) async fn respond(
         .get_or_insert_default::<Arc<ConnectionState>>()
         .answering();
     answering.chunk_pending();
-    let rest = Rest {
+    let rest = RemainingPages {
         app: Arc::clone(app),
         parts,
         fetch,
@@ -165,7 +165,7 @@ pub(crate) async fn respond(
 }
 
 /// The pages after the first.
-struct Rest {
+struct RemainingPages {
     app: Arc<App>,
     parts: Parts,
     fetch: Fetch,
@@ -175,7 +175,7 @@ struct Rest {
     answering: Answering,
 }
 
-impl Rest {
+impl RemainingPages {
     async fn next(&mut self) -> Result<Option<Bytes>, Box<Problem>> {
         let Some(cursor) = self.cursor.take() else {
             return Ok(None);

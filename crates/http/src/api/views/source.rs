@@ -65,14 +65,14 @@ pub(crate) fn needs_member(app: &App, view: &str) -> bool {
     match app.views.of(view) {
         Ok(views) if views.is_shared() => false,
         Ok(views) => views.coverage(view).is_some_and(|it| it != Coverage::Whole),
-        Err(ViewError::Unknown) => query_proxy::any_other(app, view).is_some(),
+        Err(ViewError::Unknown) => query_proxy::fallback_target(app, view).is_some(),
         Err(_) => true,
     }
 }
 
 /// Queries a member whose view has caught up, and returns its response, even a 503. `None` if there is no such
 /// member.
-pub(crate) async fn ask_for_whole(app: &App, query: &Query) -> Option<QueryResponse> {
+pub(crate) async fn ask_caught_up_member(app: &App, query: &Query) -> Option<QueryResponse> {
     let mut query = query.clone();
     query.headers.push((WHOLE.to_owned(), b"true".to_vec()));
     let is_usable = |answer: &QueryResponse| has_view(answer) && is_whole(answer);
@@ -99,7 +99,7 @@ pub(crate) async fn choose(
     let is_final = |answer: &QueryResponse| {
         answer.status != StatusCode::SERVICE_UNAVAILABLE.as_u16() || !is_here()
     };
-    if let Some(answer) = ask_for_whole(app, &query).await.filter(is_final) {
+    if let Some(answer) = ask_caught_up_member(app, &query).await.filter(is_final) {
         let (reply, is_stale) = (reply_of(answer), false);
         return Ok(Source::Member { reply, is_stale });
     }
@@ -120,7 +120,7 @@ pub(crate) async fn choose(
 
 /// Replaces a stale view's `row-not-found` with 503. Runs after row filtering, so that hidden and missing rows
 /// stay indistinguishable.
-pub(crate) fn refuse_absence(view: &str, answered: Answered) -> Answered {
+pub(crate) fn refuse_stale_not_found(view: &str, answered: Answered) -> Answered {
     let is_absent = match &answered {
         Ok(reply) => has_code(reply.status().as_u16(), reply.body(), Code::RowNotFound),
         Err(problem) => problem.code() == Code::RowNotFound,

@@ -234,7 +234,7 @@ async fn read_anywhere(
     let view = &lookup.source.view;
     if !is_current(app, view) {
         let answer = ask_member(app, lookup, deadline).await;
-        if answer.is_ok() || query_proxy::any_other(app, view).is_some() {
+        if answer.is_ok() || query_proxy::fallback_target(app, view).is_some() {
             return answer;
         }
     }

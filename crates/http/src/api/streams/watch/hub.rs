@@ -138,7 +138,7 @@ impl Subscription {
     }
 
     /// Waits for an event after `seen`; `false` if the hub has stopped following the shard.
-    pub(crate) async fn beyond(&mut self, seen: u64) -> bool {
+    pub(crate) async fn wait_for_event_after(&mut self, seen: u64) -> bool {
         let heard = self.newest.wait_for(|newest| *newest > seen).await;
         heard.is_ok()
     }
@@ -243,7 +243,7 @@ mod tests {
         let mut other = hub.subscribe(0, &name("b"));
         assert_eq!((one.newest(), hub.watched()), (0, 2));
         shard.commit("a", 2);
-        assert!(one.beyond(1).await);
+        assert!(one.wait_for_event_after(1).await);
         assert_eq!((one.newest(), two.newest(), other.newest()), (2, 2, 0));
         drop(one);
         assert_eq!(hub.watched(), 2, "somebody else watches it");
@@ -251,7 +251,8 @@ mod tests {
         assert_eq!(hub.watched(), 1);
         // Shutdown ends the shard's task and wakes its watchers.
         stop_signal.send_replace(true);
-        let heard = tokio::time::timeout(Duration::from_secs(5), other.beyond(0)).await;
+        let heard =
+            tokio::time::timeout(Duration::from_secs(5), other.wait_for_event_after(0)).await;
         assert_eq!(heard, Ok(false));
     }
 
@@ -274,6 +275,6 @@ mod tests {
         // A later subscription restarts the task.
         let mut late = hub.subscribe(0, &name("a"));
         shard.commit("a", 51);
-        assert!(late.beyond(50).await);
+        assert!(late.wait_for_event_after(50).await);
     }
 }

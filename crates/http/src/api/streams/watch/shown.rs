@@ -15,7 +15,7 @@ use crate::api::positions::may_be_refolded;
 use crate::response::problem::Problem;
 
 /// The state that a client has.
-pub(super) struct Shown {
+pub(super) struct ClientState {
     /// `None` if the client got the state on an earlier connection.
     pub(super) hash: Option<u64>,
     /// The newest revision known to produce this state.
@@ -34,7 +34,7 @@ fn code_revision(app: &App, stream: &StreamName) -> u64 {
     types.activated_by(stream.aggregate_type()).unwrap_or(0)
 }
 
-impl Shown {
+impl ClientState {
     /// Starts tracking the client's state. A newly sent state is checked again later, because the leader may have
     /// computed it with an older module revision. A resuming client's state is checked only if there was a deployment
     /// after event `seen`.

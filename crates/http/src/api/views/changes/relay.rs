@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::api::app::App;
 use crate::api::query_proxy::{PAGE_WAIT, RESUME_ID, ask, query_of, reply_of, with_row_filter};
 use crate::api::sse::{self, LAST_EVENT_ID, Options, StreamSlot, Wakeup};
-use crate::api::views::source::ask_for_whole;
+use crate::api::views::source::ask_caught_up_member;
 use crate::request::connection_state::ConnectionState;
 use crate::response::problem::Problem;
 
@@ -39,14 +39,14 @@ pub(crate) async fn answer(
 }
 
 /// Like [`answer`], but relays only from a member whose view has caught up. Returns `None` if no such member answers.
-pub(crate) async fn from_whole(
+pub(crate) async fn from_caught_up_member(
     app: &Arc<App>,
     connection: &ConnectionState,
     parts: &request::Parts,
     options: &Options<'_>,
 ) -> Result<Option<Response<Body>>, Box<Problem>> {
     let reader = Reader::new(app, connection, parts, options, QueryTarget::Any)?;
-    let answer = ask_for_whole(app, &reader.query).await;
+    let answer = ask_caught_up_member(app, &reader.query).await;
     let answer = answer.filter(|it| it.status != StatusCode::SERVICE_UNAVAILABLE.as_u16());
     Ok(answer.map(|answer| reader.respond(parts, answer)))
 }

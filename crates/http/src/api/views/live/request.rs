@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::api::access;
 use crate::api::app::App;
 use crate::api::extract::RequestBody;
-use crate::api::positions::{require_kept, require_resumable};
+use crate::api::positions::{require_not_lost, require_resumable};
 use crate::api::query_proxy::{link_grants, row_filter};
 use crate::api::segments::decode;
 use crate::api::views::{PAGE_PATH, ROW_PATH, freshness, positions};
@@ -92,7 +92,7 @@ impl LiveRequest {
                     target.floor.extend([position]);
                 }
                 for position in after {
-                    require_kept(app, position, deadline).await?;
+                    require_not_lost(app, position, deadline).await?;
                 }
                 Ok::<_, Problem>(target)
             };

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use crate::api::app::App;
-use crate::api::query_proxy::{SUBJECT, any_other, ask};
+use crate::api::query_proxy::{SUBJECT, ask, fallback_target};
 use crate::api::views::source::needs_member;
 use crate::response::answers::timed_out;
 use crate::response::code::Code;
@@ -74,7 +74,7 @@ pub(super) async fn poll(
     {
         return Ok(polled);
     }
-    if let Some(destination) = any_other(app, view) {
+    if let Some(destination) = fallback_target(app, view) {
         return poll_member(destination, false).await;
     }
     match app.views.of(view)?.poll_live(views, since, POLL_WAIT).await {

@@ -97,7 +97,7 @@ struct SharedQuery {
 }
 
 impl SharedQuery {
-    fn outdate(&mut self) {
+    fn invalidate(&mut self) {
         let since = *self.due_at.get_or_insert_with(Instant::now);
         self.outdated_at.get_or_insert(since);
         self.due.notify_one();
@@ -203,11 +203,11 @@ impl State {
                 if let Some(query) = self.queries.get_mut(key)
                     && query.interest.matches(changed)
                 {
-                    query.outdate();
+                    query.invalidate();
                 }
             }
         } else {
-            self.queries.values_mut().for_each(SharedQuery::outdate);
+            self.queries.values_mut().for_each(SharedQuery::invalidate);
         }
         self.polled = Some(Ok(Polled {
             source,
@@ -265,7 +265,7 @@ impl State {
                 .as_ref()
                 .is_err_and(|it| it.code() != Code::InvalidQuery)
         {
-            query.outdate();
+            query.invalidate();
         }
         let is_same =
             matches!((&query.answer, &answer), (Some(Ok(old)), Ok(new)) if old.hash == new.hash);

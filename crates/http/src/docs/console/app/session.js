@@ -38,7 +38,7 @@ export async function load() {
 }
 
 /** Records the columns that a view returned. @param {string} view @param {string[]} columns */
-export function noteColumns(view, columns) {
+export function recordColumns(view, columns) {
   const described = Object.keys(session.api.components.schemas[`${view}.Row`]?.properties ?? {});
   const found = columns.toSorted().join();
   if (found !== described.toSorted().join()) changedViews.set(view, found);

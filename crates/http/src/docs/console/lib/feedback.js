@@ -20,9 +20,9 @@ export function toast(tone, text) {
   setTimeout(() => element.remove(), tone === "bad" ? ERROR_TOAST_MS : TOAST_MS);
 }
 
-/** @typedef {{title: string, text: Child, verb: string, refusal?: string}} Question */
+/** @typedef {{title: string, text: Child, verb: string, refusal?: string}} Confirmation */
 
-/** @param {Question} question @returns {Promise<boolean>} */
+/** @param {Confirmation} question @returns {Promise<boolean>} */
 export function confirm({ title, text, verb, refusal = "Cancel" }) {
   const cancel = h("button", { type: "button", autofocus: true }, refusal);
   const dialog = h("dialog", { "aria-label": title });
@@ -42,7 +42,7 @@ export function confirm({ title, text, verb, refusal = "Cancel" }) {
 /**
  * A button that runs `work` and shows the message that it returns, or its error.
  * @param {string} label @param {() => Promise<string>} work
- * @param {{ask?: Question, className?: string, name?: string}} [options] `name` is the label for screen readers.
+ * @param {{ask?: Confirmation, className?: string, name?: string}} [options] `name` is the label for screen readers.
  */
 export function action(label, work, { ask, className, name } = {}) {
   const button = h("button", { type: "button", class: className, "aria-label": name, title: name }, label);

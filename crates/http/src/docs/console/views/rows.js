@@ -1,7 +1,7 @@
 // A view's rows, with search, filters, sorting and paging. The URL holds the query in the API's syntax.
 
 import { go, href, withQuery } from "../app/router.js";
-import { aggregateLink, noteColumns, session, typeNamed } from "../app/session.js";
+import { aggregateLink, recordColumns, session, typeNamed } from "../app/session.js";
 import { call, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, lag } from "../lib/format.js";
@@ -91,7 +91,7 @@ function rowsOf(view, { query, signal }) {
     const found = await call(`${path`/v1/views/${view}`}?${request}`);
     const columns = Object.keys(found.rows[0] ?? {});
     if (!columns.length) return empty("No rows", query.size > 0 && h("a", { href: href(["views", view]) }, "Clear the filters"));
-    noteColumns(view, columns);
+    recordColumns(view, columns);
     const linked = linkedColumns(view, columns);
     const cell = (/** @type {string} */ column, /** @type {Json | undefined} */ value) =>
       (linked.has(column) && typeof value === "string" ? aggregateLink(`${linked.get(column)}/${value}`, undefined, value) : scalar(value, column));
