@@ -52,13 +52,13 @@ pub struct ClusterClock {
 struct State {
     peers: BTreeMap<NodeId, Reading>,
     step: Option<Step>,
-    /// A lower origin would set the time back to before the previous process's last timestamp.
+    /// The lowest origin that keeps the time from going back past the previous process's last timestamp.
     earliest_us: Option<i64>,
 }
 
 impl State {
-    /// Picks one of two clock origins when neither has a majority. The earlier cannot fire timers early, so it
-    /// wins unless time would have run backwards since the previous process.
+    /// Picks one of two clock origins when neither has a majority. Prefers the earlier one, which cannot fire
+    /// timers too soon, unless it would put the time before the previous process's last timestamp.
     fn break_tie(&self, one_us: i64, other_us: i64) -> i64 {
         let (early_us, late_us) = (one_us.min(other_us), one_us.max(other_us));
         match self.earliest_us {
@@ -68,7 +68,8 @@ impl State {
     }
 }
 
-/// One sample of a wall clock, as bounds on its origin. Their distance is the time taken to sample.
+/// One sample of a wall clock, stored as a lower and an upper bound on its origin. The bounds differ by the time
+/// that the sample took.
 #[derive(Debug, Clone, Copy)]
 struct Reading {
     min_us: i64,
@@ -86,7 +87,7 @@ impl Reading {
     }
 }
 
-/// A large step of a lone node's wall clock, to the origin `to_us`.
+/// A large jump of the wall clock on a node without peers. `to_us` is the clock's new origin.
 #[derive(Debug, Clone, Copy)]
 struct Step {
     to_us: i64,
@@ -140,8 +141,8 @@ impl ClusterClock {
             match (was_skewed, is_skewed) {
                 (false, true) if is_alone => phalanx_base::warn!(
                     skew_s,
-                    "the clock has stepped; events, timers and purges ignore the step for an \
-                     hour. If the new time is wrong, correct it by then"
+                    "the clock has stepped; events, timers and purges ignore the step for an hour. If the new \
+                     time is wrong, correct it within that hour"
                 ),
                 (false, true) => phalanx_base::warn!(
                     skew_s,
@@ -179,7 +180,8 @@ impl ClusterClock {
             self.set_origin(state.break_tie(min_us, max_us));
             return;
         }
-        // The upper bound is ahead by a ping's latency, which would make timers early.
+        // Use the local clock if it is within the bounds, and the lower bound otherwise. The upper bound includes a
+        // ping's latency, so it would fire timers early.
         let is_right = (min_us..=max_us).contains(&own.min_us);
         self.set_origin(if is_right { own.min_us } else { min_us });
         self.accept_estimate();

@@ -84,7 +84,7 @@ impl Service for Receiver {
             }
             CallKind::Query => as_text(self.queries.receive(&request)),
             CallKind::Vote | CallKind::PreVote | CallKind::Append | CallKind::TakeOver => Box::pin(
-                std::future::ready(Err(format!("{kind:?} is not for the router"))),
+                std::future::ready(Err(format!("the router does not handle {kind:?} calls"))),
             ),
         }
     }

@@ -275,7 +275,7 @@ impl ClusterManager {
         self.bootstrap_guarded(placed, consent, None).await;
     }
 
-    /// As [`Self::bootstrap`], and only if `guard` has no objection.
+    /// Like [`Self::bootstrap`], but proceeds only if `guard` has no objection.
     #[doc(hidden)]
     pub async fn bootstrap_guarded(
         self: Arc<Self>,
@@ -315,7 +315,7 @@ impl ClusterManager {
     /// Whether this node belongs to the cluster.
     ///
     /// # Errors
-    /// With the reason, and what to do about it, when it does not.
+    /// When it does not. The error says why, and what to do about it.
     pub fn belongs(&self) -> Result<(), String> {
         self.members.belongs()
     }
@@ -388,8 +388,8 @@ impl ClusterManager {
         self.balancer.balance(interval, None).await;
     }
 
-    /// As [`Self::balance`], with `cluster.leader_zones`. With a zero interval, it only serves that setting to
-    /// peers.
+    /// Like [`Self::balance`], but honors `cluster.leader_zones`. With a zero interval, it moves no leaders and
+    /// only reports that setting to peers.
     #[doc(hidden)]
     pub async fn balance_in_zones(
         self: Arc<Self>,
@@ -416,14 +416,14 @@ impl ClusterManager {
         tokio::join!(self.sync.sync_membership(router, interval), misses);
     }
 
-    /// Returns the shards whose membership excludes this node, each with the confirming leader and its log end.
-    /// Queries all members.
+    /// Returns the shards whose membership no longer includes this node. Each comes with the leader that confirmed
+    /// this, and the end of that leader's log. Queries all members.
     pub async fn discardable(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
         self.discard_check.discardable(shards).await
     }
 
-    /// The [`Self::discardable`] shards whose voters are all reachable and intact, so that another replica is
-    /// useless.
+    /// Like [`Self::discardable`], but only returns shards whose voters are all reachable and intact, and which
+    /// therefore need no spare replica.
     #[doc(hidden)]
     pub async fn surplus(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
         self.discard_check.surplus(shards).await
@@ -481,7 +481,7 @@ impl ClusterManager {
         self.node.zones()
     }
 
-    /// One line for each zone that holds a quorum; none while no member sets its zone.
+    /// Returns a warning for each zone that holds a quorum. Empty if no member has set its zone.
     #[doc(hidden)]
     pub async fn zone_advice(&self) -> Vec<String> {
         self.status.zone_advice().await

@@ -23,7 +23,7 @@ pub struct ShardPhase {
     pub head: u64,
 }
 
-/// Sent in bincode, from protocol 10 on: append only.
+/// Sent as bincode since protocol 10. Add new variants only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 enum Call {
     Read(Reply<ShardPhase>),
@@ -45,7 +45,7 @@ pub fn serve(router: &Router) -> Arc<dyn LeaderService> {
     service
 }
 
-/// Reflects every change that was completed before the call.
+/// Reads a shard's phase. The result reflects every change that completed before the call.
 pub async fn read(
     router: &Router,
     shard: ShardId,

@@ -57,7 +57,7 @@ pub const VERSION: u16 = 1;
 /// those and the command's name.
 pub const CIRCUMSTANCES_SINCE: u32 = 2;
 
-/// The longest message: the largest body that the settings admit, and room for the rest.
+/// The maximum message size: the largest body that the settings allow, plus room for headers.
 pub const MAX_BYTES: usize = 65 * 1024 * 1024;
 
 /// The size limit of a history page; a single larger event is sent alone.
@@ -84,7 +84,7 @@ pub enum WireError {
     /// The message is intact, but a value is invalid.
     #[error("the message has an invalid {what}")]
     Impossible {
-        /// Which part.
+        /// The name of the invalid value.
         what: &'static str,
     },
 }
@@ -105,17 +105,17 @@ pub struct RequestHeader {
 /// The response to a forwarded request.
 #[derive(Debug)]
 pub enum Response {
-    /// To a command or a read.
+    /// The response to a command or a read.
     Answer(Answer),
-    /// To a history request.
+    /// The response to a history request.
     History(HistoryPage),
-    /// To a state comparison.
+    /// The response to a state comparison.
     Compared(Compared),
     /// The node does not serve the shard in the request's term, and did nothing.
     NotHere {
         /// The leader known to that node.
         leader: Option<LeaderHint>,
-        /// Why it does not serve.
+        /// Why the node does not serve the shard.
         reason: String,
     },
 }
@@ -172,7 +172,7 @@ pub fn read_housekeeping<T: DeserializeOwned>(message: &[u8]) -> Result<T, WireE
     Ok(codec::from_bytes(open(ValueType::Housekeeping, message)?)?)
 }
 
-/// Checks the envelope and gives the payload.
+/// Checks the envelope and returns the payload.
 fn open(expected: ValueType, message: &[u8]) -> Result<&[u8], WireError> {
     if message.len() > MAX_BYTES {
         return Err(WireError::TooLong { len: message.len() });

@@ -70,9 +70,9 @@ use super::protocol::{
 pub struct RouterLimits {
     /// How long a request waits for a reachable leader.
     pub leader_wait: Duration,
-    /// How long it waits while no majority of the shard's voters is connected.
+    /// How long a request waits while this node is not connected to a majority of the shard's voters.
     pub isolated_wait: Duration,
-    /// The longest answer in bytes that goes to another node.
+    /// The maximum size of a response to another node, in bytes.
     pub answer_bytes: usize,
     /// How long a shard may lack a live leader before this node is unready; about one election.
     pub lapse: Duration,
@@ -94,7 +94,7 @@ struct Inner {
     tasks: Tasks,
 }
 
-/// What a router of several nodes needs.
+/// The parts of the router that exist only on a node with peers.
 #[derive(Debug)]
 struct Cluster {
     peers: Arc<dyn Peers>,
@@ -528,12 +528,12 @@ impl Cluster {
 /// The error that a removed node returns.
 #[doc(hidden)]
 pub fn removed() -> Failure {
-    let reason = "this node was removed from the cluster; ask a member";
+    let reason = "this node was removed from the cluster; send the request to a current member";
     Failure::new(FailureKind::NotReady, reason)
 }
 
 fn no_majority(shard: ShardId) -> String {
-    format!("this node leads shard {shard} and has no connection to a majority of its voters")
+    format!("this node leads shard {shard} but has no connection to a majority of its voters")
 }
 
 fn failed<T>(result: &Result<T, RequestError>) -> Option<FailureKind> {

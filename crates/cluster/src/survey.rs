@@ -53,7 +53,8 @@ impl Default for Part {
 }
 
 impl Cursor {
-    /// The start of this part in the next shard, or else of the next part in shard 0.
+    /// Returns the cursor for the same `Part` of the next shard. After the last shard, moves on to the next `Part`
+    /// of shard 0.
     fn after_part(&self, shards: u32) -> Option<Self> {
         let shard = (self.shard + 1) % shards;
         let part = match (&self.part, shard == 0) {
@@ -66,7 +67,7 @@ impl Cursor {
     }
 }
 
-/// The findings, and where to resume if the part is unfinished.
+/// The summary of one page, and where to resume if the `Part` has more data.
 type Found = (TypeSummary, Option<Part>);
 
 #[derive(Debug, Serialize, Deserialize)]

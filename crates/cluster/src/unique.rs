@@ -36,7 +36,7 @@ const CONCURRENT_CLAIMS: usize = 32;
 /// How often a waiting command checks whether the backfill pass has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Sent in bincode, from protocol 10 on: append only.
+/// Sent as bincode since protocol 10. Add new variants only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 enum Call {
     /// Whether an aggregate's state still has a claimed value.
@@ -88,8 +88,8 @@ pub fn start(
 }
 
 impl Service {
-    /// Fails unless the existing aggregates' values are claimed. Waits for the backfill's first step, which
-    /// finishes a small type.
+    /// Fails unless the backfill has claimed the values of all existing aggregates. Waits for the backfill's first
+    /// step, which is all that a type with few aggregates needs.
     async fn require_coverage(&self, gain: &Gain) -> Result<(), Failure> {
         if self
             .progress
@@ -146,7 +146,8 @@ impl Service {
 
 const PASS_RUNS: &str = "the values of the existing aggregates are still being indexed; `phalanx doctor` shows the progress";
 
-/// Uses `Overloaded`: the router would retry `NotReady` until the deadline, blocking the actor each time.
+/// Builds a retryable failure. Its kind is `Overloaded`, because the router would retry `NotReady` until the
+/// deadline, blocking the actor each time.
 fn unavailable(reason: &str) -> Failure {
     Failure::new(FailureKind::Overloaded, reason)
 }

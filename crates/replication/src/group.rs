@@ -67,7 +67,7 @@ type ShardRaft = Raft<TypeConfig, ShardIndex>;
 pub struct GroupOptions {
     /// This node.
     pub node_id: NodeId,
-    /// The voters of an empty group.
+    /// The initial voters, used if the group has no log yet.
     pub voters: BTreeSet<NodeId>,
     /// The preferred leader.
     pub preferred: NodeId,
@@ -129,11 +129,12 @@ pub struct Group {
     reshaping: tokio::sync::Mutex<()>,
     /// The highest committed entry count reported by a leader.
     leader_commit: AtomicU64,
-    /// The first value of `leader_commit`; covers everything this node may have missed.
+    /// The first `leader_commit` received since the group started. It covers everything that was committed while
+    /// this node was down.
     first_leader_commit: OnceLock<u64>,
     /// Whether an accepted leader has sent an append since the last heartbeat round.
     heard: AtomicBool,
-    /// As `heard`, but since [`Group::take_news`].
+    /// Whether an accepted leader has sent an append since the last call to [`Group::take_news`].
     has_news: AtomicBool,
     /// The latest term in which this leader had no quorum acknowledgement yet, and when that was first seen.
     elected: Mutex<(u64, Instant)>,
@@ -368,15 +369,22 @@ impl Group {
         let Some(last_position) = self.settled(shard, term).await else {
             return false;
         };
-        phalanx_base::info!(shard = self.shard, term, last_position, "leads the shard");
+        phalanx_base::info!(
+            shard = self.shard,
+            term,
+            last_position,
+            "this node now leads the shard"
+        );
         metrics::elections_won().increment(1);
         shard.lead(term, last_position);
         true
     }
 
-    /// Serves again in the same term after a `ShardTerm` closed itself, because openraft starts no election
-    /// while this node leads. Each of its proposals is in the log by now or was refused, so once the log is
-    /// applied, none can still appear.
+    /// Resumes serving in the same term after a `ShardTerm` has closed itself. No new term would come, because
+    /// openraft starts no election while this node leads.
+    ///
+    /// Every earlier proposal is in the log by now or was refused, so none can take effect after the log has been
+    /// applied.
     async fn resume(&self, shard: &ShardHandle) {
         let term = {
             let metrics = self.raft.server_metrics();
@@ -574,8 +582,8 @@ fn text(error: impl fmt::Display) -> String {
 fn config(shard: ShardId, options: &GroupOptions) -> Config {
     Config {
         cluster_name: format!("{}/{shard}", options.cluster_name),
-        // Heartbeats are sent by `heartbeat::send_heartbeats`. openraft ticks 64 times in 13 of these intervals;
-        // ticking faster than elections need would only wake the processor.
+        // Heartbeats are sent by `heartbeat::send_heartbeats`, so `heartbeat_interval` only sets openraft's tick,
+        // which is 13/64 of it. Ticking faster than elections need would only cause extra wake-ups.
         enable_heartbeat: false,
         heartbeat_interval: options.election_timeout_min_ms.saturating_sub(1).max(1),
         election_timeout_min: options.election_timeout_min_ms,

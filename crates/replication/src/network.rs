@@ -44,7 +44,7 @@ use super::election::vote_guard::VoteGuard;
 use super::storage::log_store::ShardLog;
 use super::storage::types::{RaftVote, TypeConfig};
 
-/// The pause between retries to an unreachable peer. Such retries send nothing.
+/// The pause between retries to an unreachable peer. These retries cause no network traffic.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(super) type RpcError = RPCError<TypeConfig>;
@@ -167,8 +167,8 @@ pub(crate) struct PeerLink {
 }
 
 impl PeerLink {
-    /// Records the lease grant in the response to a request of `term` that was sent no earlier than `sent`. A
-    /// conflict is a grant too: a node checks the entries only after it has accepted the leader.
+    /// Records a follower's response as a lease grant for `term`, counted from `sent`. A conflict is a grant too,
+    /// because a follower checks the entries only after it has accepted the leader.
     pub(crate) fn note(
         &self,
         term: u64,

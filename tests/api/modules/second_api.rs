@@ -193,7 +193,7 @@ fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
             (calls() > before).then_some(())
         });
     }
-    assert!(!site.node.log().contains("parked effects are resumed"));
+    assert!(!site.node.log().contains("resumed parked effects"));
 
     let retired = "const {events} = m.aggregates.diary;
         events.Written = events.Noted;

@@ -222,8 +222,8 @@ fn a_cluster_of_one_says_what_it_needs_to_grow_and_then_grows() {
     let output = asked.wait_with_output().expect("its output can be read");
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(!ended.success(), "{told}");
-    let advice = "started without [[cluster.peers]] and does not listen for members; name the new \
-                  node there, restart this one, and ask again";
+    let advice = "started without [[cluster.peers]] and does not listen for members; add the new \
+                  node to [[cluster.peers]], restart this node, and try again";
     assert!(told.contains(advice), "{told}");
     let mut http = Client::new(cluster.address(1));
     let body = json!({"id": 2, "address": address}).to_string();

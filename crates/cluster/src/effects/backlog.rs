@@ -33,22 +33,23 @@ const RESERVED_ENTRIES: usize = 64;
 const RESERVED_DELIVERIES: usize = 4;
 /// Above this many command bytes in flight, each destination is limited to `RESERVED_DELIVERIES`.
 const IN_FLIGHT_BYTES: usize = 8 << 20;
-/// Divides `max_in_flight` to give one target's delivery limit.
+/// One target may use at most `max_in_flight / TARGET_SHARE` delivery slots, rounded up.
 const TARGET_SHARE: usize = 8;
-/// Divides `max_in_flight` to cap a destination's reserved deliveries, including long-running ones.
+/// Once the shared delivery limit is reached, a destination may use its reserve only while it has fewer than
+/// `max_in_flight / RESERVE_SHARE` deliveries in flight, including long-running ones.
 const RESERVE_SHARE: usize = 4;
 
 /// A shard, and the hash of an aggregate type.
 type Destination = (ShardId, u64);
-/// The placeholder shard in a call's destination, paired with the hash of the call's name.
+/// Calls have no target shard, so their `Destination` is this placeholder and the hash of the call's name.
 const CALLS_SHARD: ShardId = ShardId::MAX;
 
-/// Names are kept as hashes. A collision only makes two things wait for each other.
+/// Hashes a name. A collision is harmless: it only makes unrelated effects wait for each other.
 pub(super) fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
 
-/// An effect, tracked from its read until its result is indexed.
+/// An effect in the backlog. It stays there until the result of its delivery is indexed.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) id: EffectId,
@@ -58,14 +59,14 @@ pub(super) struct Entry {
     pub(super) depth: u32,
     destination: Destination,
     turn: Turn,
-    /// 0 unless it is a timer.
+    /// When the timer is due; 0 for other effects.
     due_us: i64,
     bytes: usize,
     /// `Backlog::period` when the delivery started.
     period: u64,
 }
 
-/// A lane's request for a delivery slot.
+/// A request for a delivery slot, on behalf of one lane (a sequence of effects that are delivered in order).
 #[derive(Debug, Clone, Copy)]
 struct Turn {
     lane: u64,
@@ -112,13 +113,13 @@ struct Queue {
     recent: usize,
     /// The index key of the first skipped effect.
     skipped_from: Option<Vec<u8>>,
-    /// The effects not yet started, by waiting or active lane.
+    /// The effects that have not started, in delivery order. A lane has an entry while it is waiting or delivering.
     lanes: HashMap<u64, VecDeque<Entry>>,
-    /// By target: the number of turns granted, and the waiting turns.
+    /// For each target, the number of slot requests that were granted, and the requests that are still waiting.
     targets: HashMap<u64, (usize, VecDeque<Turn>)>,
-    /// The turns that may start, by correlation id hash.
+    /// The slot requests that are ready to start, keyed by the hash of their correlation id.
     causes: HashMap<u64, VecDeque<Turn>>,
-    /// The causes in round-robin order.
+    /// The keys of `causes`, in round-robin order.
     rotation: VecDeque<u64>,
 }
 
@@ -163,7 +164,7 @@ impl Queue {
         }
     }
 
-    /// The first skipped key, if there is enough room to justify a read.
+    /// Returns the index key of the first skipped effect, if there is now enough room to make rereading worthwhile.
     fn skipped_with_room(&self, free: usize) -> Option<&[u8]> {
         let has_room = self.entries <= RESERVED_ENTRIES / 2 || free >= RESERVED_ENTRIES;
         self.skipped_from.as_deref().filter(|_| has_room)
@@ -251,8 +252,8 @@ impl Backlog {
         (queues.filter_map(|queue| queue.skipped_with_room(self.free()))).min()
     }
 
-    /// Like [`Self::offer`], for skipped effects reread from [`Self::skipped_from`] up to `next`. `next` is
-    /// `None` on the last page.
+    /// Like [`Self::offer`], for a page of skipped effects that were reread starting at [`Self::skipped_from`].
+    /// `next` is the start of the following page, or `None` on the last page.
     pub(super) fn offer_again(
         &mut self,
         effects: &[PendingEffect],
@@ -329,7 +330,7 @@ impl Backlog {
         }
     }
 
-    /// Lets the next effect in the entry's lane proceed.
+    /// Unblocks the next effect that is ordered after `entry`.
     pub(super) fn advance(&mut self, entry: &Entry) {
         let per_target = self.per_target();
         let Some(queue) = self.queues.get_mut(&entry.destination) else {

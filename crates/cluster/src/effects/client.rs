@@ -35,7 +35,7 @@ pub(super) enum Call {
     /// The error says why nothing was done.
     Reject(EffectId, Reply<Result<Outcome, Resolved>>),
     Scheduled(Search, Reply<Found>),
-    /// Answered by the number of effects.
+    /// The reply is the number of effects that were resolved.
     ResolveAll(Resolution, Reply<u64>),
     Steps(Step, Reply<Stored>),
     Calls(Reply<NodeCalls>),
@@ -131,7 +131,7 @@ impl EffectsClient<'_> {
         Ok(listed)
     }
 
-    /// The sums over all shards; `paused` if any shard is.
+    /// Sums the effect counts of all shards. `paused` is set if any shard is paused.
     pub async fn counts(&self) -> Result<EffectCounts, Failure> {
         let call = |reply| Call::List(Listing::Parked, Vec::new(), 0, reply);
         let pages = try_join_all(self.router.ask_all(call, Limit::Each(self.within))).await?;
@@ -152,7 +152,8 @@ impl EffectsClient<'_> {
         self.router.ask(shard, call, self.within).await
     }
 
-    /// Retries or discards every parked effect, and returns their number. An error may leave this partly done.
+    /// Retries or discards every parked effect, and returns how many there were. An error may leave this partly
+    /// done.
     pub async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
         self.router.require_format(3, "this").await?;
         let call = |reply| Call::ResolveAll(resolution, reply);

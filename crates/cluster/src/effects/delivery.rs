@@ -68,7 +68,8 @@ impl Deliverer {
                 Some(revision) => {
                     return Err(Undeliverable::UnderRevision(revision, Box::new(failure)));
                 }
-                // A deployment may be under way, so retry: only a later failure can be attributed to this revision.
+                // A deployment may have happened since the failure. Read the revision and retry, so that the next
+                // failure can be attributed to that revision.
                 None => revision = Some(Box::pin(self.marked_revision(effect)).await),
             }
         }
@@ -113,7 +114,7 @@ impl Deliverer {
         delivered
     }
 
-    /// The parent is the `commit` span of the command that caused the effect.
+    /// Starts the delivery's span, as a child of the `commit` span of the command that caused the effect.
     fn start_span(&self, effect: &PendingEffect) -> Option<Span> {
         let tracer = self.router.tracer()?;
         let parent = TraceContext::parse(&effect.traceparent)?;
@@ -318,7 +319,8 @@ impl Deliverer {
         Ok(())
     }
 
-    /// An erased source needs no reply. After a restore, its call may be pending with the output missing.
+    /// Whether the source is erased and so needs no reply. After a restore, an erased source may have a pending
+    /// call whose output is missing.
     async fn is_erased(&self, source: &StreamName) -> bool {
         let (answer, _) = self.router.read_fresh(source, ATTEMPT_TIMEOUT).await;
         answer.is_err_and(|error| error.is_erased())
@@ -356,7 +358,7 @@ impl Deliverer {
                 timer = timer.name.as_str(),
                 command = effect.delivery.command.name.as_str(),
                 rejection = refusal.code(),
-                "the command of a timer was rejected"
+                "a timer's command was rejected"
             );
         }
         if let Some(due_us) = phalanx_journal::queued_at_us(effect) {
@@ -406,7 +408,8 @@ pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
     }
 }
 
-/// Keeps a probe's error only if it is transient or the code is still undeployed.
+/// Returns the error if the effect should stay parked, because the failure is transient or the code is still not
+/// deployed. Ignores other errors.
 fn still_waits(error: RequestError) -> Result<(), RequestError> {
     if is_undeployed(&error) || is_transient(error.kind()) {
         return Err(error);

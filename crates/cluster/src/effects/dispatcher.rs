@@ -31,15 +31,16 @@ use super::undeliverable::Undeliverable;
 const TIMER_HORIZON: Duration = Duration::from_secs(1);
 /// The time after which deliveries count as long-running.
 const AGING_INTERVAL: Duration = Duration::from_secs(1);
-/// Effects read between two polls of the deliveries.
+/// The maximum number of effects to read before checking on the running deliveries again.
 const PAGE_EFFECTS: usize = 256;
-/// The most updates in one record.
+/// The maximum number of updates in one record.
 pub(super) const MAX_UPDATES: usize = 256;
 /// The longest reason that is stored with a parked effect, in characters.
 const MAX_REASON_CHARS: usize = 500;
 const SETTLE_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The outcome's position and, for a cron timer, the next due time; or the reason to park the effect.
+/// A successful delivery yields the outcome's position and, for a cron timer, the next due time. A failed one
+/// yields the reason to park the effect.
 type Delivered = Result<(Position, Option<i64>), Undeliverable>;
 
 /// An effect whose delivery has ended.
@@ -287,7 +288,7 @@ impl<'a> Dispatcher<'a> {
     ) -> Result<(), JournalError> {
         let (backlog, result) = (self.backlog_of(&entry), result?);
         backlog.finish(&entry);
-        // After a failure, the lane continues only once the index shows the effect as parked.
+        // After a failure, the effects ordered after this one must wait until the index shows it as parked.
         if !matches!(result, Some(Err(_))) {
             backlog.advance(&entry);
         }
@@ -304,8 +305,8 @@ impl<'a> Dispatcher<'a> {
         self.counts = self.effects.journal.fetch_effect_counts(self.shard).await?;
         for Finished { entry, result } in settled {
             if let Ok((_, Some(due_us))) = result {
-                // The reader may have passed the timer's next due time while the backlog still held this
-                // occurrence.
+                // Rewind, because the timer scan may have skipped the next occurrence while this one was still in
+                // the backlog.
                 self.rewind_timers(due_us);
             }
             let backlog = self.backlog_of(&entry);

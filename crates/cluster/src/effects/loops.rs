@@ -6,7 +6,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-/// Depths at which a command must recur to be a loop. A saga may use two: a step and a compensation.
+/// A command counts as a loop once it recurs at this many depths. Two would be too few, since a saga may send the
+/// same command as a step and as a compensation.
 const LOOP_DEPTHS: u32 = 3;
 /// How many detected loops are remembered, since other shards keep feeding them.
 const REMEMBERED: usize = 64;
@@ -23,7 +24,7 @@ pub(super) struct Loops {
 struct Waiting {
     count: usize,
     deepest: u32,
-    /// How often `deepest` has risen.
+    /// How many times `deepest` has increased.
     depths: u32,
 }
 

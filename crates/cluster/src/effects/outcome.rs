@@ -24,7 +24,7 @@ use super::client::{Call, EffectsClient, unreadable};
 use super::service::Effects;
 use crate::routing::calls::internal;
 
-/// Records that one waiting request follows at the same time.
+/// How many steps of a saga one request waits on concurrently.
 const CONCURRENT_STEPS: usize = 16;
 /// Extra time for the leader's reply, so that even a zero wait reports finished steps.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
@@ -61,7 +61,7 @@ pub(super) fn members_of(receipt: &Record) -> Result<Vec<Step>, Failure> {
         .collect())
 }
 
-/// Identifies the records of a sent command's outcome and of its two possible replies.
+/// Where to look up a sent command's outcome, and the reply to its source on success or rejection.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Sent {
     command: Step,
@@ -90,10 +90,10 @@ pub(super) enum Report {
     Transaction(Vec<Step>),
 }
 
-/// A [`Report`] as release 0.2.0 knows it.
+/// The form of [`Report`] that release 0.2.0 uses.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Course {
-    /// All of its commands have their outcomes, in these records.
+    /// Every command that the step sent has an outcome. Lists the records that hold them.
     Settled(Vec<Step>),
     Unsettled,
 }
@@ -149,9 +149,10 @@ pub enum Settlement {
 /// The result of a command's direct and indirect effects.
 #[derive(Debug)]
 pub struct SagaOutcome {
-    /// The addressed aggregate's sequence number after the last of `events`.
+    /// The sequence number of the original command's aggregate after the last of `events`.
     pub sequence_number: u64,
-    /// The event types that the effects stored in the addressed aggregate, by their record's last sequence number.
+    /// The types of the events that the effects stored in the original command's aggregate. Keyed by the last
+    /// sequence number of each record.
     pub events: BTreeMap<u64, Vec<String>>,
     /// The distinct rejection codes, in step order.
     pub rejections: Vec<String>,
@@ -244,7 +245,7 @@ impl<'a> Walk<'a> {
         names: Option<Vec<String>>,
     ) {
         let outcome = &mut self.outcome;
-        // No view shows a hidden aggregate.
+        // Skip hidden aggregates, since they appear in no view.
         if !stream.aggregate_type().starts_with('_') {
             let last = outcome.positions.entry(stream.shard_in(self.layout));
             let last = last.or_default();
@@ -322,7 +323,7 @@ pub(super) async fn inspect(
 ) -> Result<Report, Failure> {
     let (shard, deadline) = (leadership.shard(), Instant::now() + wait);
     if matches!(step, Step::Event(..)) {
-        // The client's own command was committed a moment ago.
+        // The client's command was only just committed, so wait for the index to catch up.
         let journal = &service.journal;
         let indexed = journal.wait_indexed(shard, journal.committed_position(shard));
         indexed.await.map_err(unreadable)?;
@@ -334,7 +335,8 @@ pub(super) async fn inspect(
     report(service, shard, step, deadline, names_events).await
 }
 
-/// What the index shows of a step by `deadline`. A record and its effect rows are indexed atomically.
+/// Reads a step's state from the index, waiting until `deadline` for its commands to finish. A record and its
+/// effect rows are indexed atomically.
 async fn report(
     service: &Effects,
     shard: ShardId,

@@ -24,7 +24,7 @@ use super::service::Effects;
 /// The timeout for storing a rejection and replying to the source.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parked effects in `effect`'s lane.
+/// The index range of the parked effects that share a delivery order with `effect`.
 fn lane(shard: ShardId, effect: &PendingEffect) -> EffectRange {
     let source = &effect.id.source;
     match schedule_id::group(source) {
@@ -33,7 +33,7 @@ fn lane(shard: ShardId, effect: &PendingEffect) -> EffectRange {
     }
 }
 
-/// Whether an earlier effect of its lane is parked.
+/// Whether an effect that must be delivered before this one is parked.
 pub(super) async fn is_behind(
     journal: &Journal,
     shard: ShardId,
@@ -43,7 +43,8 @@ pub(super) async fn is_behind(
         return Ok(false);
     }
     let place = |effect: &PendingEffect| (effect.position, effect.id.number);
-    // The rows of one source are in order; those of several schedules are not.
+    // A single source's rows are sorted, so reading the first is enough. Rows from several schedules are not
+    // sorted, and must all be checked.
     let is_ordered = schedule_id::group(&effect.id.source).is_none();
     let mut range = lane(shard, effect);
     loop {
@@ -63,7 +64,7 @@ pub(super) async fn is_behind(
     }
 }
 
-/// Retries or discards a parked effect. Both unpark the rest of its lane.
+/// Retries or discards a parked effect. Either way, the effects that were parked behind it are unparked.
 pub(super) async fn resolve(
     effects: &Effects,
     leadership: &Leadership,
@@ -86,7 +87,7 @@ pub(super) async fn resolve(
     Ok(Resolved::Done)
 }
 
-/// Retries or discards every parked effect of the shard, and returns their number.
+/// Retries or discards every parked effect of the shard, and returns how many there were.
 ///
 /// The dispatcher is stopped throughout. So nothing is parked meanwhile, and no effect is delivered because the one
 /// before it was discarded.
@@ -168,7 +169,8 @@ async fn give_up(
 }
 
 fn still_parked(reason: impl std::fmt::Display) -> Failure {
-    let detail = format!("the effect is still parked, but may have completed; retry ({reason})");
+    let detail =
+        format!("the effect is still parked, but may have completed ({reason}); try again");
     Failure::new(FailureKind::OutcomeUnknown, detail)
 }
 
@@ -185,7 +187,7 @@ async fn find(
     })
 }
 
-/// Removes an effect and unparks the rest of its lane. The dispatcher must be stopped.
+/// Removes an effect and unparks the effects that were parked behind it. The dispatcher must be stopped.
 async fn settle(
     effects: &Effects,
     leadership: &Leadership,
@@ -206,13 +208,13 @@ fn ending(effects: &Effects, effect: &PendingEffect) -> Update {
     }
 }
 
-/// The update that unparks an effect. A call's `give_up_after_s` starts again with it.
+/// The update that unparks an effect. A call's `give_up_after_s` is restarted.
 fn unparking(effects: &Effects, effect: PendingEffect) -> Update {
     effects.deliverer.calls.renew(&effect);
     Update::Unpark(effect.id)
 }
 
-/// Unparks the lanes of these effects. The dispatcher must be stopped.
+/// Unparks these effects and all that share a delivery order with them. The dispatcher must be stopped.
 pub(super) async fn unpark(
     effects: &Effects,
     leadership: &Leadership,

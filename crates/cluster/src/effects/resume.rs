@@ -21,7 +21,7 @@ use super::service::Effects;
 use super::undeliverable::Undeliverable;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Parked effects that one round looks at.
+/// How many parked effects are checked per round.
 const PAGE_EFFECTS: usize = 1024;
 
 /// Polls the shard's parked effects. Costs nothing while the shard has no effects.
@@ -71,7 +71,8 @@ async fn round(
         } else if let Some(failed) = Undeliverable::failed_revision(reason) {
             has_newer_code(&effects.deliverer, &effect, failed, &mut marked).await
         } else if Undeliverable::is_behind(reason) {
-            // A leader may have been deposed halfway through unparking a lane.
+            // The effect that blocked this one may no longer be parked, if a leader was deposed halfway through
+            // unparking them.
             let is_behind = parked::is_behind(journal, shard, &effect).await;
             !is_behind.map_err(unreadable)?
         } else {
@@ -94,7 +95,7 @@ async fn round(
             }
         }
         unparked?;
-        phalanx_base::info!(shard, count = ready.len(), "parked effects are resumed");
+        phalanx_base::info!(shard, count = ready.len(), "resumed parked effects");
     }
     Ok(true)
 }
@@ -118,7 +119,8 @@ async fn has_newer_code(
     revision > failed
 }
 
-/// `failing` caches failed probes whose result also holds for other effects.
+/// Probes whether the code that the effect needs has been deployed. `failing` caches failed probes, so that similar
+/// effects are not probed again.
 async fn is_deployed(
     effects: &Effects,
     shard: ShardId,

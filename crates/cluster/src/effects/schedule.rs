@@ -31,7 +31,7 @@ const TIMER: &str = "due";
 #[derive(Debug)]
 pub struct Schedule;
 
-/// What a client has asked for.
+/// The command that a client asked to schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduledCommand {
     #[schemars(with = "String")]
@@ -67,9 +67,9 @@ impl ScheduledCommand {
 /// When a command is due, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum When {
-    /// Since the Unix epoch.
+    /// An absolute time, counted from the Unix epoch.
     At(i64),
-    /// After it is scheduled.
+    /// A delay, counted from when the command is scheduled.
     After(i64),
 }
 
@@ -117,7 +117,8 @@ pub enum ScheduleEvent {
     Finished {
         outcome: String,
     },
-    /// In the record of `Scheduled`. It is not part of the state, which keeps its released form.
+    /// Stored in the same record as `Scheduled`. It is left out of the state, so that the state's stored format
+    /// does not change.
     AuthorityRecorded {
         authority: String,
     },

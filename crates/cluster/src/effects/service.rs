@@ -53,7 +53,7 @@ pub(super) struct Effects {
     pub(super) max_in_flight: usize,
     pub(super) max_loop_width: usize,
     turns: Vec<Turn>,
-    /// For each shard; see [`Self::watch_updates`].
+    /// One sender per shard; see [`Self::watch_updates`].
     updates: Vec<watch::Sender<()>>,
 }
 
@@ -280,8 +280,8 @@ impl Effects {
         Ok(effects)
     }
 
-    /// Why a scheduled command's content must be hidden, if its target is in another shard and may be
-    /// erased.
+    /// Returns the reason to hide a scheduled command's content, if its target is in another shard and may have
+    /// been erased.
     async fn why_schedule_is_hidden(&self, effect: &PendingEffect) -> Option<&'static str> {
         if effect.id.source.aggregate_type() != SCHEDULE_TYPE {
             return None;

@@ -16,7 +16,7 @@ use super::outcome::{Step, members_of, record_of};
 use super::service::Effects;
 use crate::routing::calls::internal;
 
-/// The most steps followed in one saga.
+/// The maximum number of steps followed in one saga.
 const MAX_STEPS: usize = 200;
 /// Steps looked up concurrently.
 const CONCURRENT_STEPS: usize = 8;
@@ -50,7 +50,7 @@ pub(super) struct Events {
 #[derive(Debug, Serialize, Deserialize)]
 struct Sent {
     effect: PendingEffect,
-    /// Whether it is still pending or parked.
+    /// Whether the effect is still pending or parked.
     is_open: bool,
 }
 
@@ -133,7 +133,7 @@ pub fn begins_saga(record: &Record) -> bool {
         return false;
     }
     let Ok(section) = effects::section(record) else {
-        // `follow` then reports the damage.
+        // Treat an unreadable record as a saga, so that `follow` reports the error.
         return true;
     };
     let sends = section.effects.iter().any(
@@ -234,7 +234,8 @@ async fn look_up(
             }
         }
     }
-    // `is_open` was read before the outcome, so a closed effect without an outcome was discarded.
+    // `is_open` was read before the outcome. So if the effect was no longer pending or parked, yet has no outcome,
+    // it was discarded.
     step.state = match (is_open, step.time_us, &step.refusal) {
         (true, ..) if step.effect.parked.is_some() => StepState::Parked,
         (true, ..) => StepState::Pending,

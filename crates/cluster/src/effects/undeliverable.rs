@@ -38,7 +38,7 @@ pub(super) enum Undeliverable {
     ModuleCall(String),
     #[error("it has fired, but this build lacks its time zone; retry it after the upgrade")]
     UnknownZone,
-    /// Module code of this revision or later failed.
+    /// A module failed while running this revision or a later one.
     #[error("{AWAITS_REVISION}{0}: {1}")]
     UnderRevision(u64, Box<Self>),
 }
@@ -60,7 +60,7 @@ impl Undeliverable {
             Self::Target(error) => format!("its target cannot take it: {:?}", error.kind()),
             Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind()),
             Self::UnderRevision(_, failure) => failure.summary(),
-            Self::ModuleCall(_) => "a module has failed on the call".to_owned(),
+            Self::ModuleCall(_) => "a module failed while handling the call".to_owned(),
             Self::Unstorable(_) => "the result of the call cannot be stored".to_owned(),
             Self::TooDeep(_) | Self::TooWide | Self::Behind | Self::Overdue | Self::UnknownZone => {
                 self.to_string()
@@ -72,7 +72,8 @@ impl Undeliverable {
         reason == Self::Behind.to_string()
     }
 
-    /// The revision of [`Self::UnderRevision`]. Release 0.3.0 stored such failures without one.
+    /// Parses the revision from a stored [`Self::UnderRevision`] reason. Release 0.3.0 stored such failures without
+    /// a revision.
     pub(super) fn failed_revision(reason: &str) -> Option<u64> {
         match reason.split_once(": ")?.0 {
             "its target cannot take it"
@@ -94,7 +95,7 @@ impl Undeliverable {
     }
 }
 
-/// Whether a node failed because its code lacks a type, a command or a stored event.
+/// Whether a request failed because a node's code does not know an aggregate type, a command or a stored event.
 pub(super) fn is_undeployed(error: &RequestError) -> bool {
     let is_unknown = matches!(
         error.kind(),

@@ -37,8 +37,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the backup is rechecked while it blocks bootstrap.
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Checks the backup and persists bootstrap objections, for a node that has never had a log. Objections are texts
-/// for the operator.
+/// Checks the backup and persists bootstrap objections, for a node that has never had a log. An objection is a
+/// message that tells the operator why bootstrap is blocked.
 pub trait FoundingGuard: Debug + Send + Sync {
     /// The file that persists the objections.
     fn file(&self) -> PathBuf;
@@ -79,13 +79,13 @@ struct Poll {
     is_unknown_to_peer: bool,
     /// A shard already has other voters: it was bootstrapped without this node, or has changed since.
     exists: bool,
-    /// A shard whose voters all wait to be added, so that none would bootstrap it.
+    /// A shard that no node would bootstrap, because all its voters are waiting to be added to the cluster.
     orphan: Option<ShardId>,
     /// The cluster exists: this node knows its membership, or some node has a log.
     is_founded: bool,
     /// Members whose last response showed a cluster without this node.
     awaited: BTreeSet<NodeId>,
-    /// Members that refuse to lead, as when their backup holds a history.
+    /// Members that refuse to lead, for example because their backup already holds a cluster's history.
     unwilling: BTreeSet<NodeId>,
 }
 
@@ -128,7 +128,7 @@ impl Bootstrap {
         let mut news = roster.watch();
         let mut enough: Option<Instant> = None;
         let mut from_backup = guard.and_then(FoundingGuard::remembered_objection);
-        // The backup held no history just before this round's poll.
+        // Whether the backup was found to hold no history just before this round's poll.
         let mut is_checked = false;
         loop {
             let (planned, founders) = (self.unfounded(placed), roster.founders());
@@ -138,7 +138,7 @@ impl Bootstrap {
             let refuses = from_backup.is_some();
             self.node.refuses_founding.store(refuses, Ordering::Relaxed);
             let poll = self.poll(&founders, placed, &planned, guard).await;
-            // Once the cluster exists, any history in the backup is its own.
+            // Skip the backup check once the cluster exists, since the cluster itself writes to the backup.
             let backup = guard.filter(|_| !poll.is_founded);
             from_backup = from_backup.filter(|_| backup.is_some());
             self.set_blocked_reason(
@@ -148,7 +148,8 @@ impl Bootstrap {
             );
             let is_enough = poll.is_enough(founders.len()) && !self.waits_for_all(&poll);
             enough = is_enough.then(|| enough.unwrap_or_else(Instant::now));
-            // Once a membership is stored, the cluster has run, and a silent founder may hold the only replica.
+            // Only a new cluster may stop waiting for an unresponsive initial member. If a membership is stored,
+            // the cluster has run before, and that member may hold a shard's only replica.
             let is_new = roster.heard().is_none();
             let is_due = enough
                 .is_some_and(|since| poll.silent == 0 || is_new && since.elapsed() >= JOIN_TIMEOUT);
@@ -182,7 +183,7 @@ impl Bootstrap {
         }
     }
 
-    /// Reports the wait if the backup store is slow.
+    /// Checks the backup. If the store is slow to respond, reports that as the reason why bootstrap is blocked.
     async fn check_backup(&self, guard: &dyn FoundingGuard) -> Option<String> {
         let mut check = guard.check_backup();
         if let Ok(objection) = tokio::time::timeout(BACKUP_POLL_INTERVAL, &mut check).await {
@@ -190,15 +191,15 @@ impl Bootstrap {
         }
         if self.blocked_reason.lock().is_none() {
             self.set_blocked_reason(Some(format!(
-                "node {} will not bootstrap a cluster until it knows that its backup holds no history; the store has \
-                 not answered yet",
+                "node {} will not bootstrap a cluster until it has checked that its backup holds no history; the \
+                 store has not answered yet",
                 self.node.membership.me
             )));
         }
         check.await
     }
 
-    /// Why this node waits for founders that refuse for reasons of their own.
+    /// Returns the reason to wait, if other initial members refuse to bootstrap.
     fn peer_objection(&self, poll: &Poll) -> Option<String> {
         (!poll.is_founded && !poll.unwilling.is_empty()).then(|| {
             format!(
@@ -219,8 +220,8 @@ impl Bootstrap {
         matches!(self.node.peers.state(peer), Some(PeerState::Refused(_)))
     }
 
-    /// Whether every initial member must respond. If this node has run alone, a similarly configured peer may
-    /// have too, and may hold events.
+    /// Whether bootstrap must wait for the initial members that have not responded. If this node has run as a
+    /// cluster of one, a peer may have done the same and stored events.
     fn waits_for_all(&self, poll: &Poll) -> bool {
         poll.silent > 0 && self.node.membership.roster.has_started_over()
     }
@@ -278,7 +279,7 @@ impl Bootstrap {
         }
         match guard {
             Some(guard) => guard.set_awaited_peers(poll.awaited.clone()),
-            // A node that has had a log uses only the current responses.
+            // There is no guard if this node has ever had a log. It then ignores earlier responses.
             None => poll.awaited.clear(),
         }
         if self.node.membership.roster.heard().is_none() {
@@ -301,9 +302,9 @@ impl Bootstrap {
         let are_away = !poll.awaited.iter().any(|peer| self.is_refused_by(*peer));
         if let Some(guard) = guard.filter(|_| !poll.awaited.is_empty() && are_away) {
             return Some(format!(
-                "node {} will not bootstrap a cluster: nodes {:?} had a cluster without this data directory when \
-                 they last answered. Start them, and let this node join (phalanx cluster join). If their data is \
-                 gone, restore a backup; to start a new cluster instead, delete {} and restart",
+                "node {} will not bootstrap a cluster: when they last answered, nodes {:?} had a cluster that did \
+                 not include this data directory. Start them, and let this node join (phalanx cluster join). If \
+                 their data is gone, restore a backup; to start a new cluster instead, delete {} and restart",
                 self.node.membership.me,
                 poll.awaited,
                 guard.file().display()
@@ -317,7 +318,7 @@ impl Bootstrap {
         }
         if poll.objectors.is_empty() && self.waits_for_all(poll) {
             return Some(format!(
-                "node {} has run alone, and waits for all initial members, because one of them may hold \
+                "node {} has run alone before, so it waits for all initial members in case one of them holds \
                  events. Start them with [[cluster.peers]], or restart this node to bootstrap with a majority",
                 self.node.membership.me
             ));

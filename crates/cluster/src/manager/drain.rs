@@ -124,7 +124,8 @@ impl Drain {
             return Err(StaysDrained::Stopping { node });
         }
         let was_draining = std::mem::take(&mut reasons.asked);
-        // Resume campaigning even if not draining, so that repeating an ineffective undrain helps.
+        // Resume campaigning even if the node is not draining, so that an operator can repeat an undrain that did
+        // not take effect.
         self.node
             .every_shard()
             .for_each(|shard| self.node.groups.stand_aside(shard, false));
@@ -169,8 +170,8 @@ impl Drain {
         let mut reasons = self.node.drain_reasons.lock();
         let first = !reasons.any();
         reason(&mut reasons);
-        // A cluster of one has no other possible leader. Later drain reasons change nothing, since this node may
-        // have resumed campaigning for a leaderless shard.
+        // Stop campaigning, unless there is no other node to lead. Do so only when the drain begins: since then,
+        // this node may have resumed campaigning for a leaderless shard.
         if first && !self.node.peers.peers().is_empty() {
             self.node
                 .every_shard()
@@ -240,8 +241,8 @@ impl Drain {
         }
     }
 
-    /// Campaigns only for shards that have been leaderless for `patience`. Their other replicas may lack a
-    /// majority, or the newest log.
+    /// Campaigns only for shards that have been leaderless for `patience`. Their other replicas may be unable to
+    /// elect a leader, because they are too few or their logs are behind.
     pub(super) async fn campaign_if_leaderless(
         &self,
         leaderless: &mut Leaderless,
@@ -282,7 +283,7 @@ impl Drain {
         if self.node.leaders.led_by(self.node.membership.me).is_empty() {
             return;
         }
-        // Leave it to any round already in progress.
+        // Do nothing if a round of transfers is already running.
         let Ok(_one) = self.transfer_lock.try_lock() else {
             return;
         };
@@ -292,7 +293,7 @@ impl Drain {
             phalanx_base::info!(
                 moved,
                 kept,
-                "transferred leaderships that no other node could take before"
+                "transferred more leaderships now that other nodes can accept them"
             );
         }
     }

@@ -20,11 +20,11 @@ use super::local_node::LocalNode;
 
 /// The difference in leadership counts that triggers a transfer.
 const IMBALANCE: usize = 2;
-/// The most rounds for which a node is skipped.
+/// The maximum number of rounds for which a node is skipped.
 const MAX_BACKOFF_ROUNDS: u32 = 256;
 
-/// Transfer targets that failed to become leader. Each failure stalls the shard for an election, so it doubles the
-/// rounds for which the node is skipped.
+/// Tracks the nodes that failed to take over a leadership. A failed transfer stalls the shard until the next
+/// election, so each failure doubles the number of rounds for which the node is skipped.
 #[derive(Debug, Default)]
 pub(super) struct Backoffs(BTreeMap<NodeId, Backoff>);
 
@@ -50,8 +50,9 @@ impl Backoffs {
     }
 }
 
-/// The next transfer away from `me`: the first movable shard, and its least loaded voter in the best zone among
-/// `candidates`. `led` counts each node's leaderships; `mine` lists this node's shards with their voters.
+/// Picks the next shard to transfer away from `me`, and its new leader. Among the voters in `candidates`, prefers
+/// the best zone and then the fewest leaderships. `led` counts each node's leaderships, and `mine` lists this
+/// node's shards with their voters.
 #[must_use]
 fn next_move(
     me: NodeId,

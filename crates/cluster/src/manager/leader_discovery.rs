@@ -58,8 +58,8 @@ impl LeaderDiscovery {
     /// The shards whose leader and voters the local replica cannot supply.
     fn gaps(&self) -> BTreeSet<u32> {
         let me = self.node.membership.me;
-        // A stopped group gets no updates, nor does an empty one after a discard. Its last report may still
-        // name this node as the leader.
+        // A group gets no updates if it has stopped, or if it is empty because its replica was discarded. Its last
+        // report may still name this node as the leader.
         let gets_no_updates =
             |view: &ShardView| view.refusal.is_some() || view.last_log_index.is_none();
         let is_gap = |view: &ShardView| {
@@ -82,7 +82,8 @@ impl LeaderDiscovery {
         heard.map(|heard| heard.sequence)
     }
 
-    /// Whether a shard has no replica here, and nothing contradicts its leader's recent confirmation.
+    /// Whether polling a shard can be skipped: it has no local replica, its leader responded recently, and nothing
+    /// seems to have changed since.
     fn is_settled(&self, shard: ShardId) -> bool {
         let (node, leaders) = (&self.node, &self.node.leaders);
         let holds = |confirmed: &Confirmation| {
@@ -100,7 +101,8 @@ impl LeaderDiscovery {
             && node.groups.shard(shard).is_some_and(is_elsewhere)
     }
 
-    /// `without` is the leader's view of the shard, if its membership excludes this node.
+    /// Records or clears the leader's confirmation that the shard is stable without this node. `without` is the
+    /// leader's view of the shard, if its membership excludes this node.
     fn confirm(&self, shard: ShardId, without: Option<&ShardView>, members: Option<u64>) {
         let steady = without.filter(|view| !view.changing && view.learners.is_empty());
         let mut confirmed = self.confirmed.lock();
@@ -130,8 +132,9 @@ impl LeaderDiscovery {
         }
     }
 
-    /// Queries the voters of remote shards whose leader is in doubt. It records only leaders, which are ordered by
-    /// term, so it may overlap with [`Self::fill_gaps`]. The latter handles outages longer than an election.
+    /// Asks the voters of remote shards who leads them, if the cached leader is in doubt. Outages longer than an
+    /// election are left to [`Self::fill_gaps`]. The two can safely run concurrently, because this records only
+    /// leaders, and the newest term wins.
     async fn find_leaders(&self) {
         let leaders = &self.node.leaders;
         let mut shards = Vec::new();
@@ -170,8 +173,8 @@ impl LeaderDiscovery {
         }
     }
 
-    /// The shards led by other nodes that are due for a voter check. A replica removed while this node was down
-    /// keeps its stale membership and gets no updates.
+    /// Returns the shards for which it is time to ask the leader whether this node is still a member. A replica
+    /// that was removed while this node was down would otherwise never find out.
     fn due_for_check(&self) -> Vec<u32> {
         let (me, asked) = (self.node.membership.me, self.asked.lock());
         let is_due = |shard: &u32| {
@@ -187,7 +190,7 @@ impl LeaderDiscovery {
         shards.filter(is_due).collect()
     }
 
-    /// Accepts peers' reports of an unreachable leader, so that requests can be relayed to it.
+    /// If peers name a leader that this node cannot reach, caches it so that requests can be relayed.
     fn hear_second_hand(&self, views: &[NodeView], shard: u32) {
         let all = views.iter().flat_map(|view| &view.shards);
         for view in all.filter(|view| view.shard == shard) {

@@ -25,7 +25,8 @@ use crate::protocol;
 
 /// How long to wait until the new leader is known.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Concurrent leader transfers, or one per [`SHARDS_PER_TRANSFER`] shards if that is more.
+/// The limit on concurrent leader transfers. Large clusters allow one per [`SHARDS_PER_TRANSFER`] shards instead,
+/// if that is more.
 const CONCURRENT_TRANSFERS: usize = 3;
 const SHARDS_PER_TRANSFER: usize = 32;
 /// How long to wait for an unreachable peer to reconnect.
@@ -41,11 +42,12 @@ const MAX_UNAPPLIED: u64 = 16 * MAX_LAG;
 /// How urgent a transfer is, which decides the targets accepted as a last resort.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
-    /// Optional: no full or draining node is accepted.
+    /// The transfer is optional. The target must have disk space and must not be draining.
     None,
-    /// This node should not lead: a node without disk space is accepted too.
+    /// This node should stop leading. Even a node with a full disk is an acceptable target.
     Wanted,
-    /// This node or its replica is leaving: a drained node is accepted too, and leads until another can.
+    /// This node or its replica is leaving. Even a drained node is an acceptable target, and leads until another
+    /// node can take over.
     Certain,
 }
 
@@ -126,7 +128,8 @@ impl LeaderTransfer {
             if moves.len() >= self.moves_at_once() {
                 outcomes.extend(moves.next().await);
             }
-            // The shard came back from another stopping node. Avoid passing it back and forth until the timeout.
+            // If the shard was already transferred once, another stopping node has handed it back. Lower the
+            // urgency, or the two would pass it back and forth until the timeout.
             let is_back = self.moved_since_stop.lock().contains(&shard);
             let need = if is_back {
                 need.min(Need::Wanted)
@@ -182,7 +185,7 @@ impl LeaderTransfer {
             phalanx_base::info!(
                 shard,
                 to,
-                "handed a shard over: the replica here is damaged"
+                "transferred leadership because the local replica is damaged"
             );
         }
     }
@@ -315,7 +318,7 @@ impl LeaderTransfer {
             reason: reason.to_owned(),
         };
         let led = self.node.leaders.known(shard).led();
-        let led = led.ok_or_else(|| kept("it has no leader at the moment"))?;
+        let led = led.ok_or_else(|| kept("the shard currently has no leader"))?;
         let to = to.ok_or_else(|| {
             kept("the other voters are unreachable, cannot be elected, or are draining")
         })?;

@@ -48,8 +48,8 @@ pub enum ChangeError {
     Unseen(Failure),
     /// The node was started as a cluster of one, and accepts no peers.
     #[error(
-        "this node was started without [[cluster.peers]] and does not listen for members; name the \
-         new node there, restart this one, and ask again"
+        "this node was started without [[cluster.peers]] and does not listen for members; add the new node to \
+         [[cluster.peers]], restart this node, and try again"
     )]
     Alone,
 }
@@ -87,9 +87,8 @@ impl MembersClient {
             return Err(ChangeError::Rejected {
                 code: "id-taken".to_owned(),
                 detail: format!(
-                    "node {id} is already a member, and its data directory was emptied or \
-                     replaced: the entries it acknowledged are lost, so it cannot rejoin under \
-                     this id"
+                    "node {id} is already a member, but its data directory was emptied or replaced: the entries \
+                     it acknowledged are lost, so it cannot rejoin under this id. Give it a new node.id"
                 ),
                 fields: Map::from_iter([("id".to_owned(), json!(id))]),
             });
@@ -222,13 +221,14 @@ impl MembersClient {
         }
         if standing.is_none() {
             if self.node.peers.is_emptied(me) {
-                // Report the refusal instead: joining under this id would not help.
+                // If peers refuse this node, report that. The advice below would not help, because a node with an
+                // emptied data directory cannot rejoin under its id.
                 self.check_not_refused()?;
             }
             let address = self.node.membership.roster.own_address();
             return Err(format!(
-                "node {me} waits to be added to the cluster: phalanx cluster join --id {me} \
-                 --address {address} --url <http address of a member>"
+                "node {me} waits to be added to the cluster; run: phalanx cluster join --id {me} --address \
+                 {address} --url <http address of a member>"
             ));
         }
         if let Some(reason) = self.bootstrap.blocked_reason.lock().clone() {
@@ -247,8 +247,8 @@ impl MembersClient {
         self.node.peers.is_cast_out() || standing == Some(MembershipStatus::Removed)
     }
 
-    /// Succeeds if a member accepts this node or none refuses it. The error lets the readiness check
-    /// report the refusal, not only that no leader is known.
+    /// Fails if no peer is connected and at least one has refused this node. This lets the readiness check report
+    /// the refusal, rather than just a missing leader.
     fn check_not_refused(&self) -> Result<(), String> {
         let peers = self.node.peers.peers();
         let mut states = peers.into_iter().map(|peer| self.node.peers.state(peer));
@@ -271,14 +271,14 @@ impl MembersClient {
             Ok(false) => {}
             Ok(true) => {
                 let members = self.node.membership.roster.members();
-                phalanx_base::info!(?members, "the members of the cluster");
+                phalanx_base::info!(?members, "updated the members of the cluster");
                 let left_out = self.node.membership.roster.left_out();
                 if !left_out.is_empty() {
                     phalanx_base::error!(
                         ?left_out,
-                        "the cluster was bootstrapped without some nodes that [[cluster.peers]] \
-                         names here: the initial members' configurations differed. Let those \
-                         nodes join under a new node.id and with an empty data directory"
+                        "the cluster was bootstrapped without some nodes in this node's [[cluster.peers]], \
+                         because the initial members' configurations differed. Join each of those nodes with a \
+                         new node.id and an empty data directory"
                     );
                 }
                 let removed = self

@@ -19,7 +19,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct MoveScheduler {
     newest: u64,
-    /// The serial number of each shard's latest refusal, from 1.
+    /// For each shard, when its step was last refused, as a counter that starts at 1.
     refused: BTreeMap<ShardId, u64>,
     /// The lowest learner lag of each shard, and when it was reached.
     lowest_lag: BTreeMap<ShardId, (u64, Instant)>,
@@ -52,9 +52,11 @@ impl MoveScheduler {
         lowest_lag.is_some_and(|(_, since)| since.elapsed() >= STALL_TIMEOUT)
     }
 
-    /// Returns the steps to take, and the steps that drop stalled learners to free their slots. Steps that were not
-    /// refused, or whose learner progresses, come first; the rest follow by oldest refusal. A dropped learner keeps
-    /// its log and later resumes from it.
+    /// Returns two lists: the steps to take now, and steps that remove stalled learners to make room for them. A
+    /// removed learner keeps its log and later resumes from it.
+    ///
+    /// A step has priority if it was never refused or its learner is making progress. The others are ordered by
+    /// when they were refused, oldest first.
     pub(super) fn choose(
         &mut self,
         mut planned: Vec<Move>,

@@ -33,12 +33,12 @@ use crate::protocol::{self, WireError};
 const MAX_MISSED_PINGS: u32 = 3;
 /// Longer than any keepalive: a ping ends with its answer or with its connection.
 const PING_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a node's first leadership waits for a majority of clocks to agree.
+/// How long a node waits for a majority of clocks to agree before it first serves as a leader.
 const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOCK_SYNC_PAUSE: Duration = Duration::from_millis(50);
 
 struct Ping<'a> {
-    /// Gives the peer's wall-clock time.
+    /// Resolves to the peer's wall-clock time.
     answer: BoxFuture<'a, Result<Option<Timestamp>, CallError>>,
     sent: Timestamp,
     rounds: u32,
@@ -54,8 +54,8 @@ struct PingHistory {
 }
 
 impl PingHistory {
-    /// Records one round of a ping that is `rounds` old: answered, failed, or pending (`None`). Returns whether the
-    /// peer is silent.
+    /// Records the state of a ping that was sent `rounds` rounds ago. `is_answered` is `None` while the ping is
+    /// pending, and `Some(false)` if it failed. Returns whether the peer counts as unresponsive.
     fn note(&mut self, is_answered: Option<bool>, rounds: u32) -> bool {
         let is_late = rounds >= MAX_MISSED_PINGS;
         match is_answered {
@@ -80,7 +80,7 @@ pub(super) struct Pinger {
     members: Arc<MembersClient>,
     /// The peers that pinged this node since the last round of [`Self::ping`].
     pinged_by: Mutex<BTreeSet<NodeId>>,
-    /// This node reaches peers, but none reaches it.
+    /// Set while this node can reach its peers, but none of them can reach it.
     pub(super) is_unreachable: AtomicBool,
     pub(super) clock: OnceLock<Arc<ClusterClock>>,
 }
@@ -147,8 +147,8 @@ impl Pinger {
         }
     }
 
-    /// Records whether all responding peers have stopped pinging this node. Then no request can reach it, although
-    /// its heartbeats would keep it leader.
+    /// Marks this node as unreachable if every peer that answers its pings has stopped pinging it. No request can
+    /// reach such a node, yet its outgoing heartbeats would keep it the leader.
     fn note_reach(&self, histories: &BTreeMap<NodeId, PingHistory>, silence: Duration) {
         let has_stopped = |peer: NodeId| {
             // Each peer's ping rate follows its own lease setting.
@@ -195,7 +195,8 @@ impl Pinger {
         let began = tokio::time::Instant::now();
         while !clock.is_synchronized() {
             self.ping_once(self.node.peers.peers().into_iter()).await;
-            // Unless it is a sole voter, a leader that hears no peer has no quorum, and loses nothing by waiting.
+            // Keep waiting past the timeout if no peer has replied, since a leader would have no quorum anyway. The
+            // exception is a node that is a shard's only voter.
             let mut shards = self.node.groups.shards().into_iter();
             let is_sole_voter = shards.any(|it| it.voters == [self.node.me()]);
             if began.elapsed() >= CLOCK_SYNC_TIMEOUT && (is_sole_voter || clock.has_heard_a_peer())

@@ -325,8 +325,8 @@ pub(super) fn leader_view(views: &[NodeView], shard: ShardId) -> Option<&ShardVi
     leads.max_by_key(|at| at.term)
 }
 
-/// The damaged replicas to remove. One that still votes is kept while the quorum needs it, so that the plan can
-/// first replace a dead voter.
+/// Returns the damaged replicas to remove. A damaged replica that can still vote is kept while the quorum needs it,
+/// so that a dead voter can be replaced first.
 fn to_replace(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
     let mut damaged = damaged(views, shard);
     let Some(leads) = leader_view(views, shard).filter(|_| !damaged.is_empty()) else {

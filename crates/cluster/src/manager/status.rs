@@ -165,7 +165,7 @@ impl StatusReporter {
                 (MemberState::Unreachable, Some(reason))
             }
             None => {
-                let reason = "this node does not know it".to_owned();
+                let reason = "it is not among this node's peers".to_owned();
                 (MemberState::Unreachable, Some(reason))
             }
         }
@@ -208,7 +208,7 @@ impl StatusReporter {
 
 /// Why a leaving member remains although no move is pending.
 pub(super) const NOWHERE_TO_GO: &str =
-    "its replicas stay until another eligible member is reachable and has space";
+    "its replicas cannot be moved until another eligible member is reachable and has disk space";
 
 /// Why a member is dialled at an outdated address.
 pub(super) const CONFIGURED_WINS: &str =

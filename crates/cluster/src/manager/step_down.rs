@@ -23,7 +23,7 @@ use super::local_node::LocalNode;
 use super::ping::Pinger;
 use super::rebalancer::leader_view;
 
-/// Local disk checks per poll of the peers' disk space.
+/// The local disk is checked this many times for each poll of the peers' disk space.
 const LOCAL_CHECKS_PER_POLL: u32 = 5;
 
 pub(super) struct StepDown {
@@ -66,8 +66,8 @@ impl StepDown {
     }
 
     /// Records for each shard whether a majority of its voters has space, and whether the local replica is
-    /// dispensable. An unreachable voter counts as having no space, unless it went down recently: a restart uses
-    /// little of the others' disk reserve.
+    /// dispensable. An unreachable voter counts as having no space, unless it went down recently. It may then just
+    /// be restarting, and the other voters' disk reserve can cover that.
     ///
     /// Shards without a local replica are queried only if their leader is in doubt, or this node is full.
     pub(super) async fn check_voter_space(&self) {
@@ -114,7 +114,7 @@ impl StepDown {
         let why = if self.node.groups.is_full() {
             "its disk is full"
         } else if self.node.groups.is_stalled() {
-            "its disk hangs"
+            "its disk is stalled"
         } else if self.pinger.is_unreachable.load(Ordering::Relaxed) {
             "no member reaches it"
         } else {
@@ -136,13 +136,14 @@ impl StepDown {
                 moved,
                 kept,
                 why,
-                "handed shards over: this node is unfit to lead"
+                "handed shards over because this node is unfit to lead"
             );
         }
     }
 }
 
-/// Whether a member reports serving the shard, or its last known `leader` is alive but did not respond.
+/// Whether the shard may have a working leader: either a member reports serving it, or its last known `leader` is
+/// alive but did not respond.
 fn may_be_served(views: &[NodeView], shard: ShardId, leader: Option<NodeId>) -> bool {
     let is_unasked = |leader: NodeId| {
         views.iter().all(|view| view.node != leader)

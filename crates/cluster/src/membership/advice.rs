@@ -1,4 +1,4 @@
-//! Advice on the shape of a healthy cluster, which `GET /v1/cluster` gives with the members.
+//! Advice on the layout of a healthy cluster. `GET /v1/cluster` returns it along with the members.
 
 use std::collections::BTreeMap;
 
@@ -52,12 +52,13 @@ fn describe_zone(schema: &mut Schema) {
     }
 }
 
-/// Advice if some members can lead no shard. Members up to the replication factor are needed regardless.
+/// Returns advice if there are too few shards for every member to lead one. A cluster that is no larger than the
+/// replication factor gets none, since it needs all its members anyway.
 ///
 /// Members that are down do not count: a joining node may be replacing one.
 pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Option<String> {
-    // A joining node is listed with all roles until it announces its own. Holding a replica proves the role
-    // `command`.
+    // A joining node is listed with all roles until it announces its own. If it already holds a replica, it must
+    // have the `command` role.
     let is_expected = |m: &MemberView| m.role == MemberRole::Joining && m.leads + m.follows == 0;
     let is_up = |m: &MemberView| matches!(m.state, MemberState::This | MemberState::Connected);
     let can_lead = |m: &&MemberView| {
@@ -80,15 +81,16 @@ pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Optio
         count => format!(", and {count} will hold no replica"),
     };
     Some(format!(
-        "too few shards{condition}: {members} members can lead, but cluster.shards is {shards}, so \
-         at least {} will lead nothing{without_replica}. For more shards, run \
-         `phalanx cluster plan --shards N`, with N a multiple of {shards} and about four times the members \
-         that you plan for, and switch to a standby with that layout; see docs/operations/growing.md",
+        "too few shards{condition}: {members} members can lead, but cluster.shards is {shards}, so at least {} \
+         will lead nothing{without_replica}. For more shards, run `phalanx cluster plan --shards N` and switch to \
+         a standby with that layout. Make N a multiple of {shards} and about four times the planned \
+         number of members; see docs/operations/growing.md",
         members - shards
     ))
 }
 
-/// Names each zone that holds several of a shard's voters and is needed for its majority. `voters` is by shard.
+/// Returns a warning for each zone that holds several of a shard's voters, if losing the zone would cost the shard
+/// its quorum. `voters` is indexed by shard.
 pub(crate) fn zones_with_quorum(
     zones: &BTreeMap<NodeId, String>,
     voters: &[Vec<NodeId>],
@@ -107,7 +109,9 @@ pub(crate) fn zones_with_quorum(
     }
     let all = voters.len();
     let advice = |(zone, shards): (&str, usize)| {
-        format!("zone `{zone}` holds a quorum: without it, {shards} of {all} shards stop")
+        format!(
+            "zone `{zone}` holds a quorum: if it fails, {shards} of {all} shards become unavailable"
+        )
     };
     stopped.into_iter().map(advice).collect()
 }

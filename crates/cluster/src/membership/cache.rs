@@ -318,8 +318,8 @@ impl MembershipCache {
         let heard = self.heard();
         let incarnation = |id: &NodeId| {
             let members = &heard.as_ref()?.members;
-            // Pin no incarnations before this node is added: they would tie it to its timeline, and it may need to
-            // adopt the cluster's.
+            // Do not pin the peers' incarnations until this node is a member. Pinning would also fix this node's
+            // timeline, and it may still need to adopt the cluster's.
             members.standing(self.me)?;
             let member = members.nodes.get(id)?;
             Uuid::parse_str(&member.incarnation).ok()

@@ -14,7 +14,7 @@ const FILE: &str = ".founding-refused";
 /// Why a node has refused to bootstrap a cluster. Empty by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingRefusal {
-    /// The URL of a backup that held a history.
+    /// The URL of the backup, if it was found to hold a cluster's history.
     pub backup: Option<String>,
     /// The initial members that last reported a cluster without this data directory.
     pub peers: BTreeSet<NodeId>,
@@ -32,7 +32,7 @@ impl FoundingRefusal {
         }
     }
 
-    /// Deletes the file if no reason is left.
+    /// Stores the refusal, or deletes the file if the refusal is empty.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let path = Self::path(data_dir);
         if *self == Self::default() {

@@ -17,7 +17,7 @@ pub enum RequestError {
     /// The state does not fit into a message between nodes.
     #[error("{detail}")]
     StateTooLarge { detail: String },
-    /// A module's code has failed the command.
+    /// The command failed in a module's code.
     #[error("{detail}")]
     ModuleFailed { detail: String },
     /// Fully described by its kind.

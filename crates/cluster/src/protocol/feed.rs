@@ -16,7 +16,8 @@ use super::{WireError, open, seal};
 /// Long-polls a node for changes to its replicas and their commit positions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicasRequest {
-    /// The shards of interest, each with the node's last known commit position; `None` if it has no known replica.
+    /// The shards to report on. Each comes with the commit position that the caller last saw on the polled node, or
+    /// `None` if the caller knows of no replica there.
     pub wanted: Vec<(ShardId, Option<u64>)>,
     /// How long to wait for a change.
     pub wait_ms: u32,
@@ -61,7 +62,7 @@ pub struct StreamRequest {
 pub struct RecordsResponse {
     /// The responder's commit position.
     pub committed: u64,
-    /// The first may begin before the position that was asked for.
+    /// The records. The first one may begin before the requested position.
     pub records: Vec<Record>,
 }
 

@@ -15,7 +15,7 @@ use phalanx_actors::request::{Failure, FailureKind};
 const MARKER: u8 = b'L';
 const MEMBER_MARKER: u8 = b'M';
 
-/// Append only.
+/// A kind's index is sent on the wire, so add new kinds only at the end.
 const KINDS: [FailureKind; 12] = [
     FailureKind::Internal,
     FailureKind::MalformedBody,
@@ -91,7 +91,10 @@ pub(crate) fn read_answer(message: &Bytes) -> Result<Bytes, Failure> {
             let detail = String::from_utf8_lossy(detail);
             Err(Failure::new(kind.unwrap_or(FailureKind::Internal), detail))
         }
-        None => Err(Failure::new(FailureKind::Internal, "an empty response")),
+        None => Err(Failure::new(
+            FailureKind::Internal,
+            "the peer sent an empty response",
+        )),
     }
 }
 

@@ -158,22 +158,22 @@ impl Operation {
     }
 }
 
-/// What a node replies to an operation, unless it fails.
+/// A node's reply to an operation that did not fail.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// To a command or a read.
+    /// The reply to a command or a read.
     Answer(Answer),
-    /// To a transaction. Boxed, so that the other replies stay small.
+    /// The reply to a transaction. Boxed, so that the other replies stay small.
     Transaction(Box<TransactionAnswer>),
-    /// To a history request.
+    /// The reply to a history request.
     History(HistoryPage),
-    /// To a state comparison.
+    /// The reply to a state comparison.
     Compared(Compared),
     /// The node does not serve the shard in the request's term, and did nothing.
     NotHere {
         /// The leader known to that node.
         leader: Option<LeaderHint>,
-        /// Why it does not serve.
+        /// Why the node does not serve the shard.
         reason: String,
     },
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Relayed {
     pub(crate) to: NodeId,
-    /// The number of the call's kind.
+    /// The `CallKind`, as its wire code.
     pub(crate) kind: u8,
     pub(crate) within_ms: u32,
     pub(crate) request: Vec<u8>,

@@ -23,7 +23,7 @@ struct Head<'a> {
     what: What<'a>,
 }
 
-/// A command's body follows the head.
+/// The operation in a request's header. A command's body is sent separately, after the header.
 #[derive(Debug, Serialize, Deserialize)]
 enum What<'a> {
     #[serde(borrow)]

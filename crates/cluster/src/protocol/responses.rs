@@ -181,7 +181,7 @@ struct Recorded<'a> {
     traceparent: &'a str,
 }
 
-/// The numbers of the kinds of failure are part of the protocol.
+/// The wire code of each failure kind. These codes are part of the protocol.
 const KINDS: [(FailureKind, u8); 12] = [
     (FailureKind::MalformedBody, 1),
     (FailureKind::UnknownAggregateType, 2),

@@ -23,7 +23,7 @@ pub(crate) enum RemoteError {
     PeerBehind { committed: u64 },
     #[error("the peer has committed up to {committed} but did not return the next records")]
     MissingRecords { committed: u64 },
-    #[error("it returned records that were not asked for")]
+    #[error("the peer returned records that were not asked for")]
     UnexpectedRecords,
     #[error("invalid stream name")]
     InvalidStream,

@@ -54,8 +54,8 @@ const TOTAL_BYTES: usize = 64 << 20;
 const PAGE_BYTES: usize = 512 << 10;
 /// The minimum page size, reached with very many shards.
 const MIN_PAGE_BYTES: usize = 16 << 10;
-/// How long a shard stays readable after its local replica moves away: noticing that and following peers takes a
-/// moment.
+/// How long a shard still counts as readable after its local replica has moved away. This node needs a moment to
+/// notice the move and start polling peers.
 const REPLICA_LEFT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The state of a shard's local replica.
@@ -84,7 +84,7 @@ impl ReplicaState {
         self == Self::Building || self.counts()
     }
 
-    /// Whether the replica is a voter, which suffices when no peer is reachable.
+    /// Whether the replica is a voter. A voter's data can be served even when no peer is reachable.
     pub(crate) fn counts(self) -> bool {
         matches!(self, Self::Stranded | Self::Full)
     }
@@ -95,7 +95,8 @@ pub trait LocalReplicas: Debug + Send + Sync + 'static {
     /// The state of a shard's local replica. Called often, so keep it cheap.
     fn copy(&self, shard: ShardId) -> ReplicaState;
 
-    /// The newest position that this node has acknowledged to a client. Its replica shows it a moment later.
+    /// The newest position that this node has acknowledged to a client. The local replica's commit position may
+    /// briefly lag behind it.
     fn released_position(&self, _shard: ShardId) -> u64 {
         0
     }
@@ -126,7 +127,7 @@ struct Inner {
     copies: Arc<dyn LocalReplicas>,
     peers: Arc<dyn Peers>,
     shards: Vec<Remote>,
-    /// The earliest [`State::informed`], as of the last round.
+    /// The oldest [`State::informed`] of any shard. Updated periodically.
     informed: Mutex<Option<Instant>>,
     /// Triggers source selection before the next round.
     replan: Notify,
@@ -156,8 +157,8 @@ struct State {
     /// The highest commit position that any member has reported.
     known: u64,
     pages: Pages,
-    /// The commit position that a replica needs to be read, unless it is local and `Full`; see
-    /// [`Feed::hides_through`].
+    /// A replica may be read only once it has committed this position, so that erased data stays hidden. A local
+    /// `Full` replica is exempt. See [`Feed::hides_through`].
     floor: u64,
     /// The start positions of the fetches in flight.
     fetching: BTreeSet<u64>,
@@ -167,7 +168,7 @@ struct State {
     backoff_until: BTreeMap<NodeId, Instant>,
     /// When the local replica was last seen as a voter.
     counted: Option<Instant>,
-    /// When a peer's commit position was last known, or not needed.
+    /// The last time that this node either knew a peer's commit position for the shard, or did not need one.
     informed: Option<Instant>,
 }
 
@@ -284,7 +285,7 @@ impl Inner {
         copy == ReplicaState::Full || (copy.is_readable() && has_more())
     }
 
-    /// The local replica can serve a reader at `after` once its commit position exceeds the result.
+    /// Returns the position that the local replica must have committed past to serve a reader at `after`.
     fn must_exceed(&self, shard: ShardId, after: u64) -> u64 {
         match self.remote(shard) {
             Some(remote) if self.copies.copy(shard) != ReplicaState::Full => {
@@ -420,7 +421,7 @@ impl Feed for ClusterFeed {
 
     fn isolated_for(&self) -> Duration {
         let uninformed = self.0.informed.lock().map(|at| at.elapsed());
-        // `informed` is updated only in rounds, and following peers takes a moment.
+        // Ignore short gaps: `informed` is only updated periodically, and it takes a moment to start polling peers.
         let uninformed = uninformed
             .filter(|lasts| *lasts > REPLICA_LEFT_GRACE_PERIOD)
             .unwrap_or_default();

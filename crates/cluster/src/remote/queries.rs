@@ -37,7 +37,7 @@ pub const ASK: &str = "phalanx-ask";
 
 const UNAVAILABLE: u16 = 503;
 
-/// Answers the requests of other members out of the read models of this node.
+/// Answers other members' requests from this node's read models.
 pub trait QueryHandler: Debug + Send + Sync + 'static {
     /// Answers one request. An error means that this node cannot serve it.
     fn answer(&self, question: QueryRequest) -> BoxFuture<'static, Result<QueryResponse, String>>;
@@ -46,9 +46,9 @@ pub trait QueryHandler: Debug + Send + Sync + 'static {
 /// Limits on forwarded queries.
 #[derive(Debug, Clone, Copy)]
 pub struct QueryLimits {
-    /// The most requests in flight.
+    /// The maximum number of requests in flight.
     pub at_once: usize,
-    /// The longest answer in bytes that goes to another node.
+    /// The maximum size of a response to another node, in bytes.
     pub answer_bytes: usize,
 }
 
@@ -69,7 +69,7 @@ pub struct Query {
     pub headers: Vec<Header>,
     /// Whether the answer may be large.
     pub is_large: bool,
-    /// When it came in.
+    /// When the request arrived.
     pub since: Instant,
     /// When the response is due.
     pub deadline: Instant,
@@ -80,9 +80,9 @@ pub struct Query {
 pub enum QueryTarget {
     /// Any member that keeps read models.
     Any,
-    /// This one first, then any other.
+    /// Try this member first, then any other.
     First(NodeId),
-    /// This one and no other.
+    /// Try only this member.
     Only(NodeId),
 }
 
@@ -102,7 +102,7 @@ pub enum Unanswered {
     #[error("no other member answered in time: {0}")]
     Late(String),
     /// The outcome is unknown.
-    #[error("{0}; it may or may not have been done")]
+    #[error("{0}; the request may or may not have taken effect")]
     Unknown(String),
 }
 
@@ -136,7 +136,7 @@ struct Inner {
     desk: OnceLock<Weak<dyn QueryHandler>>,
     by_store: Mutex<BTreeMap<String, Arc<Channel>>>,
     at_once: usize,
-    /// The longest answer in bytes that goes to another node.
+    /// The maximum size of a response to another node, in bytes.
     answer_bytes: usize,
     metrics: ForwardMetrics,
 }
@@ -249,7 +249,7 @@ impl Queries {
             }
             phalanx_base::debug!(member, "a forwarded query failed; trying another member");
         }
-        // A member's 503 is more informative than another's unreachability.
+        // Prefer returning a member's 503, which tells the client more than a connection error.
         match unavailable {
             Some(unavailable) => Ok(unavailable),
             None if Instant::now() >= query.deadline => Err(Unanswered::Late(last)),
@@ -257,7 +257,7 @@ impl Queries {
         }
     }
 
-    /// Answers a request of another member out of this node's read models.
+    /// Answers another member's request from this node's read models.
     pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
         let desk = self.0.desk.get().and_then(Weak::upgrade);
         let question = protocol::read_housekeeping::<QueryRequest>(request);

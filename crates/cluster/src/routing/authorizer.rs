@@ -11,7 +11,8 @@ use super::Router;
 
 /// Decides on scheduled commands that are due.
 pub trait Authorizer: Debug + Send + Sync {
-    /// Whether the effect's principal may still send its command. `authority` is what was stored with the schedule.
+    /// Whether the effect's principal may still send its command. `authority` holds the roles and claims that were
+    /// stored with the schedule.
     fn may_deliver<'a>(
         &'a self,
         effect: &'a PendingEffect,

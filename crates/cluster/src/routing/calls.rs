@@ -116,7 +116,8 @@ impl Router {
         Asking(reply, C::decode)
     }
 
-    /// The same call to every leader, by shard. The caller decides how many run at once, and what a failure means.
+    /// Prepares the same call to every shard's leader, and returns the futures in shard order. The caller decides
+    /// how many run at once, and how to handle failures.
     #[doc(hidden)]
     pub fn ask_all<S: ServiceCall, T: DeserializeOwned, C: Codec>(
         &self,

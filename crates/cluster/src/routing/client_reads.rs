@@ -47,7 +47,8 @@ impl Router {
         }
     }
 
-    /// Withholds the real state of a type with `present` from older releases, whose reads do not identify the client.
+    /// Refuses a state read from a node on an older release if the type has a `present` function. Such a read does
+    /// not identify the client, so it would expose the raw state.
     pub(super) fn check_reader(
         &self,
         cluster: &Cluster,

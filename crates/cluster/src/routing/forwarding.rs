@@ -245,7 +245,8 @@ impl<'a> ForwardingAttempts<'a> {
             }
             Some(led) if led.node == me => Box::pin(self.begin(led, leader_changes)).await,
             Some(led) if self.cluster.reaches(led.node) => {
-                // The cached leader may not know its successor, or one of its lanes may be down.
+                // If a direct attempt found no leader, try a relay. The cached leader may have been replaced
+                // without knowing by whom, or one of the connections to it may be down.
                 let is_stuck = self.leaderless_since.is_some() && !self.sent.indirect;
                 match is_stuck.then(|| self.pick_relay(Some(led.node))).flatten() {
                     Some(node) => {
@@ -258,7 +259,7 @@ impl<'a> ForwardingAttempts<'a> {
                 Some(node) => self.ask(node, known.term, 1, leader_changes).await,
                 None => Step::NoLeader(match led {
                     Some(led) => format!(
-                        "node {} leads shard {}, and this node has no connection to it",
+                        "node {} leads shard {}, but this node has no connection to it",
                         led.node, self.shard
                     ),
                     None => no_leader(self.shard),
@@ -345,7 +346,7 @@ impl<'a> ForwardingAttempts<'a> {
             }
             Err(error @ CallError::Unknown { .. }) => Step::Unknown(error.to_string()),
             Err(CallError::Refused(reason)) => {
-                let detail = format!("node {to} refuses the request: {reason}");
+                let detail = format!("node {to} refused the request: {reason}");
                 Step::Answered(Err(RequestError::new(FailureKind::Internal, detail)), to)
             }
         }
@@ -361,8 +362,8 @@ impl<'a> ForwardingAttempts<'a> {
         let (lane, kind) = (self.operation.lane(), self.operation.kind());
         let started = Instant::now();
         let left = self.span.deadline.saturating_duration_since(started);
-        // Keep waiting for a relayed command: if abandoned, it could still arrive, so no rejection in this term
-        // would be final.
+        // Keep waiting for a relayed command even if the relay stops responding. An abandoned attempt could still
+        // reach the leader, so a retry's rejection in this term could not be trusted as final.
         let is_patient = self.sent.indirect && self.operation.stores();
         let should_abandon = |known: &LeaderInfo| {
             known.is_after(term) || !is_patient && self.cluster.leaders.is_silent(to)
@@ -415,7 +416,7 @@ impl<'a> ForwardingAttempts<'a> {
         match result {
             // A sealed or standby shard looks up no idempotency keys, so it cannot resolve an earlier attempt.
             Err(error) if error.is_refused_by_phase() => Some(Err(match self.unresolved.any() {
-                true => unknown("the shard no longer takes commands").into(),
+                true => unknown("the shard no longer accepts commands").into(),
                 false => error,
             })),
             Err(error) => match error.kind() {
@@ -544,9 +545,10 @@ impl<'a> ForwardingAttempts<'a> {
         self.cluster.leaders.voters(self.shard).contains(&node)
     }
 
-    /// Picks a connected peer other than the leader as a relay, round-robin. During an election, peers know no more
-    /// than this node. So a relay is tried first, in case only this node is cut off, and again only at maximum
-    /// backoff.
+    /// Picks a connected peer other than the leader as a relay, round-robin.
+    ///
+    /// A relay helps if only this node is cut off from the leader, but not during an election. So one is tried on
+    /// the first attempt, and then not again until the backoff reaches its maximum.
     fn pick_relay(&mut self, leader: Option<NodeId>) -> Option<NodeId> {
         let me = self.router.node_id();
         let first = self.attempts == 1 && (leader.is_some() || !self.is_voter(me));

@@ -40,12 +40,12 @@ pub trait LeaderService: Debug + Send + Sync + 'static {
 
     /// Answers a call about a shard to this member, whether or not it leads the shard.
     fn call_member(&self, _shard: ShardId, _request: Bytes) -> Replying<'_> {
-        let failure = internal("only a leader answers this service");
+        let failure = internal("this service only accepts calls to a shard's leader");
         Box::pin(std::future::ready(Err(failure)))
     }
 
-    /// Stores what the next leader should know, before this one transfers the shard. It may be cut short,
-    /// and the transfer may fail.
+    /// Stores any state that the next leader needs, before a leadership transfer. The future may be cancelled, and
+    /// the transfer may still fail.
     fn prepare_transfer(self: Arc<Self>, _shard: ShardId) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -153,7 +153,7 @@ impl Router {
                 if let Some(cluster) = &self.0.cluster {
                     cluster.leaders.note_miss(shard);
                 }
-                // A long attempt means that there was a leader for a while.
+                // A long attempt means that the shard had a leader for a while, so restart the wait.
                 if began.elapsed() > leader_wait {
                     leaderless_since = None;
                 }
@@ -223,7 +223,7 @@ impl Router {
     }
 
     async fn call_here(&self, call: &LeaderCall) -> Result<Bytes, Failure> {
-        let not_led = || no_leader(format!("shard {} has no leader now", call.shard));
+        let not_led = || no_leader(format!("shard {} currently has no leader", call.shard));
         let leadership = self.0.model.leadership(call.shard).ok_or_else(not_led)?;
         let service = self.service(&call.service)?;
         tokio::select! {

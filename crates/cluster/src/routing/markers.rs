@@ -13,7 +13,7 @@ impl Router {
     /// The oldest module revision that the shard may still use; 0 if no deployment has set one.
     ///
     /// # Errors
-    /// When its leader does not answer within this time.
+    /// When its leader does not answer in time.
     #[doc(hidden)]
     pub async fn marked_revision(&self, shard: ShardId, within: Duration) -> Result<u64, Failure> {
         let stream = marker_stream(shard, self.shards()).map_err(internal)?;

@@ -152,7 +152,7 @@ impl Readiness {
         }
     }
 
-    /// The current readiness of every shard that counts.
+    /// Returns the current health of each shard that affects this node's readiness.
     fn sample(
         &self,
         model: &CommandModel,
@@ -201,8 +201,8 @@ impl Readiness {
         judged
     }
 
-    /// See [`Router::isolated_for`]. Adds `lapse` for the detection delay, which is shorter under the default
-    /// settings.
+    /// See [`Router::isolated_for`]. Adds `lapse` to account for the time it takes to detect a partition. With the
+    /// default settings, this is an overestimate.
     fn isolated_for(&self) -> Duration {
         let since = *self.isolated_since.lock();
         since.map_or(Duration::ZERO, |since| since.elapsed() + self.lapse)
@@ -260,10 +260,12 @@ impl<'a> Reachability<'a> {
                 return transient("no leader yet".to_owned());
             }
             if leaders.is_cut_off(shard) {
-                return transient("this node leads it, but no majority answers".to_owned());
+                return transient(
+                    "this node leads the shard, but no quorum is responding".to_owned(),
+                );
             }
         }
-        // If the voters are still unknown, a connected member named the leader.
+        // Unknown voters count as reachable, because the leader was then reported by a connected member.
         if self.reaches_quorum(shard) != Some(false) {
             if leaders.is_unserved(shard) {
                 return transient(format!(
@@ -281,15 +283,16 @@ impl<'a> Reachability<'a> {
         ))
     }
 
-    /// Whether a shard may commit without any node that this one reaches. If its voters are unknown, any member may
-    /// be one.
+    /// Whether this node cannot reach a quorum of the shard, which could then commit without its knowledge. If the
+    /// voters are unknown, checks for a majority of all members instead.
     fn is_isolated(&self, shard: ShardId) -> bool {
         !self
             .reaches_quorum(shard)
             .unwrap_or_else(|| self.reaches_most())
     }
 
-    /// Whether a shard is down through no fault of this node, given that it reaches most members.
+    /// Whether a shard is down for reasons outside this node. Assumes that this node can reach a majority of the
+    /// members.
     fn is_lost(&self, shard: ShardId) -> bool {
         self.model.refusal(shard).is_none()
             && (self.is_isolated(shard) || self.cluster.leaders.is_unserved(shard))
@@ -300,8 +303,8 @@ impl<'a> Reachability<'a> {
         self.reached.len() * 2 > self.cluster.peers.peers().len() + 1
     }
 
-    /// Whether the shard has a local replica. A starting group has reported no voters yet, but is recognizable
-    /// because it counts as lagging.
+    /// Whether the shard has a local replica. A group that is still starting has not reported its voters, so it is
+    /// recognized by being marked as lagging.
     fn is_own(&self, shard: ShardId) -> bool {
         let may_be = || self.cluster.leaders.is_behind(shard);
         self.is_voter(shard).unwrap_or_else(may_be) || self.model.refusal(shard).is_some()

@@ -259,8 +259,8 @@ fn not_here(cluster: &Cluster, shard: ShardId) -> Reply {
     let known = cluster.leaders.known(shard);
     let reason = match known.leader {
         Some(node) => format!(
-            "node {node} was elected for shard {shard} in term {}, but does not serve it or is out of reach; \
-             GET /v1/shards shows whether a majority follows it",
+            "node {node} was elected for shard {shard} in term {}, but is not serving it or is unreachable; GET \
+             /v1/shards shows whether a majority follows it",
             known.term
         ),
         None => format!("no leader of shard {shard} is known in term {}", known.term),

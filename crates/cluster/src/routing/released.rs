@@ -11,8 +11,8 @@ use phalanx_net::NodeId;
 use super::Router;
 
 impl Router {
-    /// Decides a command wherever its shard is led, within this time. Dropping the future does not
-    /// undo the command.
+    /// Runs a command on its shard's leader, with the timeout `within`. Dropping the future does not undo the
+    /// command.
     pub async fn command(
         &self,
         stream: &StreamName,
@@ -30,8 +30,8 @@ impl Router {
         (result.unwrap_or_else(Answer::from), node)
     }
 
-    /// A past state; `None` if the aggregate did not exist then. Past the stream's end it is the newest state. Also
-    /// returns the responding node.
+    /// Reads a past state; `None` if the aggregate did not exist then. A point beyond the end of the stream yields
+    /// the newest state. Also returns the responding node.
     ///
     /// # Errors
     /// When no leader is reachable, its storage fails or the events cannot be folded.

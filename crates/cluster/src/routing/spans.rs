@@ -61,7 +61,7 @@ impl Router {
     }
 }
 
-/// Ends a `forward` span with the result, and the node that gave it.
+/// Ends a `forward` span with the result, and the node that returned it.
 pub(super) fn end_forward(span: Option<Span>, result: &OperationResult, node: NodeId) {
     let Some(mut span) = span else { return };
     span.set("phalanx.answered_by", node.to_string());

@@ -12,7 +12,7 @@ use crate::protocol::{OperationResult, Reply, RequestError};
 const ENVELOPE_BYTES: usize = 1024;
 
 impl Cluster {
-    /// The answer, unless it is a failure or its state is too large.
+    /// Returns `Err` if the answer is a failure or its state is too large.
     pub(super) fn limit_answer(&self, answer: Answer) -> Result<Answer, RequestError> {
         if let Answer::State(view) = &answer {
             self.check_size(view.state.get().len())?;

@@ -44,7 +44,7 @@ impl Router {
         self.0.model.accepted_format() >= format
     }
 
-    /// Refuses `what` unless [`Self::accepts_format`].
+    /// Fails unless [`Self::accepts_format`] is true. `what` names the feature in the error message.
     ///
     /// # Errors
     /// [`FailureKind::NotReady`].

@@ -61,7 +61,8 @@ impl Write {
 pub fn command_request(command: &impl Serialize) -> Result<CommandRequest, Failure> {
     let tagged = serde_json::to_value(command).map_err(internal)?;
     let variant = tagged.as_object().and_then(|all| all.iter().next());
-    let (name, fields) = variant.ok_or_else(|| internal("a command without a name"))?;
+    let (name, fields) = variant
+        .ok_or_else(|| internal("the command did not serialize as an enum variant with fields"))?;
     Ok(CommandRequest::new(name, fields.to_string()))
 }
 
@@ -80,8 +81,8 @@ impl Router {
         Box::pin(self.submit(stream, &command, within)).await
     }
 
-    /// Decides a command wherever its shard is led, within this time. Dropping the future does not
-    /// undo the command.
+    /// Runs a command on its shard's leader, with the timeout `within`. Dropping the future does not undo the
+    /// command.
     #[doc(hidden)]
     pub async fn submit(
         &self,
@@ -129,7 +130,7 @@ impl Router {
         }
     }
 
-    /// Decides a transaction wherever its shard is led, within this time. Dropping the future does not undo it.
+    /// Runs a transaction on its shard's leader, with the timeout `within`. Dropping the future does not undo it.
     #[doc(hidden)]
     pub async fn transaction(
         &self,
@@ -140,7 +141,8 @@ impl Router {
         result.unwrap_or_else(|error| TransactionAnswer::Failed(error.into()))
     }
 
-    /// Erases an aggregate wherever its shard is led, within this time. The request's name and body are not used.
+    /// Erases an aggregate on its shard's leader, with the timeout `within`. The request's name and body are not
+    /// used.
     #[doc(hidden)]
     pub async fn erase(
         &self,
@@ -203,8 +205,8 @@ impl Router {
         result
     }
 
-    /// Decides at this node, only in `term` if one is given. The span lasts until the reply is
-    /// released: for stored events, until a quorum has synced them.
+    /// Runs the write on this node. If `term` is given, the write takes effect only in that term. The span lasts
+    /// until the reply is released, which for stored events is when a quorum has synced them.
     pub(super) async fn commit(
         &self,
         kind: SpanKind,
@@ -234,8 +236,8 @@ impl Router {
     }
 }
 
-/// Reports an internal failure as "outcome unknown" if the idempotency key may not have been looked up. Told "not
-/// applied", a retrying client could repeat a stored command under a new key.
+/// Reports an internal failure as "outcome unknown" if the idempotency key may not have been looked up. A client
+/// that was told "not applied" could repeat a stored command under a new key.
 fn unknown_if_key_unchecked(error: RequestError, request: &CommandRequest) -> RequestError {
     let may_be_known = request.idempotency_key.is_some() && !request.dry_run;
     match error {
@@ -266,8 +268,8 @@ fn mark_as_original(reply: &mut Reply) {
     }
 }
 
-/// Whether a leader has looked up the idempotency key and decided to store nothing. `KeyReused` is excluded: then
-/// no attempt can take effect.
+/// Whether a leader has looked up the idempotency key and decided to store nothing. `KeyReused` does not count,
+/// because it proves that no other attempt can take effect either.
 pub(super) fn stores_nothing(result: &OperationResult) -> bool {
     match result {
         Ok(Reply::Answer(Answer::Rejected { .. } | Answer::SequenceMismatch { .. })) => true,

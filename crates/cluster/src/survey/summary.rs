@@ -25,7 +25,7 @@ pub struct TypeSummary {
     pub unresolved: BTreeSet<String>,
     /// Disjoint sets of types that transactions connect, directly or through other types.
     connected: Vec<BTreeSet<String>>,
-    /// The types of transactions without a common partition.
+    /// The aggregate types that took part in a transaction whose participants share no partition.
     unpartitioned: BTreeSet<String>,
     /// Events by hour and type, for the newest 24 hours that have any.
     hours: BTreeMap<String, BTreeMap<String, u64>>,
@@ -75,8 +75,9 @@ impl TypeSummary {
         }
     }
 
-    /// The smallest boundaries that keep every transaction together, each named after its first type. A boundary
-    /// takes its types out of their partitions, so it must include their partners in single-partition transactions.
+    /// Returns the smallest boundaries that keep every transaction in one shard, each named after its first type. A
+    /// type in a boundary is no longer placed by partition. So the boundary must also include every type that
+    /// shares a transaction with it, even within one partition.
     pub fn boundaries(&self) -> Boundaries {
         self.connected
             .iter()

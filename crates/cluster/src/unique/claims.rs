@@ -21,13 +21,14 @@ use crate::routing::calls::internal;
 
 /// How long to wait for a holder's current command, which may itself be waiting for the requester.
 const DECISION_WAIT: Duration = Duration::from_millis(500);
-/// The most duplicates that a claim lists. A placeholder, such as the empty text, may be in every state.
+/// The maximum number of holders that a claim lists. Without a limit, a placeholder value such as the empty string
+/// could list every aggregate.
 const MAX_HOLDERS: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Holding {
     Has,
-    /// The aggregate lacks the value as of its last record, at this position; 0 without records.
+    /// The aggregate does not have the value. Holds the position of its last record, or 0 if it has no records.
     Lacks(u64),
     /// The aggregate lacks the value, but a command in progress may add it.
     Undecided,
@@ -45,7 +46,7 @@ pub(super) async fn holding(
     let asked = (aggregate.aggregate_type(), signature);
     if !(shard.codes()?.iter()).any(|it| (it.aggregate_type, it.signature) == asked) {
         return Err(unavailable(
-            "the leaders run different unique functions until the rollout ends",
+            "shard leaders disagree on the type's unique-value functions; retry when the rollout has finished",
         ));
     }
     let mut decided = pin!(shard.decided(aggregate));
@@ -107,8 +108,8 @@ impl Claim {
         self.holders.iter().any(|id| id == aggregate.id())
     }
 
-    /// Removes the holders that lack the value, and returns the ids of those that have it. `exempt` holders stay
-    /// listed unchecked: they keep their values if their command is never stored.
+    /// Removes the holders that lack the value, and returns the ids of those that have it. Holders in `exempt` are
+    /// neither checked nor removed, because they keep their values if the current command is never stored.
     async fn ask_holders(
         &mut self,
         router: &Router,
@@ -176,7 +177,7 @@ impl Claim {
 }
 
 pub(super) enum Claimed {
-    /// Holds the position that a restore must include to keep the command's events, if any.
+    /// The value was claimed. If there is a position, a restore must include it to keep the command's events.
     Granted(Option<Position>),
     Taken,
 }
@@ -189,7 +190,8 @@ pub(super) async fn take(
     is_dry_run: bool,
 ) -> Result<Claimed, Failure> {
     let (stream, holder) = (&gain.value.claim, &gain.holder);
-    // Most values are new. A restore may keep their events without the claim, since a backfill pass follows it.
+    // Most values are new, so try to create the claim without reading it first. The events need not depend on a new
+    // claim: if a restore loses it, the backfill that follows recreates it.
     if !is_dry_run
         && Claim::default()
             .store_with(router, stream, holder)
@@ -223,8 +225,8 @@ pub(super) struct Registered {
     pub(super) duplicates: Vec<String>,
 }
 
-/// Adds an aggregate that already has the value to the claim. `trusts_full_list` skips checking the holders once
-/// there are `MAX_HOLDERS`.
+/// Lists an aggregate that already has the value as a holder of the claim. With `trusts_full_list`, the existing
+/// holders are not checked once there are `MAX_HOLDERS` of them.
 pub(super) async fn register(
     router: &Router,
     stream: &StreamName,

@@ -17,19 +17,20 @@ use super::progress::{Coverage, Finding, Pass, PassChange};
 use super::{Service, claims};
 use crate::routing::calls::internal;
 
-/// The time between progress reports. After a code change, new values wait for the first report.
+/// The time between progress reports. After a code change, commands that claim new values wait for the first
+/// report.
 const STEP_DURATION: Duration = Duration::from_secs(1);
 /// How often a leader polls the stored progress while idle.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between backfill steps while no command is waiting.
 const BACKGROUND_PAUSE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Failed steps in a row after which the cause is logged. A few are normal in an election.
+/// The error is logged only after this many consecutive failures, since a few are normal during an election.
 const QUIET_FAILURES: u32 = 20;
-/// Aggregates that all shards together check concurrently, and the minimum per shard.
+/// How many aggregates are checked concurrently across all shards. Each shard gets at least `MIN_PAGE`.
 const CONCURRENT_AGGREGATES: usize = 256;
 const MIN_PAGE: usize = 8;
-/// The most findings stored per shard and type.
+/// The maximum number of findings stored per shard and type.
 const MAX_FINDINGS: usize = 50;
 
 /// Runs a shard's backfill passes for one term, restarting them on each new module revision.
@@ -210,7 +211,7 @@ impl Runner<'_> {
             streams
                 .insert(StreamName::new(self.code.aggregate_type, &finding.id).map_err(internal)?);
         }
-        // One at a time, since each may ask many other aggregates.
+        // Check one aggregate at a time, since each check may query many others.
         for stream in streams {
             let checked = self.check_all(&[stream], false).await?;
             keep_findings(pass, checked.findings);

@@ -35,14 +35,14 @@ pub struct Pass {
     pub(super) after: Option<String>,
     pub(super) checked: u64,
     pub(super) is_done: bool,
-    /// Whether this pass or an earlier one has ended under this timeline and signature.
+    /// Whether a backfill pass has ever completed for this `timeline` and `signature`.
     pub(super) is_covered: bool,
     pub(super) findings: Vec<Finding>,
     /// Whether there were more findings than are kept.
     pub(super) has_more: bool,
 }
 
-/// An aggregate that needs an operator.
+/// An aggregate whose unique values are duplicated or cannot be computed. An operator must fix it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Finding {
     pub(super) id: String,
@@ -113,7 +113,8 @@ pub enum PassChange {
         aggregate_type: String,
         shard: ShardId,
     },
-    /// A planned switch from the timeline `from` has copied every claim, so its passes stay valid.
+    /// Carries the backfill progress over from the timeline `from`. This is valid after a planned switch, which
+    /// copies every claim.
     Inherited {
         from: u64,
         from_shards: u32,
@@ -169,7 +170,8 @@ impl Aggregate for PassLog {
                 let all = state.entry(aggregate_type.clone()).or_default();
                 all.shards.retain(|other, _| other < shards);
                 let former = all.shards.insert(*shard, pass.clone());
-                // A new signature already blocks new values.
+                // A changed signature already blocks new claims until the backfill ends, so `has_changed` is not
+                // needed.
                 let is_new = former.is_some_and(|it| it.signature != pass.signature);
                 let is_settled = all
                     .shards
@@ -280,8 +282,8 @@ impl Progress {
     /// Adopts the source cluster's backfill progress after a planned switch. Safe to repeat.
     pub(super) async fn inherit(&self, promotion: &Promotion) -> Result<(), Failure> {
         let timeline = self.timeline.start();
-        // A timeline that starts after the copied log's end means a recovery since the promotion, which may have lost
-        // claims.
+        // If the timeline starts after the end of the copied log, the cluster was recovered after its promotion,
+        // and may have lost claims.
         let may_lack_claims =
             promotion.predecessors.is_empty() || promotion.ends.iter().any(|end| *end < timeline);
         if may_lack_claims || !self.exists().await? {

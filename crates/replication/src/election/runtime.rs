@@ -33,25 +33,25 @@ const MIN_COALESCED_SLEEP: Duration = Duration::from_micros(100);
 /// Enough clock reads to spin for over a microsecond. Tokio's shortest sleep is a millisecond.
 const CLOCK_READS: usize = 100;
 
-/// Multiplies openraft's timeouts. Its vote timeout then exceeds the append timeout, unless the maximum election
-/// timeout is more than three times the minimum.
+/// openraft's timeouts are multiplied by this factor. That makes its vote timeout longer than our append timeout,
+/// unless the maximum election timeout is more than three times the minimum.
 const TIMEOUT_FACTOR: u32 = 16;
 
-/// The first grid point.
+/// The instant from which rounded deadlines are measured.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// openraft's Tokio runtime with timers aligned to a shared grid.
 #[derive(Debug)]
 pub struct CoalescingRuntime(TokioRuntime);
 
-/// Rounds `moment` up to the grid. Returns `origin`, which is in the past, if `moment` has passed, and `moment` itself
-/// if it is imminent.
+/// Rounds `moment` up to the next multiple of `TIMER_GRANULARITY` since `origin`. An imminent `moment` is not
+/// rounded. If it has already passed, returns `origin`, so that the timer fires at once.
 fn round_up_to_grid(origin: Instant, now: impl Fn() -> Instant, moment: Instant) -> Instant {
     if moment.saturating_duration_since(now()) < MIN_COALESCED_SLEEP {
         let has_come = (0..CLOCK_READS).any(|_| now() >= moment);
         return if has_come { origin } else { moment };
     }
-    // A moment before the origin has passed.
+    // A `moment` before `origin` is in the past, and was handled above.
     let since = moment.saturating_duration_since(origin);
     let beyond = Duration::from_nanos((since.as_nanos() % TIMER_GRANULARITY.as_nanos()) as u64);
     if beyond.is_zero() {

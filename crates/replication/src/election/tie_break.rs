@@ -36,7 +36,7 @@ impl TieBreak {
         }
     }
 
-    /// For how long one pre-candidate is supported.
+    /// How long this node supports one pre-candidate before it considers another.
     pub(crate) fn window(&self) -> Duration {
         self.moment
     }

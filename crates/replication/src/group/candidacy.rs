@@ -15,11 +15,11 @@ struct Reasons {
     promised: bool,
     /// The node is draining.
     aside: bool,
-    /// The leader reports that this node is not in the group. Holds the newest membership known here at that
-    /// time.
+    /// Set when the leader reports that this node is not in the group. Holds the log id of the newest membership
+    /// that this node knew at the time.
     retired: Option<Option<RaftLogId>>,
-    /// This replica replaces a discarded one and replays the log from its start. Memberships up to here refer
-    /// to the discarded replica.
+    /// Set if this replica replaces a discarded one and is replaying the log from the start. Membership entries up
+    /// to this point refer to the discarded replica.
     behind: Option<LogEnd>,
     /// The data directory is a copy, and its log may lack entries that this node acknowledged.
     restored: bool,
@@ -87,7 +87,8 @@ impl Candidacy {
         self.change(raft, |reasons| reasons.retired.take().is_some())
     }
 
-    /// Notes the newest membership of the log.
+    /// Lifts the restrictions on a replacement replica once its log has a membership entry from after the old
+    /// replica was discarded.
     pub(super) fn see(&self, raft: &ShardRaft, membership: Option<RaftLogId>) {
         let is_newer = |end: LogEnd| membership.is_some_and(|at| end_at(at) > end);
         if self.reasons.lock().behind.is_some_and(is_newer) {

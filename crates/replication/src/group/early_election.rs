@@ -19,8 +19,9 @@ use phalanx_net::NodeId;
 
 use super::Group;
 
-/// Early pre-votes across all followers. Two followers get two each, because the other's lease may outlast
-/// the first try. More would postpone the ordinary election, whose timeout restarts with each pre-vote.
+/// The total number of early pre-votes, shared among the followers. With two followers, each gets a second try in
+/// case the other's lease had not expired at the first. More tries would postpone the ordinary election, whose
+/// timeout restarts with each pre-vote.
 const TURNS: u32 = 4;
 /// The delay from lease expiry to the first pre-vote: followers receive the same message at slightly
 /// different times.

@@ -52,7 +52,7 @@ impl Group {
             && !self.withholds_heartbeats(reaches)
             && let Err(error) = self.raft.trigger().heartbeat().await
         {
-            phalanx_base::debug!(shard = self.shard, %error, "no heartbeat: the raft group stopped");
+            phalanx_base::debug!(shard = self.shard, %error, "failed to send a heartbeat: the raft group stopped");
         }
     }
 }

@@ -39,12 +39,12 @@ struct Shape {
 }
 
 impl Shape {
-    /// Entries that a node lacks.
+    /// The number of log entries that `node` lacks.
     fn lag(&self, node: NodeId) -> u64 {
         self.last.saturating_sub(self.has(node))
     }
 
-    /// Entries that a node is known to have.
+    /// The number of log entries that `node` is known to have.
     fn has(&self, node: NodeId) -> u64 {
         let found = self.matched.iter().find(|(id, _)| *id == node);
         found.map_or(0, |(_, matched)| *matched)
@@ -63,7 +63,9 @@ impl Group {
         reachable: &BTreeSet<NodeId>,
     ) -> Result<MembershipChangeOutcome, String> {
         let Ok(_alone) = self.reshaping.try_lock() else {
-            return Ok(unfinished("a change of its voters is under way"));
+            return Ok(unfinished(
+                "another change of the shard's voters is in progress",
+            ));
         };
         for _ in 0..MAX_CHANGES {
             if let Some(done) = self.next_change(goal, reachable).await? {
@@ -73,7 +75,7 @@ impl Group {
         Ok(unfinished("further membership changes are pending"))
     }
 
-    /// Makes the next change; `None` when it is made and another may follow.
+    /// Makes the next membership change towards `goal`. Returns `None` if the caller should call this again.
     async fn next_change(
         &self,
         goal: &BTreeSet<NodeId>,
@@ -94,7 +96,7 @@ impl Group {
         }
         let new: BTreeSet<NodeId> = goal.difference(voters).copied().collect();
         let unknown = new.difference(&shape.learners).copied();
-        // Without addresses; see `initialize`.
+        // The Raft membership stores no addresses; see `initialize`.
         let unknown: Vec<(NodeId, BasicNode)> =
             unknown.map(|id| (id, BasicNode::default())).collect();
         if !unknown.is_empty() {

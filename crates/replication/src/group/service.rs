@@ -31,14 +31,16 @@ pub(crate) enum RaftCallError {
     Codec(#[from] CodecError),
     #[error(transparent)]
     Raft(Box<dyn std::error::Error + Send + Sync>),
-    #[error("the disk of this node is full")]
+    #[error("this node's disk is full")]
     DiskFull,
     #[error(
-        "shard {0}: the local replica was discarded at a log position that the candidate has not reached"
+        "shard {0}: vote refused, because the candidate may lack entries that this node's discarded replica had \
+         acknowledged"
     )]
     CandidateBehindDiscard(ShardId),
     #[error(
-        "shard {0}: this node has just started and honors any lease it granted to the previous leader"
+        "shard {0}: vote refused, because this node has just started and honors any lease it granted to the \
+         previous leader"
     )]
     LeaseMayHold(ShardId),
     #[error("{0}")]
@@ -97,7 +99,7 @@ impl RaftCalls {
             CallKind::TakeOver => {
                 Box::pin(async move { group.take_over(&request).await.map_err(text) })
             }
-            other => refused(format!("raft does not answer {other:?}")),
+            other => refused(format!("the raft service does not handle {other:?} calls")),
         }
     }
 }

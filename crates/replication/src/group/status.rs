@@ -29,8 +29,9 @@ impl Group {
                 };
                 self.candidacy
                     .see(&self.raft, *now.membership_config.log_id());
-                // An uninitialized group has no voters, and a removed replica learns of no changes. A leader always has
-                // a replica, whatever a lagging peer reported.
+                // Report only while this node is in the group: an uninitialized group knows no voters, and a
+                // removed replica's view is stale. A leader always counts as in the group, even if a lagging peer
+                // said otherwise.
                 if self.is_in(&now.membership_config) || now.state == ServerState::Leader {
                     self.retire(None);
                     let voters = now.membership_config.membership().get_joint_config();
@@ -93,8 +94,9 @@ impl Group {
         self.is_in(&now.membership_config)
     }
 
-    /// Whether the local replica, if any, has everything committed at first contact with a leader, and nearly
-    /// everything since. A small lag alone is not enough: a few entries may hold many megabytes.
+    /// Whether the local replica, if any, has caught up. It must have every entry that was committed when it first
+    /// heard from a leader, and nearly all later ones. A small lag alone is not enough, since a few entries may
+    /// hold many megabytes.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -135,8 +137,8 @@ impl Group {
         counts.is_some() && !self.candidacy.is_over(*stored.log_id())
     }
 
-    /// For how long no majority has answered this leader; `None` when it does not lead or is the
-    /// only voter.
+    /// How long this leader has gone without a response from a majority. `None` if this node does not lead or is
+    /// the only voter.
     #[must_use]
     pub fn quorum_silence(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
@@ -155,11 +157,15 @@ impl Group {
         Some(elected.1.elapsed())
     }
 
-    /// Whether this leader withholds heartbeats because it reaches no quorum (Ongaro, "Consensus: Bridging Theory and
-    /// Practice", 6.2). A follower that receives them grants no vote, which the others may need. With three voters,
-    /// that follower and the leader form a quorum unless its responses are late, so a busy machine gets another lease
-    /// duration to recover. openraft's `quorum_loss_probe_interval` considers only silence, and would turn disk stalls
-    /// into elections.
+    /// Whether this leader should stop sending heartbeats because it cannot reach a quorum (Ongaro, "Consensus:
+    /// Bridging Theory and Practice", 6.2). A follower that still receives heartbeats refuses to vote, which may
+    /// keep the other voters from electing a leader.
+    ///
+    /// With three voters, one such follower already gives the leader a quorum, unless its responses are late. So
+    /// the leader waits one more lease duration, in case a machine is merely busy.
+    ///
+    /// openraft's `quorum_loss_probe_interval` is not used, because it considers only missing responses and would
+    /// turn disk stalls into elections.
     pub(super) fn withholds_heartbeats(&self, reaches: impl Fn(NodeId) -> bool) -> bool {
         let lease = Duration::from_millis(self.options.election_timeout_max_ms);
         let Some(silence) = self.quorum_silence().filter(|silence| *silence > lease) else {
@@ -182,10 +188,11 @@ impl Group {
         handed.map_err(|error| error.to_string())
     }
 
-    /// Stops campaigning because the leader reports that this node is not in the group. A node that was down
-    /// while its replica moved gets no more entries, and would campaign for ever. `without` is the leader's log
-    /// end at the time of the report, by which an outdated report is ignored. `None` lifts this, and so does a
-    /// newer membership that includes this node.
+    /// Stops campaigning because the leader reports that this node is not in the group. A node that was down while
+    /// its replica moved gets no more entries, and would otherwise campaign forever.
+    ///
+    /// `without` is the end of the leader's log at the time of the report, and is used to detect outdated reports.
+    /// Campaigning resumes when it is `None`, or when a newer membership includes this node.
     pub fn retire(&self, without: Option<LogEnd>) {
         let news = match without {
             Some(end) => {

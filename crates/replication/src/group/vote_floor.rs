@@ -69,7 +69,7 @@ impl VoteFloor {
         }
     }
 
-    /// A vote that supersedes a leader's, if this replica may have granted one.
+    /// Returns a vote from a later term than `leader`'s, if this replica may have granted such a vote and lost it.
     pub(super) fn newer_than(&self, leader: &RaftVote) -> Result<Option<RaftVote>, NotCaughtUp> {
         match self.stage() {
             Stage::Lifted => Ok(None),

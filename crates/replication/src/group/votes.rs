@@ -15,8 +15,8 @@ use crate::network::wire;
 use crate::storage::types::RaftLogId;
 
 impl Group {
-    /// Votes, unless a lease granted before the restart may still be valid. A leader serves reads on such
-    /// grants, and they are not on disk.
+    /// Handles a vote request. Refuses it while a lease granted before the restart may still be valid, because the
+    /// leader relies on that lease for reads, and grants are not persisted.
     pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::vote_ask_from_bytes(request)?;
         self.knows_removal(request.last_log_id)?;
@@ -33,9 +33,9 @@ impl Group {
             Err(_) => {
                 phalanx_base::warn!(
                     shard = self.shard,
-                    "the disk takes so long to sync a vote that leaders may lose their lease; if this is its usual \
-                     speed, raise raft.election_timeout_min_ms to four times the sync latency, and \
-                     raft.election_timeout_max_ms with it"
+                    "the disk takes so long to sync a vote that leaders may lose their lease; if this is its \
+                     usual speed, raise raft.election_timeout_min_ms to four times the sync latency, and raise \
+                     raft.election_timeout_max_ms to match"
                 );
                 voted.await
             }
@@ -55,7 +55,8 @@ impl Group {
             .pre_vote(request.clone())
             .await
             .map_err(RaftCallError::raft)?;
-        // Denied with an answer, not an error: another copied replica may be asking where this log ends.
+        // Deny the vote in a normal response rather than with an error. The sender may also run on a copied data
+        // directory, and need the response to learn where this log ends.
         answer.vote_granted &= self.vote_floor.admit_candidate(request.last_log_id).is_ok();
         if answer.vote_granted && self.tie_break.grant(asker).await {
             answer = self

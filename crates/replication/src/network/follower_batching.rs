@@ -1,13 +1,13 @@
 //! Batches appends to a follower that is not needed for the quorum.
 //!
 //! A message costs a follower about the same, including its sync, whether it carries one entry or twenty. So a
-//! follower that lags behind the commit index *rests*: it receives the accumulated entries once per interval, for all
-//! shards that this node leads at the same time. This is the "thrifty" operation of Moraru et al., *There Is More
+//! follower that lags behind the commit index receives the accumulated entries once per interval, for all shards
+//! that this node leads at the same time. This is the "thrifty" operation of Moraru et al., *There Is More
 //! Consensus in Egalitarian Parliaments* (SOSP 2013), except that the last replica is delayed instead of skipped.
-//! Commit rules are unaffected: to Raft, a rest looks like a slow network.
+//! Commit rules are unaffected: to Raft, the delay looks like a slow network.
 //!
-//! Invariants: only one follower rests at a time; a rest lasts at most one interval, which bounds
-//! how long a commit waits for that follower when the others fail.
+//! Invariants: only one follower is delayed at a time; a delay lasts at most one interval, which bounds how long a
+//! commit waits for that follower when the others fail.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use phalanx_net::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// After this many batched intervals, a follower gets one without delay. A delayed follower always lags, so otherwise
-/// it could never prove to be the faster one.
+/// After this many intervals of batching, a follower's appends are sent without delay for one interval. A delayed
+/// follower always lags, so it could otherwise never show that it has become the faster one.
 const RACE_EVERY_INTERVALS: u32 = 32;
 
 /// Decides which follower's appends are delayed and batched. Shared by all groups of a node.
@@ -78,7 +78,8 @@ impl FollowerBatching {
             .send_replace(Some(Instant::now() + self.interval));
     }
 
-    /// Waits until the deadline `rest` or until batching is suspended; for ever if `None`. Safe to cancel.
+    /// Waits until the deadline passes or batching is suspended. Never returns if there is no deadline. Safe to
+    /// cancel.
     pub(crate) async fn rested(&self, rest: Option<Instant>) {
         let Some(until) = rest else {
             return std::future::pending().await;

@@ -17,7 +17,8 @@ use super::{PeerLink, RpcError};
 use crate::storage::log_store::ShardLog;
 use crate::storage::types::{RaftLogId, RaftVote, TypeConfig};
 
-/// Probe distances from the last entry. For a follower further back, catching up costs more than probing.
+/// How far before the last log entry each probe looks. If a follower is further behind than this, catching up takes
+/// longer than the search anyway.
 const DISTANCES: [u64; 6] = [1, 4, 16, 64, 256, 1024];
 
 /// How far one follower's log is known to match, in one term.

@@ -24,7 +24,8 @@ type Response = Result<StreamAppendResult<TypeConfig>, RpcError>;
 /// Shared by the heartbeat client and the replication client of one follower, in one term.
 #[derive(Debug, Default)]
 pub(super) struct LogReversion {
-    /// An entry that the follower had confirmed and lacks. The heartbeat task locks it only on a conflict.
+    /// An entry that the follower acknowledged earlier but no longer has. The heartbeat task takes this lock only
+    /// on a conflict.
     lost: Mutex<Option<RaftLogId>>,
     replication_task: AtomicWaker,
 }

@@ -140,7 +140,7 @@ where
                 && self.sent_bytes < DEPTH_BYTES;
             let reading = room && self.input.is_some();
             let due = self.news.as_ref().filter(|_| room).map(|news| {
-                // Once the input ends, no entries can carry the notice.
+                // Once the input has ended, no entries will come to carry the commit index, so send it now.
                 if self.input.is_some() {
                     Some(news.due)
                 } else {
@@ -202,8 +202,8 @@ where
         Ok(())
     }
 
-    /// Starts batching if an entry was committed without this follower. Never before its first response: until then,
-    /// requests are probes or heartbeats.
+    /// Starts batching if an entry was committed without this follower. Does nothing before the follower's first
+    /// response, because the requests until then are probes or heartbeats.
     fn rest_if_overtaken(&mut self, committed: Option<RaftLogId>) {
         if self.confirmed.is_some() && self.confirmed < committed {
             self.rest = self.link.batching.rest(self.link.target, Instant::now());
@@ -227,7 +227,8 @@ where
         let committed = request.leader_commit.map_or(0, |log_id| log_id.index());
         let now = Instant::now();
         match self.last_commit_sent {
-            // The withheld commit index goes with later entries, these entries' commit notice, or the next heartbeat.
+            // Repeat the previous commit index. The new one is sent later, with other entries, in an empty append
+            // or in the next heartbeat.
             Some((commit, at)) if last.is_some() && now < at + COMMIT_NOTICE_INTERVAL => {
                 request.leader_commit = commit;
             }
@@ -314,13 +315,14 @@ where
             let item = self.end(failed(CallError::Refused(text.to_owned())));
             return self.items.push_back(item);
         }
-        // In heartbeats and commit notices, `prev` was already acknowledged.
+        // In an append without entries, the follower has already acknowledged `prev`. A conflict therefore means
+        // that it has lost data.
         if answer.is_conflict() && sent.prev == sent.last {
             phalanx_base::error!(
                 shard = self.link.shard,
                 peer = self.link.target,
-                "a member lacks entries that it had confirmed; resending them: its data directory \
-                 was restored from an old copy, or its disk loses synced writes"
+                "a member lacks entries that it had confirmed, so they are being resent. Either its data \
+                 directory was restored from an old copy, or its disk loses synced writes"
             );
         }
         let whole = match &answer {
@@ -354,7 +356,7 @@ where
     }
 }
 
-/// Waits until the deadline; `Some(None)` is now, `None` never.
+/// Waits until the deadline. Returns at once for `Some(None)`, and never for `None`.
 async fn until(due: Option<Option<Instant>>) {
     match due {
         Some(Some(due)) => tokio::time::sleep_until(due).await,

@@ -67,7 +67,9 @@ struct TakeOverAsk {
 }
 
 fn cut_short() -> CodecError {
-    CodecError::Decode(bincode::error::DecodeError::Other("a message is cut short"))
+    CodecError::Decode(bincode::error::DecodeError::Other(
+        "the message is truncated",
+    ))
 }
 
 pub(crate) fn take_shard(message: &mut Bytes) -> Result<ShardId, CodecError> {

@@ -1,13 +1,13 @@
 //! The fencing vote that remains when a corrupt replica is discarded.
 //!
-//! A node that forgets its vote could vote twice in a term and help elect two leaders. So the replica keeps
-//! its vote if that is still readable, and in any case starts with a vote for the leader that confirmed its
-//! removal: it grants no vote in that leader's term or an older one.
+//! A node that forgets its vote could vote twice in a term and help elect two leaders. So the replica keeps its
+//! vote if that is still readable, and in any case starts with a vote for the leader that confirmed its removal: it
+//! grants no vote in that leader's term or an older one.
 //!
-//! It also denies a candidate whose log ends before the point recorded in the stored note. The
-//! entries that the old replica acknowledged are gone, possibly including its own removal, so a
-//! candidate that lacks them too would appear up to date. A log that extends past the note contains
-//! the removal, which was committed by then.
+//! It also denies a candidate whose log ends before the point that the leader's log had reached at that time. The
+//! entries that the old replica acknowledged are gone, possibly including its own removal, so a candidate that
+//! lacks them too would appear up to date. A log that extends past that point contains the removal, which was
+//! committed by then.
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError};
@@ -28,7 +28,8 @@ pub fn vote_to_keep(stored: Option<&[u8]>, node: NodeId, term: u64) -> Result<By
     types::vote_to_bytes(&vote)
 }
 
-/// Encodes the note for the replacement replica: the leader's log end when it confirmed this node's removal.
+/// Encodes where the leader's log ended when it confirmed this node's removal. This is stored for the replacement
+/// replica.
 ///
 /// # Errors
 /// When encoding fails.
@@ -36,7 +37,7 @@ pub fn note_to_keep(end: LogEnd) -> Result<Bytes, CodecError> {
     Ok(codec::to_bytes(&(end.term, end.index))?.into())
 }
 
-/// Decodes a [`note_to_keep`].
+/// Decodes the log end that [`note_to_keep`] encoded.
 ///
 /// # Errors
 /// When it is malformed.

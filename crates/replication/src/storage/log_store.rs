@@ -27,7 +27,8 @@ use crate::election::vote_guard::VoteGuard;
 const READ_BYTES: usize = 1 << 20;
 /// How long replication to a follower pauses when it needs an entry that is damaged here.
 const DAMAGE_BACKOFF: Duration = Duration::from_millis(200);
-/// Backoffs per follower before a damaged leader stops its group: about five seconds to transfer leadership.
+/// How many times replication to a follower may pause at a damaged entry before the group stops. This leaves about
+/// five seconds to transfer leadership.
 const MAX_DAMAGE_BACKOFFS: u32 = 24;
 
 /// One shard's Raft log and vote. Cheap to clone; clones read the same log.
@@ -37,7 +38,7 @@ pub struct ShardLog {
     shard: ShardId,
     /// Where the last read for a follower ended. Each follower has a clone of its own.
     read_to: u64,
-    /// How often this reader has paused at a damaged entry.
+    /// How many times this reader has paused at a damaged entry.
     damage_backoffs: u32,
     pub(crate) vote_guard: Arc<VoteGuard>,
 }
@@ -83,11 +84,11 @@ impl ShardLog {
             .collect()
     }
 
-    /// One entry for a follower, or none if that entry is committed and damaged. An error would end the group,
-    /// whose vote may be needed. The follower gets the entry from the next leader instead.
+    /// Reads one entry for a follower. If the entry is committed but damaged, returns nothing, because an error
+    /// would stop the group while its vote may be needed. The follower gets the entry from the next leader instead.
     ///
-    /// A leadership transfer needs a fully caught-up follower, which the damage may prevent. So the read
-    /// eventually fails and stops the group, and the others elect a leader.
+    /// A leadership transfer needs a fully caught-up follower, which the damage may prevent. So the read eventually
+    /// fails and stops the group, and the others elect a leader.
     async fn read_around_damage(&mut self, index: u64) -> io::Result<Vec<RaftEntry>> {
         let applied = self.journal.applied(self.shard).map_err(journal_error)?;
         let read = self.read(index, index + 1, READ_BYTES).await;
@@ -196,8 +197,8 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         pieces.try_flatten()
     }
 
-    /// Reads entries for a follower. A non-sequential read is a probe or a retry to an unreachable follower. It is
-    /// usually wasted, so it gets one entry.
+    /// Reads entries for a follower. A non-sequential read is a probe or a retry to an unreachable follower. Its
+    /// entries are usually thrown away, so only one is read.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,

@@ -34,7 +34,7 @@ pub enum LogError {
     Codec(#[from] CodecError),
 }
 
-/// What a replica's log ends with.
+/// The state of a replica at the end of its log.
 #[derive(Debug, Clone)]
 pub struct ReplicaSummary {
     pub end: LogEnd,
@@ -132,7 +132,10 @@ pub async fn replace_replica(
     shard: ShardId,
     progress: &mut dyn FnMut(f64),
 ) -> Result<(), LogError> {
-    target.refuse(shard, "it is replaced by the replica of another survivor");
+    target.refuse(
+        shard,
+        "it is being replaced with another surviving node's replica",
+    );
     let kept = RetainedState {
         vote: types::vote_to_bytes(&RaftVote::new(0, 0))?,
         note: fence::note_to_keep(LogEnd { term: 0, index: 0 })?,
@@ -186,8 +189,11 @@ pub async fn make_sole_voter(
     let vote = types::vote_to_bytes(&RaftVote::new(term + 1, node))?;
     written(|done| journal.save_vote(shard, vote, done)).await?;
     let nodes = BTreeMap::from([(node, BasicNode::default())]);
-    let membership = RaftMembership::new(vec![BTreeSet::from([node])], nodes)
-        .map_err(|_| CodecError::Encode(bincode::error::EncodeError::Other("not a membership")))?;
+    let membership = RaftMembership::new(vec![BTreeSet::from([node])], nodes).map_err(|_| {
+        CodecError::Encode(bincode::error::EncodeError::Other(
+            "invalid raft membership",
+        ))
+    })?;
     let membership = types::payload_to_bytes(&EntryPayload::Membership(membership))?;
     let payloads = [
         LogPayload::Records(Arc::from(records)),

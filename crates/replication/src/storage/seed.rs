@@ -36,7 +36,9 @@ impl LogSeed {
         let voters = vec![BTreeSet::from([node])];
         let nodes = BTreeMap::from([(node, BasicNode::default())]);
         let membership = RaftMembership::new(voters, nodes).map_err(|_| {
-            CodecError::Encode(bincode::error::EncodeError::Other("not a membership"))
+            CodecError::Encode(bincode::error::EncodeError::Other(
+                "invalid raft membership",
+            ))
         })?;
         // Vote in a later term, so that the node never assumes it leads the log's last term.
         let vote = types::vote_to_bytes(&RaftVote::new(TERM + 1, node))?;

@@ -20,8 +20,8 @@ use phalanx_journal::{Applied, AppliedRecord, Journal};
 use super::log_store::{codec_error, journal_error};
 use super::types::{self, CommandBatch, RaftLogId, RaftStoredMembership, TypeConfig};
 
-/// Record bytes applied before waiting for the previous chunk's index rows. After a crash a shard may have as much to
-/// apply as the memtables hold, and all of it would otherwise queue in memory.
+/// After applying this many bytes of records, waits for the previous chunk to be indexed. After a crash, a shard
+/// may have to reapply as much as the memtables hold, and all of it would otherwise queue in memory.
 const APPLIED_BYTES: usize = 4 << 20;
 
 /// One shard's index, as openraft's state machine.

@@ -65,7 +65,7 @@ pub struct CommandBatch {
 }
 
 impl CommandBatch {
-    /// A batch from the log, of this node or another.
+    /// A batch that was read from the local log or received from another node.
     #[must_use]
     pub fn received(records: Arc<[Record]>) -> Self {
         Self {
@@ -74,7 +74,7 @@ impl CommandBatch {
         }
     }
 
-    /// A batch to propose, and the signal of its append to the log.
+    /// Creates a batch to propose, and a signal that fires once it is appended to the log or refused.
     pub(crate) fn proposed(records: Arc<[Record]>) -> (Self, Arc<AppendSignal>) {
         let append_signal = Arc::<AppendSignal>::default();
         let batch = Self {
@@ -206,8 +206,11 @@ impl StoredConfig {
             .into_iter()
             .map(|(id, address)| (id, BasicNode::new(address)))
             .collect();
-        RaftMembership::new(self.voters, nodes)
-            .map_err(|_| CodecError::Decode(bincode::error::DecodeError::Other("not a membership")))
+        RaftMembership::new(self.voters, nodes).map_err(|_| {
+            CodecError::Decode(bincode::error::DecodeError::Other(
+                "invalid raft membership",
+            ))
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     Endpoint(&'static str),
-    /// By call name, for Rust handlers, whose endpoints are unknown.
+    /// Pauses the calls with this name. Used for Rust handlers, whose endpoints are unknown.
     Call(String),
 }
 
@@ -31,7 +31,7 @@ impl Scope {
 #[derive(Debug, Clone)]
 pub(super) struct Hold {
     pub(super) until: Instant,
-    /// The hold's end and cause, for operators.
+    /// Tells operators when the pause ends and what caused it.
     pub(super) reason: String,
 }
 

@@ -69,7 +69,7 @@ pub(in crate::effects) struct Outcomes {
 }
 
 impl Outcomes {
-    /// Looks the outcome up, however long an outage lasts.
+    /// Looks up the outcome, retrying for as long as an outage lasts.
     pub(super) async fn find(&self) -> Result<Option<Stored>, RequestError> {
         keep_trying(&self.target, || Box::pin(self.find_within(ATTEMPT_TIMEOUT))).await
     }
@@ -80,7 +80,8 @@ impl Outcomes {
         output.ok_or_else(|| RequestError::new(FailureKind::Internal, "its output is unreadable"))
     }
 
-    /// Looks the outcome up once, with a dry run whose precondition fails unless a stored reply is replayed.
+    /// Makes one attempt to look up the outcome. It sends a dry run with an impossible precondition, which is
+    /// accepted only if a reply is already stored under the key.
     pub(in crate::effects) async fn find_within(
         &self,
         within: Duration,
@@ -110,7 +111,7 @@ impl Outcomes {
         self.store(returned(output.get())).await
     }
 
-    /// Like [`Self::store_output`].
+    /// Like [`Self::store_output`], but stores a rejection.
     pub(super) async fn store_rejection(&self, code: &str) -> Result<Outcome, RequestError> {
         let refusal = Refusal::rejection(code, "the handler of the call has rejected it");
         self.store(refusal.command()).await

@@ -42,7 +42,7 @@ const NO_JITTER: f64 = 1.0;
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_ERROR_CHARS: usize = 300;
 
-/// The index of an attempt's queue and circuit.
+/// Whether an attempt is the first or a retry. Each kind has its own queue and circuit.
 #[derive(Debug, Clone, Copy)]
 enum Lane {
     First,
@@ -97,8 +97,8 @@ pub(super) struct Provider {
     settings: CallSettings,
     runner: Runner,
     state: watch::Sender<State>,
-    /// One fair lock per lane, held by the attempt at its front. The flag says whether the last slot went to the
-    /// newest attempt.
+    /// One fair lock for first attempts and one for retries, each held by the attempt at the front of its queue.
+    /// The flag says whether the last slot went to the newest attempt.
     lanes: [tokio::sync::Mutex<bool>; 2],
     waiters: [Waiters<Slot>; 2],
     /// The keys of the attempts under way.
@@ -230,7 +230,7 @@ impl Provider {
         }
     }
 
-    /// False if the other lane has taken the last slot meanwhile.
+    /// Takes a concurrency slot. Returns false if an attempt from the other queue has just taken the last one.
     fn take_slot(&self, lane: Lane) -> bool {
         let mut is_free = false;
         self.update(|state| {
@@ -312,7 +312,7 @@ impl Drop for Pending {
     }
 }
 
-/// The sole right on this node to attempt the call with this key.
+/// While this guard lives, no other attempt with the same key can run on this node.
 #[derive(Debug)]
 pub(super) struct Claim(Arc<Provider>, String);
 
@@ -322,7 +322,7 @@ impl Drop for Claim {
     }
 }
 
-/// The right to run the handler once.
+/// A concurrency permit for one run of the handler.
 #[derive(Debug)]
 pub(super) struct Slot(Arc<Provider>);
 

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 const THREADS: usize = 2;
 
-/// Why a handler has returned nothing.
+/// Why a handler produced no result.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunError {
     #[error("this node has no handler for it; deploy a binary or a module that has one")]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::effects::client::{Call, EffectsClient};
 use crate::routing::calls::Limit;
 
-/// How long a shard without a leader delays the answer.
+/// How long a status request waits for a shard that has no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Ordered from best to worst. Sent as bincode, like the types below.
@@ -33,7 +33,7 @@ pub(crate) struct CallStatus {
     pub(crate) last_error: Option<String>,
 }
 
-/// A leader's answer: the same for all shards of its node.
+/// The status of the calls on one node. It is the same for every shard that the node leads.
 pub(in crate::effects) type NodeCalls = (NodeId, Vec<CallStatus>);
 
 #[derive(Debug, Serialize)]

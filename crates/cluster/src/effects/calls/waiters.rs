@@ -1,4 +1,4 @@
-//! The attempts that wait for admission, so that a probe can go to one of them out of turn.
+//! Tracks the attempts that are waiting for a slot, so that one can skip the queue to probe an open breaker.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

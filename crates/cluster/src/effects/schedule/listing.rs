@@ -76,7 +76,8 @@ pub async fn list(
     client.router.require_format(3, "this").await?;
     let ask = |shard| {
         let mut from = cursor.key.clone();
-        // Equal keys sort by shard, so earlier shards resume after the cursor's key.
+        // Entries are ordered by key, then by shard. Shards before the cursor's have already listed this key, so
+        // they resume just after it.
         from.extend((shard < cursor.shard).then_some(0));
         let search = Search {
             filter: filter.clone(),
@@ -107,8 +108,8 @@ pub async fn list(
     Ok((page.into_iter().flatten().collect(), next))
 }
 
-/// Omits a schedule whose target is erased. The schedule's leader checks only its own shard, so it can miss
-/// format 2 schedules and targets in a boundary.
+/// Omits a schedule whose target is erased. The schedule's leader sees only erasures in its own shard. The target
+/// may be in another shard if it is in a boundary, or if the schedule was stored in format 2.
 async fn unless_erased(
     client: EffectsClient<'_>,
     scheduled: Scheduled,
@@ -160,7 +161,8 @@ pub(crate) async fn find(
             Some(next) if page.has_more => from = next,
             _ => return Ok(found),
         }
-        // A cursor among parked effects contains a schedule's id, which could leak to another principal.
+        // When filtering by principal, do not time out among the parked effects. Their keys contain schedule ids,
+        // so the cursor could reveal another principal's schedule.
         let may_stop = search.filter.principal.is_none() || from < EffectRange::parked(shard).from;
         if may_stop && Instant::now() >= deadline {
             found.next = Some(place(&from));
@@ -189,8 +191,8 @@ async fn matching(
         Err(error) if error.is_erased() => return Ok(None),
         Err(error) => return Err(unreadable(error)),
     };
-    // Skip stale rows: the timer lingers briefly after the command is sent, and the command after the schedule
-    // ends.
+    // Skip stale rows. The timer's row lingers briefly after the command is sent, and the command's row lingers
+    // after the schedule ends.
     if state.has_ended() || state.is_sent == effect.delivery.timer.is_some() {
         return Ok(None);
     }

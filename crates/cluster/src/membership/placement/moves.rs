@@ -65,8 +65,8 @@ pub struct Move {
     pub voters: BTreeSet<NodeId>,
 }
 
-/// Up to `most` next steps, including those under way. `copies` is indexed by shard; an unknown shard has no
-/// voters and is skipped.
+/// Plans up to `most` steps, including those already in progress. `copies` is indexed by shard. Shards whose voters
+/// are unknown are skipped.
 #[must_use]
 pub fn next_moves(
     members: &[Member],
@@ -122,10 +122,11 @@ fn apply(copies: &mut [ReplicaSet], moves: Vec<Move>) {
     }
 }
 
-/// Voters as they will be when all steps so far are done.
+/// The placement that will result from the steps planned so far.
 struct Plan<'a> {
     members: BTreeMap<NodeId, &'a Member>,
-    /// Whether zones affect placement: there are several, and only lost members have unknown zones.
+    /// Whether to spread replicas over zones. This requires several zones, and a known zone for every member that
+    /// is not lost.
     zones: bool,
     /// The desired replicas per shard.
     wanted: usize,
@@ -312,8 +313,8 @@ impl<'a> Plan<'a> {
         next.filter(|next| self.is_safe(next, found.damaged))
     }
 
-    /// The voters without a damaged one. Both the old and new voters need a healthy majority, so the last replica
-    /// is never removed.
+    /// Returns the voters without `damaged_voter`, if removing it is safe. Both the old and new voters need a
+    /// healthy majority, so the last replica is never removed.
     fn without_damaged(&self, found: Found<'_>, damaged_voter: NodeId) -> Option<BTreeSet<NodeId>> {
         let mut rest = found.voters.clone();
         rest.remove(&damaged_voter);
@@ -321,7 +322,8 @@ impl<'a> Plan<'a> {
         (safe(found.voters) && safe(&rest)).then_some(rest)
     }
 
-    /// The worthwhile swaps of one voter, with their gain: zones first, then load.
+    /// Lists the ways to improve the placement by replacing one voter. Each has a score, in which zone spread
+    /// counts before load.
     fn exchanges<'b>(
         &'b self,
         found: Found<'b>,

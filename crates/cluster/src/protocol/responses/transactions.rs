@@ -11,7 +11,8 @@ use super::{
 };
 use crate::protocol::WireError;
 
-/// A failure of the whole request is encoded like a command's, so that a relaying node can return it too.
+/// The outcome of a transaction. A failure of the whole request is not a variant here: it is encoded like a failed
+/// command, so that a relaying node can return it too.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Outcome<'a> {
     Accepted {
@@ -22,7 +23,7 @@ pub(super) enum Outcome<'a> {
         results: Vec<ItemResult<'a>>,
     },
     Aborted {
-        /// Index and stream.
+        /// The index and stream of the item that aborted the transaction.
         #[serde(borrow)]
         item: Option<(usize, &'a str)>,
         #[serde(borrow)]

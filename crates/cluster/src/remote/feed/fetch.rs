@@ -20,7 +20,7 @@ use crate::protocol::{self, RecordsRequest, RecordsResponse};
 use crate::remote::error::RemoteError;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// For how long another member is preferred to one that failed.
+/// How long a member is avoided after a fetch from it has failed.
 const FAILED_PEER_BACKOFF: Duration = Duration::from_secs(1);
 /// Concurrent fetches per shard. Readers waiting for another position are woken when one ends.
 const MAX_CONCURRENT_FETCHES: usize = 16;
@@ -55,7 +55,8 @@ impl Inner {
         };
         let answer = self.fetch_from_any(shard, remote, after).await;
         let mut state = remote.state.lock();
-        // The floor may have risen past the source's commit position meanwhile. The readers then retry.
+        // Drop the response if it predates an erasure that this node learned of during the fetch. The readers then
+        // retry.
         let answer = answer.filter(|answer| answer.committed >= state.floor);
         if let Some(RecordsResponse { committed, records }) = answer {
             if let Some(tombstone) = records.iter().rfind(|it| erasure::is_tombstone(it)) {
@@ -144,7 +145,7 @@ impl State {
         }
     }
 
-    /// A replica can serve a reader at `after` once its commit position exceeds the result.
+    /// Returns the position that a replica must have committed past to serve a reader at `after`.
     pub(super) fn must_exceed(&self, after: u64) -> u64 {
         after.max(self.floor.saturating_sub(1))
     }

@@ -30,7 +30,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 const REFRESH_LIMIT: Duration = Duration::from_secs(3);
 /// The pause between polls of a source. Multiplied by the number of sources, to keep the total rate constant.
 const SOURCE_PAUSE: Duration = Duration::from_millis(3);
-/// The longest such pause.
+/// The upper limit on the pause between polls of a source.
 const MAX_SOURCE_PAUSE: Duration = Duration::from_millis(25);
 /// The pause between polls of a fallback replica. A stalled source is noticed within about this time.
 const STANDBY_PAUSE: Duration = Duration::from_secs(1);
@@ -101,8 +101,8 @@ impl Inner {
             .await
     }
 
-    /// Fetches each shard's commit position from its leader and voters. The other members are queried only about
-    /// shards whose voters are unknown or do not all report a replica, since the leader may then be among them.
+    /// Fetches each shard's commit position from its leader and voters. If the voters are unknown, or some do not
+    /// report a replica, the leader may be elsewhere, so the remaining members are asked too.
     pub(super) async fn look_around(&self, shards: &[ShardId]) {
         let deadline = Instant::now() + REFRESH_LIMIT;
         let mut first: BTreeMap<NodeId, BTreeSet<ShardId>> = BTreeMap::new();
@@ -157,8 +157,8 @@ impl Inner {
         reports
     }
 
-    /// Queries a connected member at least once, retrying until `deadline`: it alone may know the newest positions.
-    /// It may be briefly busy, or its bulk lane may connect late.
+    /// Queries a connected member, retrying until `deadline`, because it may be the only one that knows the newest
+    /// positions. An attempt can fail because the member is briefly busy, or its bulk connection is not up yet.
     async fn ask_with_retries(
         &self,
         member: NodeId,
@@ -235,8 +235,8 @@ pub(crate) async fn serve_replicas(
         .iter()
         .filter_map(|(shard, head)| Some((*shard, (*head)?)))
         .collect();
-    // A refresh, which does not wait, needs the position acknowledged to clients. A long poll needs the fetchable
-    // one.
+    // A one-off request (zero wait) must see every position that was acknowledged to a client. A long poll must see
+    // only positions whose records can already be fetched.
     let head = |shard| {
         let released = wait
             .is_zero()

@@ -12,7 +12,7 @@ use std::time::Duration;
 use phalanx_actors::format::record::Record;
 use tokio::time::Instant;
 
-/// The most pages cached per shard. Pages at the log's end are small.
+/// The maximum number of pages cached per shard. Pages at the log's end are small.
 const MAX_PAGES: usize = 64;
 /// The memory overhead of a record.
 const RECORD_BYTES: usize = 160;
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
-    /// Keyed by the position after which each begins.
+    /// Keyed by the position just before each page's first record.
     pages: BTreeMap<u64, Page>,
     bytes: usize,
     /// The next page's serial number.

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::following::{Duty, REPLICA_POLL_INTERVAL};
 use super::{ClusterFeed, Inner, ReplicaState, State};
 
-/// For how long a shard is followed after its last use, so that a reader may be busy between two reads.
+/// How long a shard is still polled after its last use. This allows for a reader that is busy between two reads.
 pub(super) const LINGER: Duration = Duration::from_secs(5);
 /// Rounds without a replica among the known voters, after which all members are polled.
 const ROUNDS_BEFORE_SEARCH: u32 = 2;
@@ -36,8 +36,8 @@ type Plan = BTreeMap<(NodeId, Duty), Vec<ShardId>>;
 pub(super) struct Following {
     last_needed: Option<Instant>,
     pub(super) source: Option<NodeId>,
-    /// The highest commit positions of the last two rounds, newest first. A source must have reached the older
-    /// one.
+    /// The highest commit position seen in each of the last two rounds, newest first. A replica that has not
+    /// reached the older of the two counts as lagging.
     furthest: [u64; 2],
     /// Rounds in a row in which no member has reported a replica.
     empty_rounds: u32,
@@ -64,7 +64,8 @@ impl Following {
         };
     }
 
-    /// Chooses the leader, else the current source, else, if both lag, the most advanced replica.
+    /// Chooses the replica to follow. Prefers the leader, then the current source. If both lag, picks the most
+    /// advanced replica.
     fn choose(&mut self, heads: &BTreeMap<NodeId, u64>, leader: Option<NodeId>) {
         let keeps_up = |member: &NodeId| {
             let head = heads.get(member);

@@ -223,7 +223,7 @@ async fn what_is_of_another_stream_or_has_a_gap_is_not_taken() {
     let (streams, _) = site(Kept::new(ReplicaState::None, 0), vec![stranger()]);
     let why = streams.read(SHARD, &stream("a"), 3, 10).await.unwrap_err();
     assert!(
-        why.contains("node 2: it returned records that were not asked for"),
+        why.contains("node 2: the peer returned records that were not asked for"),
         "{why}"
     );
     let (streams, _) = site(Kept::new(ReplicaState::None, 0), vec![]);

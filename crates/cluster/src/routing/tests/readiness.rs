@@ -82,7 +82,7 @@ async fn a_leader_that_no_majority_answers_is_not_ready() {
     assert_eq!(fault(&cell, 1), None, "it may pass");
     pass(&cell, LONG).await;
     let told = fault(&cell, 1).unwrap();
-    assert!(told.contains("no majority answers"), "{told}");
+    assert!(told.contains("no quorum is responding"), "{told}");
     cell.boards[0].set_cut_off(0, false);
     assert_eq!(fault(&cell, 1), None);
 }
