@@ -47,7 +47,7 @@ use self::drain::Drain;
 pub use self::drain::UndrainError;
 use self::leader_balancer::LeaderBalancer;
 use self::leader_discovery::LeaderDiscovery;
-use self::leader_transfer::{LeaderTransfer, Need, require_target};
+use self::leader_transfer::{LeaderTransfer, Urgency, require_target};
 use self::leader_zones::LeaderZones;
 use self::local_node::LocalNode;
 pub use self::membership_change::ChangeError;
@@ -412,7 +412,7 @@ impl ClusterManager {
     /// Polls the membership every `interval`, and sooner while replicas move. Runs until dropped.
     pub async fn sync_membership(self: Arc<Self>, router: Router, interval: Duration) {
         // Concurrently, because reading the membership may itself wait for an election.
-        let misses = Box::pin(self.sync.discovery.follow_misses());
+        let misses = Box::pin(self.sync.discovery.poll_on_cache_misses());
         tokio::join!(self.sync.sync_membership(router, interval), misses);
     }
 
@@ -505,7 +505,7 @@ impl ClusterManager {
                 let outcome = match led.filter(|led| led.node == self.node.membership.me) {
                     Some(led) => self
                         .transfers
-                        .move_away(led, shard, to, Need::None)
+                        .move_away(led, shard, to, Urgency::Optional)
                         .await
                         .and_then(|moved| require_target(moved, to)),
                     None => Err(MoveError::NoLeader { shard }),

@@ -466,7 +466,7 @@ impl Router {
                 limit,
             } => {
                 let page = Box::pin(model.history(stream, from_sequence, limit, PAGE_BYTES));
-                Ok(Reply::History(cut(page.await?)))
+                Ok(Reply::History(truncate_page(page.await?)))
             }
             OperationRef::ClientRead(audience, None) => {
                 let answer = model.read_for(stream.clone(), Some(audience)).await;
@@ -551,7 +551,7 @@ fn expect_answer(reply: Reply) -> Result<Answer, RequestError> {
 
 /// Truncates a page to [`PAGE_BYTES`], but never between the parts of one stored event, which share a sequence
 /// number.
-fn cut(mut page: HistoryPage) -> HistoryPage {
+fn truncate_page(mut page: HistoryPage) -> HistoryPage {
     let mut bytes = 0;
     let too_many = page.events.iter().find(|event| {
         bytes += history_weight(event);

@@ -103,7 +103,7 @@ impl Service {
             match self.progress.coverage(&passes, &gain.code) {
                 Coverage::Complete => return Ok(()),
                 Coverage::Starting => tokio::time::sleep(POLL_INTERVAL).await,
-                Coverage::Incomplete => return Err(unavailable(PASS_RUNS)),
+                Coverage::Incomplete => return Err(unavailable(BACKFILL_IN_PROGRESS)),
             }
         }
     }
@@ -144,7 +144,7 @@ impl Service {
     }
 }
 
-const PASS_RUNS: &str = "the values of the existing aggregates are still being indexed; `phalanx doctor` shows the progress";
+const BACKFILL_IN_PROGRESS: &str = "the values of the existing aggregates are still being indexed; `phalanx doctor` shows the progress";
 
 /// Builds a retryable failure. Its kind is `Overloaded`, because the router would retry `NotReady` until the
 /// deadline, blocking the actor each time.
@@ -174,7 +174,7 @@ impl Claims for Service {
         Box::pin(async move {
             let gate = self.router.require_format(5, "a unique value").await;
             gate.map_err(|failure| unavailable(&failure.detail))?;
-            let mut reason = PASS_RUNS;
+            let mut reason = BACKFILL_IN_PROGRESS;
             let taking = Box::pin(async {
                 for gain in gains {
                     self.require_coverage(gain).await?;

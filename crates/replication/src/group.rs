@@ -275,10 +275,10 @@ impl Group {
             let now = metrics.borrow_watched();
             *now.membership_config.log_id()
         };
-        self.candidacy.see(&self.raft, membership);
+        self.candidacy.observe_membership(&self.raft, membership);
         let me = self.options.node_id;
         let voters: BTreeSet<NodeId> = self.raft.voter_ids().collect();
-        if voters == BTreeSet::from([me]) && !self.candidacy.is_over(membership) {
+        if voters == BTreeSet::from([me]) && !self.candidacy.is_obsolete(membership) {
             // The only voter has granted no lease, and can campaign at once.
             self.candidacy.expire_lease_promises(&self.raft);
             self.raft
@@ -366,7 +366,7 @@ impl Group {
 
     /// Starts serving once the log is applied through an entry of `term`. Returns `false` if this node cannot serve.
     async fn serve(&self, shard: &ShardHandle, term: u64) -> bool {
-        let Some(last_position) = self.settled(shard, term).await else {
+        let Some(last_position) = self.wait_until_applied(shard, term).await else {
             return false;
         };
         phalanx_base::info!(
@@ -395,14 +395,14 @@ impl Group {
             }
             now.vote.leader_id.term
         };
-        if let Some(last_position) = self.settled(shard, term).await {
+        if let Some(last_position) = self.wait_until_applied(shard, term).await {
             shard.lead_again(term, last_position);
         }
     }
 
     /// Waits until the current log is fully applied, and returns its last position. `None` if this node no longer leads
     /// in `term`, or cannot serve.
-    async fn settled(&self, shard: &ShardHandle, term: u64) -> Option<u64> {
+    async fn wait_until_applied(&self, shard: &ShardHandle, term: u64) -> Option<u64> {
         // This call queues behind the proposals, so it sees all of them. A leader's first entry is in its log
         // before the metrics show it as leader.
         let log_end = self
@@ -500,7 +500,7 @@ impl Group {
     /// Whether the followers' lease grants prove that no other leader existed when the check `began`. This
     /// repeats openraft's check, which may credit a response to the wrong request; see [`LeaderLease`]. Both
     /// are needed: only openraft knows whether a leader transfer has released the grants.
-    fn is_promised(&self, term: u64, began: Instant) -> bool {
+    fn has_quorum_of_grants(&self, term: u64, began: Instant) -> bool {
         let metrics = self.raft.server_metrics();
         let voters = metrics.borrow_watched();
         let voters = voters.membership_config.membership().get_joint_config();
@@ -548,7 +548,7 @@ impl Replicator for Group {
             let began = Instant::now();
             let lease = Duration::from_millis(self.options.election_timeout_max_ms);
             while self.passes_read_gate(term).await {
-                if self.is_promised(term, began) {
+                if self.has_quorum_of_grants(term, began) {
                     return true;
                 }
                 // openraft counted a response to an earlier request; this check's own response is still in flight.
@@ -570,7 +570,7 @@ impl Replicator for Group {
         // Check revocation last, to catch one that happens during the other checks.
         self.options.reads == ReadMode::Lease
             && leads()
-            && self.is_promised(term, Instant::now())
+            && self.has_quorum_of_grants(term, Instant::now())
             && !self.leader_lease.is_revoked(term)
     }
 }

@@ -169,7 +169,7 @@ pub(crate) struct PeerLink {
 impl PeerLink {
     /// Records a follower's response as a lease grant for `term`, counted from `sent`. A conflict is a grant too,
     /// because a follower checks the entries only after it has accepted the leader.
-    pub(crate) fn note(
+    pub(crate) fn record_grant(
         &self,
         term: u64,
         sent: Instant,
@@ -182,7 +182,7 @@ impl PeerLink {
                 // An older release does not announce its lease; this node's own then applies.
                 let lease = self.peers.lease(self.target).unwrap_or(Duration::MAX);
                 let promise = LeaseGrant { sent, lease };
-                self.leader_lease.note(term, self.target, promise);
+                self.leader_lease.record_grant(term, self.target, promise);
             }
             AppendEntriesResponse::HigherVote(_) => {}
         }
@@ -199,7 +199,7 @@ impl PeerLink {
             .ask(CallKind::Append, request, self.response_timeout)
             .await?;
         let answer = wire::append_answer_from_bytes(&answer).map_err(unreadable)?;
-        self.note(term, sent, &answer);
+        self.record_grant(term, sent, &answer);
         Ok(answer)
     }
 

@@ -58,7 +58,7 @@ pub(super) struct Entry {
     pub(super) kind: u64,
     pub(super) depth: u32,
     destination: Destination,
-    turn: Turn,
+    slot_request: SlotRequest,
     /// When the timer is due; 0 for other effects.
     due_us: i64,
     bytes: usize,
@@ -68,7 +68,7 @@ pub(super) struct Entry {
 
 /// A request for a delivery slot, on behalf of one lane (a sequence of effects that are delivered in order).
 #[derive(Debug, Clone, Copy)]
-struct Turn {
+struct SlotRequest {
     lane: u64,
     target: u64,
     cause: u64,
@@ -90,7 +90,7 @@ impl Entry {
                 Some(name) => (CALLS_SHARD, hash(name)),
                 None => (delivery.target.shard_in(layout), hash(target_type)),
             },
-            turn: Turn {
+            slot_request: SlotRequest {
                 lane: hash((sender, target)),
                 target: hash(target),
                 cause: hash(&effect.correlation_id),
@@ -116,41 +116,41 @@ struct Queue {
     /// The effects that have not started, in delivery order. A lane has an entry while it is waiting or delivering.
     lanes: HashMap<u64, VecDeque<Entry>>,
     /// For each target, the number of slot requests that were granted, and the requests that are still waiting.
-    targets: HashMap<u64, (usize, VecDeque<Turn>)>,
+    targets: HashMap<u64, (usize, VecDeque<SlotRequest>)>,
     /// The slot requests that are ready to start, keyed by the hash of their correlation id.
-    causes: HashMap<u64, VecDeque<Turn>>,
+    causes: HashMap<u64, VecDeque<SlotRequest>>,
     /// The keys of `causes`, in round-robin order.
     rotation: VecDeque<u64>,
 }
 
 impl Queue {
-    fn wait_for_target(&mut self, turn: Turn, per_target: usize) {
-        let (given, waiting) = self.targets.entry(turn.target).or_default();
+    fn wait_for_target(&mut self, slot_request: SlotRequest, per_target: usize) {
+        let (given, waiting) = self.targets.entry(slot_request.target).or_default();
         if *given >= per_target {
-            return waiting.push_back(turn);
+            return waiting.push_back(slot_request);
         }
         *given += 1;
-        self.wait_for_cause(turn);
+        self.wait_for_cause(slot_request);
     }
 
-    fn wait_for_cause(&mut self, turn: Turn) {
-        let waiting = self.causes.entry(turn.cause).or_default();
+    fn wait_for_cause(&mut self, slot_request: SlotRequest) {
+        let waiting = self.causes.entry(slot_request.cause).or_default();
         if waiting.is_empty() {
-            self.rotation.push_back(turn.cause);
+            self.rotation.push_back(slot_request.cause);
         }
-        waiting.push_back(turn);
+        waiting.push_back(slot_request);
     }
 
     fn pop(&mut self) -> Option<Entry> {
         let cause = self.rotation.pop_front()?;
         let waiting = self.causes.get_mut(&cause)?;
-        let turn = waiting.pop_front()?;
+        let slot_request = waiting.pop_front()?;
         if waiting.is_empty() {
             self.causes.remove(&cause);
         } else {
             self.rotation.push_back(cause);
         }
-        self.lanes.get_mut(&turn.lane)?.pop_front()
+        self.lanes.get_mut(&slot_request.lane)?.pop_front()
     }
 
     fn leave_target(&mut self, target: u64) {
@@ -231,8 +231,8 @@ impl Backlog {
             }
             self.known.insert(effect.id.clone());
             queue.entries += 1;
-            let turn = entry.turn;
-            match queue.lanes.entry(turn.lane) {
+            let slot_request = entry.slot_request;
+            match queue.lanes.entry(slot_request.lane) {
                 // A timer set for a past time is indexed by when it was set, not by its due time.
                 hash_map::Entry::Occupied(mut lane) => {
                     let place = (lane.get()).partition_point(|other| other.due_us <= entry.due_us);
@@ -240,7 +240,7 @@ impl Backlog {
                 }
                 hash_map::Entry::Vacant(lane) => {
                     lane.insert(VecDeque::from([entry]));
-                    queue.wait_for_target(turn, per_target);
+                    queue.wait_for_target(slot_request, per_target);
                 }
             }
         }
@@ -326,7 +326,7 @@ impl Backlog {
             queue.in_flight -= 1;
             queue.bytes -= entry.bytes;
             queue.recent -= usize::from(entry.period == self.period);
-            queue.leave_target(entry.turn.target);
+            queue.leave_target(entry.slot_request.target);
         }
     }
 
@@ -336,10 +336,13 @@ impl Backlog {
         let Some(queue) = self.queues.get_mut(&entry.destination) else {
             return;
         };
-        let next = queue.lanes.get(&entry.turn.lane).and_then(VecDeque::front);
-        match next.map(|next| next.turn) {
-            Some(turn) => queue.wait_for_target(turn, per_target),
-            None => drop(queue.lanes.remove(&entry.turn.lane)),
+        let next = queue
+            .lanes
+            .get(&entry.slot_request.lane)
+            .and_then(VecDeque::front);
+        match next.map(|next| next.slot_request) {
+            Some(slot_request) => queue.wait_for_target(slot_request, per_target),
+            None => drop(queue.lanes.remove(&entry.slot_request.lane)),
         }
     }
 

@@ -110,7 +110,7 @@ impl Calls {
     }
 
     /// Undoes [`Self::renew`].
-    pub(super) fn keep_age(&self, effect: &PendingEffect) {
+    pub(super) fn undo_renew(&self, effect: &PendingEffect) {
         self.renewed.lock().remove(&effect.id);
     }
 

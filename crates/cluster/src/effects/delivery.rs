@@ -260,7 +260,7 @@ impl Deliverer {
             if delivery.replies().next().is_some() {
                 let (source, _) =
                     Box::pin(router.read_fresh(&effect.id.source, PROBE_TIMEOUT)).await;
-                source.map(drop).or_else(still_waits)?;
+                source.map(drop).or_else(filter_probe_error)?;
             }
             if is_call {
                 return Ok(());
@@ -278,7 +278,7 @@ impl Deliverer {
             answer.await.map(drop)
         };
         let probed: Result<(), RequestError> = Box::pin(probed).await;
-        probed.or_else(still_waits)
+        probed.or_else(filter_probe_error)
     }
 
     /// Sends the outcome to the source, if it requested a reply.
@@ -410,7 +410,7 @@ pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
 
 /// Returns the error if the effect should stay parked, because the failure is transient or the code is still not
 /// deployed. Ignores other errors.
-fn still_waits(error: RequestError) -> Result<(), RequestError> {
+fn filter_probe_error(error: RequestError) -> Result<(), RequestError> {
     if is_undeployed(&error) || is_transient(error.kind()) {
         return Err(error);
     }

@@ -79,7 +79,7 @@ impl Reader {
     ) -> Result<(), JournalError> {
         let mut seen = |entry: &Entry, is_taken| match is_taken {
             true => loops.enter(entry.kind, entry.depth),
-            false => loops.see(entry.kind, entry.depth),
+            false => loops.record_depth(entry.kind, entry.depth),
         };
         let unread = queue.clone().starting_at(&self.head);
         let page = journal.fetch_effects(unread, PAGE_EFFECTS).await?;

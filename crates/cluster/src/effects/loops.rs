@@ -39,11 +39,11 @@ impl Loops {
 
     pub(super) fn enter(&mut self, kind: u64, depth: u32) {
         self.waiting.entry(kind).or_default().count += 1;
-        self.see(kind, depth);
+        self.record_depth(kind, depth);
     }
 
     /// Records an effect's depth, even if the backlog has no room for it.
-    pub(super) fn see(&mut self, kind: u64, depth: u32) {
+    pub(super) fn record_depth(&mut self, kind: u64, depth: u32) {
         let Some(waiting) = self.waiting.get_mut(&kind) else {
             return;
         };

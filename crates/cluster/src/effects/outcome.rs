@@ -192,7 +192,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Adds a leader's report to the outcome. Returns false if the step is unfinished.
-    fn note(&mut self, step: Sent, answer: Result<Report, Course>) -> bool {
+    fn add_report(&mut self, step: Sent, answer: Result<Report, Course>) -> bool {
         let reply = match answer {
             Ok(Report::Unsettled) | Err(Course::Unsettled) => return false,
             Err(Course::Settled(steps)) => {
@@ -201,11 +201,11 @@ impl<'a> Walk<'a> {
                 step.done.or(step.rejected)
             }
             Ok(Report::Missing) => {
-                self.note_rejection(DISCARDED.to_owned());
+                self.add_rejection(DISCARDED.to_owned());
                 None
             }
             Ok(Report::Receipt(Some(code))) => {
-                self.note_rejection(code);
+                self.add_rejection(code);
                 step.rejected
             }
             Ok(Report::Receipt(None)) => step.done,
@@ -222,7 +222,7 @@ impl<'a> Walk<'a> {
             }) => {
                 self.next.extend(sent);
                 if step.command.is_of_effect() {
-                    self.note_events(step.command.stream(), last_position, last_sequence, names);
+                    self.add_events(step.command.stream(), last_position, last_sequence, names);
                 }
                 step.done
             }
@@ -231,13 +231,13 @@ impl<'a> Walk<'a> {
         true
     }
 
-    fn note_rejection(&mut self, code: String) {
+    fn add_rejection(&mut self, code: String) {
         if !self.outcome.rejections.contains(&code) {
             self.outcome.rejections.push(code);
         }
     }
 
-    fn note_events(
+    fn add_events(
         &mut self,
         stream: &StreamName,
         position: u64,
@@ -281,7 +281,7 @@ pub async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settl
         let level = stream::iter(std::mem::take(&mut walk.next));
         let mut answers = level.map(ask).buffered(CONCURRENT_STEPS);
         while let Some((step, answer)) = answers.next().await {
-            if !answer.is_ok_and(|answer| walk.note(step, answer)) {
+            if !answer.is_ok_and(|answer| walk.add_report(step, answer)) {
                 return Settlement::Unsettled;
             }
         }
@@ -465,7 +465,7 @@ mod tests {
                 done: Some(key()),
                 ..Sent::without_reply(key())
             };
-            assert!(walk.note(step, answer));
+            assert!(walk.add_report(step, answer));
             assert_eq!(walk.is_complete, is_complete);
             assert_eq!(walk.next.len(), 1, "the reply is followed");
         }

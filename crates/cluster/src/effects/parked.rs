@@ -106,9 +106,9 @@ pub(super) async fn resolve_all(
         let mut schedules = Vec::new();
         for effect in page.effects {
             match resolution {
-                Resolution::Retry => updates.push(unparking(effects, effect)),
+                Resolution::Retry => updates.push(unpark_update(effects, effect)),
                 Resolution::Discard if is_scheduled(&effect.id) => schedules.push(effect),
-                Resolution::Discard => updates.push(ending(effects, &effect)),
+                Resolution::Discard => updates.push(removal_update(effects, &effect)),
             }
         }
         let given_up = join_all(schedules.iter().map(|it| give_up(effects, shard, it))).await;
@@ -194,13 +194,13 @@ async fn settle(
     effect: PendingEffect,
     outcome: Option<Position>,
 ) -> Result<(), Failure> {
-    let updates = vec![ending(effects, &effect)];
+    let updates = vec![removal_update(effects, &effect)];
     (leadership.update_effects(updates, outcome.into_iter().collect())).await?;
     unpark(effects, leadership, &[effect]).await
 }
 
 /// The update that removes an effect, or one occurrence of a cron timer.
-fn ending(effects: &Effects, effect: &PendingEffect) -> Update {
+fn removal_update(effects: &Effects, effect: &PendingEffect) -> Update {
     let (id, now_us) = (effect.id.clone(), effects.timer_time().as_microsecond());
     match effect.delivery.next_due_us(now_us) {
         Some(due_us) => cron::repeat(id, due_us),
@@ -209,7 +209,7 @@ fn ending(effects: &Effects, effect: &PendingEffect) -> Update {
 }
 
 /// The update that unparks an effect. A call's `give_up_after_s` is restarted.
-fn unparking(effects: &Effects, effect: PendingEffect) -> Update {
+fn unpark_update(effects: &Effects, effect: PendingEffect) -> Update {
     effects.deliverer.calls.renew(&effect);
     Update::Unpark(effect.id)
 }
@@ -230,7 +230,11 @@ pub(super) async fn unpark(
             let room = MAX_UPDATES - updates.len();
             let page = effects.journal.fetch_effects(lane.clone(), room).await;
             let page = page.map_err(unreadable)?;
-            updates.extend(page.effects.into_iter().map(|it| unparking(effects, it)));
+            updates.extend(
+                page.effects
+                    .into_iter()
+                    .map(|it| unpark_update(effects, it)),
+            );
             if updates.len() == MAX_UPDATES {
                 (leadership.update_effects(std::mem::take(&mut updates), Vec::new())).await?;
             }

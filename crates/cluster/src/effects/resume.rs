@@ -91,7 +91,7 @@ async fn round(
                 .as_deref()
                 .is_some_and(Undeliverable::is_behind)
             {
-                effects.deliverer.calls.keep_age(effect);
+                effects.deliverer.calls.undo_renew(effect);
             }
         }
         unparked?;

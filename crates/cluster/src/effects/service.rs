@@ -52,14 +52,14 @@ pub(super) struct Effects {
     pub(super) journal: Journal,
     pub(super) max_in_flight: usize,
     pub(super) max_loop_width: usize,
-    turns: Vec<Turn>,
+    dispatcher_locks: Vec<DispatcherLock>,
     /// One sender per shard; see [`Self::watch_updates`].
     updates: Vec<watch::Sender<()>>,
 }
 
 /// Stops a shard's dispatcher during unparking, so that no later effect overtakes an unparked one.
 #[derive(Debug, Default)]
-struct Turn {
+struct DispatcherLock {
     lock: Mutex<()>,
     wanted: Notify,
 }
@@ -87,7 +87,7 @@ pub fn start(settings: &EffectSettings, deps: EffectsDeps) -> Vec<JoinHandle<()>
         journal: deps.journal,
         max_in_flight: settings.max_in_flight,
         max_loop_width: settings.max_loop_width,
-        turns: shards.clone().map(|_| Turn::default()).collect(),
+        dispatcher_locks: shards.clone().map(|_| DispatcherLock::default()).collect(),
         updates: shards.clone().map(|_| watch::Sender::new(())).collect(),
     });
     router.serve_leader_calls(Call::SERVICE, Arc::<Effects>::downgrade(&effects));
@@ -120,8 +120,8 @@ impl Effects {
         }
     }
 
-    fn turn(&self, shard: ShardId) -> Option<&Turn> {
-        self.turns.get(usize::try_from(shard).ok()?)
+    fn dispatcher_lock(&self, shard: ShardId) -> Option<&DispatcherLock> {
+        self.dispatcher_locks.get(usize::try_from(shard).ok()?)
     }
 
     async fn lead(self: Arc<Self>, leadership: Leadership) {
@@ -131,15 +131,15 @@ impl Effects {
 
     async fn dispatch(self: &Arc<Self>, leadership: &Leadership) {
         let shard = leadership.shard();
-        let Some(turn) = self.turn(shard) else {
+        let Some(dispatcher_lock) = self.dispatcher_lock(shard) else {
             return;
         };
         let gauges = ShardGauges::new(shard);
         loop {
-            let _turn = turn.lock.lock().await;
+            let _guard = dispatcher_lock.lock.lock().await;
             tokio::select! {
                 biased;
-                () = turn.wanted.notified() => {}
+                () = dispatcher_lock.wanted.notified() => {}
                 stopped = Box::pin(Dispatcher::new(self, leadership, &gauges).run()) => {
                     if let Err(error) = stopped {
                         phalanx_base::warn!(shard, %error, "failed to dispatch effects; trying again");
@@ -155,10 +155,13 @@ impl Effects {
         &self,
         leadership: &Leadership,
     ) -> Result<MutexGuard<'_, ()>, Failure> {
-        let turn = self.turn(leadership.shard());
-        let turn = turn.ok_or_else(|| internal("there is no such shard"))?;
+        let dispatcher_lock = self.dispatcher_lock(leadership.shard());
+        let dispatcher_lock = dispatcher_lock.ok_or_else(|| internal("there is no such shard"))?;
         // Queue for the lock before notifying: it is fair, so the dispatcher cannot retake it first.
-        let (guard, ()) = join(turn.lock.lock(), async { turn.wanted.notify_one() }).await;
+        let (guard, ()) = join(dispatcher_lock.lock.lock(), async {
+            dispatcher_lock.wanted.notify_one()
+        })
+        .await;
         leadership.barrier().await?;
         self.announce_updates(leadership.shard());
         Ok(guard)

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 /// Clock skew above this is logged.
 const SKEW_WARNING_THRESHOLD: SignedDuration = SignedDuration::from_secs(5);
-const DIFFER: &str = "the clocks of this node and a peer differ: idempotency keys may be kept longer; \
+const SKEW_WARNING: &str = "the clocks of this node and a peer differ: idempotency keys may be kept longer; \
      synchronize both with NTP";
 
 /// The wall-clock offset of each peer.
@@ -43,7 +43,7 @@ impl Clocks {
     }
 
     /// Records a peer's clock reading, taken within the local time range `between`.
-    pub(super) fn note(
+    pub(super) fn record_reading(
         &mut self,
         peer: NodeId,
         peer_time: Timestamp,
@@ -58,7 +58,7 @@ impl Clocks {
         self.behind
             .insert(peer, behind.try_into().unwrap_or_default());
         if behind.abs() > SKEW_WARNING_THRESHOLD && self.warned.is_news(&peer.to_string()) {
-            phalanx_base::warn!(peer, peer_behind_s = behind.as_secs(), "{DIFFER}");
+            phalanx_base::warn!(peer, peer_behind_s = behind.as_secs(), "{SKEW_WARNING}");
         }
     }
 
@@ -92,14 +92,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_has_not_told_the_time_is_waited_for_as_long_as_keys_live() {
         let mut clocks = Clocks::new(DAY);
-        clocks.note(2, at(100), at(900)..=at(920));
+        clocks.record_reading(2, at(100), at(900)..=at(920));
         assert!(clocks.awaits(&[2, 3]));
         tokio::time::advance(DAY / 2).await;
         assert!(clocks.awaits(&[2]), "it has left, its keys have not");
         tokio::time::advance(DAY / 2).await;
         assert!(!clocks.awaits(&[2, 3]));
         assert!(clocks.awaits(&[2, 3, 4]), "a newcomer has a day of its own");
-        clocks.note(4, at(910), at(900)..=at(920));
+        clocks.record_reading(4, at(910), at(900)..=at(920));
         assert!(!clocks.awaits(&[2, 3, 4]));
     }
 
@@ -107,12 +107,12 @@ mod tests {
     fn the_slowest_member_counts_and_the_way_there_and_back_does_not() {
         let mut clocks = Clocks::new(DAY);
         assert_eq!(clocks.lead(&[]), Duration::ZERO);
-        clocks.note(2, at(7), at(900)..=at(0));
+        clocks.record_reading(2, at(7), at(900)..=at(0));
         assert!(clocks.awaits(&[2]));
-        clocks.note(2, at(901), at(900)..=at(920));
-        clocks.note(3, at(5000), at(900)..=at(920));
+        clocks.record_reading(2, at(901), at(900)..=at(920));
+        clocks.record_reading(3, at(5000), at(900)..=at(920));
         assert_eq!(clocks.lead(&[2, 3, 4]), Duration::ZERO);
-        clocks.note(4, at(100), at(900)..=at(920));
+        clocks.record_reading(4, at(100), at(900)..=at(920));
         assert_eq!(clocks.lead(&[2, 3, 4]), Duration::from_secs(800));
         assert_eq!(clocks.lead(&[2, 3]), Duration::ZERO, "it has left");
     }

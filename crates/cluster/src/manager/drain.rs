@@ -17,7 +17,7 @@ use phalanx_net::rpc::transport::CallKind;
 use phalanx_net::status::{Drained, MoveError, StaysDrained, Undrained, UndrainedShard};
 use tokio::time::Instant;
 
-use super::leader_transfer::{HandedOver, LeaderTransfer, Need, TRANSFER_TIMEOUT};
+use super::leader_transfer::{HandedOver, LeaderTransfer, TRANSFER_TIMEOUT, Urgency};
 use super::local_node::{DrainReasons, LocalNode};
 use super::rebalancer::leader_view;
 use super::relay::Relay;
@@ -33,7 +33,7 @@ pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct Leaderless(BTreeMap<ShardId, Instant>);
 
 impl Leaderless {
-    fn note(&mut self, shard: ShardId, is_led: bool, now: Instant) {
+    fn observe(&mut self, shard: ShardId, is_led: bool, now: Instant) {
         if is_led {
             self.0.remove(&shard);
         } else {
@@ -41,7 +41,7 @@ impl Leaderless {
         }
     }
 
-    fn lasts(&self, shard: ShardId, patience: Duration, now: Instant) -> bool {
+    fn has_lasted(&self, shard: ShardId, patience: Duration, now: Instant) -> bool {
         let since = self.0.get(&shard);
         since.is_some_and(|since| now - *since >= patience)
     }
@@ -97,7 +97,10 @@ impl Drain {
             .relay
             .ask(node, CallKind::Drain, Bytes::new(), DRAIN_TIMEOUT);
         let drained: Drained = asked.await?;
-        drained.moved.iter().for_each(|moved| self.node.note(moved));
+        drained
+            .moved
+            .iter()
+            .for_each(|moved| self.node.record_transfer(moved));
         Ok(drained)
     }
 
@@ -200,12 +203,12 @@ impl Drain {
         loop {
             let handed = {
                 let _one = self.transfer_lock.lock().await;
-                self.transfers.hand_over_all(Need::Wanted).await
+                self.transfers.hand_over_all(Urgency::Preferred).await
             };
             moved.extend(handed.moved);
             let (kept, led) = (handed.kept, self.node.leaders.led_by(me));
             let mut left = kept.iter().map(|kept| kept.shard).chain(led);
-            let done = left.all(|shard| handed.hopeless.contains(&shard));
+            let done = left.all(|shard| handed.without_target.contains(&shard));
             // The node may have been undrained meanwhile.
             let draining = self.node.is_draining();
             if done || !draining || Instant::now() >= deadline {
@@ -265,9 +268,9 @@ impl Drain {
             {
                 continue;
             }
-            let waited = leaderless.lasts(shard, patience, now);
-            leaderless.note(shard, leader_view(&views, shard).is_some(), asked);
-            let needed = leaderless.lasts(shard, patience, now);
+            let waited = leaderless.has_lasted(shard, patience, now);
+            leaderless.observe(shard, leader_view(&views, shard).is_some(), asked);
+            let needed = leaderless.has_lasted(shard, patience, now);
             self.node.groups.stand_aside(shard, !needed);
             if needed && !waited {
                 phalanx_base::warn!(
@@ -287,7 +290,7 @@ impl Drain {
         let Ok(_one) = self.transfer_lock.try_lock() else {
             return;
         };
-        let HandedOver { moved, kept, .. } = self.transfers.hand_over_all(Need::Wanted).await;
+        let HandedOver { moved, kept, .. } = self.transfers.hand_over_all(Urgency::Preferred).await;
         if !moved.is_empty() {
             let (moved, kept) = (moved.len(), kept.len());
             phalanx_base::info!(

@@ -14,7 +14,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_net::NodeId;
 use phalanx_net::status::MoveError;
 
-use super::leader_transfer::{LeaderTransfer, Need, require_target};
+use super::leader_transfer::{LeaderTransfer, Urgency, require_target};
 use super::leader_zones::{LeaderZones, Ranks};
 use super::local_node::LocalNode;
 
@@ -42,7 +42,7 @@ impl Backoffs {
     }
 
     /// Counts a round, and removes the candidates that are in backoff.
-    fn pass_over(&mut self, candidates: &mut BTreeSet<NodeId>) {
+    fn exclude_backed_off(&mut self, candidates: &mut BTreeSet<NodeId>) {
         for (node, backoff) in self.0.iter_mut().filter(|(_, backoff)| backoff.left > 0) {
             backoff.left -= 1;
             candidates.remove(node);
@@ -122,7 +122,7 @@ impl LeaderBalancer {
         backoffs: &mut Backoffs,
     ) {
         let me = self.node.membership.me;
-        backoffs.pass_over(&mut candidates);
+        backoffs.exclude_backed_off(&mut candidates);
         let mut attempts = 0;
         while attempts < self.transfers.moves_at_once() {
             let members = self.node.membership.roster.members().into_iter();
@@ -152,7 +152,7 @@ impl LeaderBalancer {
                 continue;
             }
             attempts += 1;
-            if target.is_some_and(|view| self.node.hear_leaderships(&view)) {
+            if target.is_some_and(|view| self.node.record_leaderships(&view)) {
                 continue;
             }
             let Some(from) = self
@@ -164,7 +164,10 @@ impl LeaderBalancer {
             else {
                 return;
             };
-            let moved = self.transfers.move_away(from, shard, to, Need::None).await;
+            let moved = self
+                .transfers
+                .move_away(from, shard, to, Urgency::Optional)
+                .await;
             match moved.and_then(|moved| require_target(moved, to)) {
                 Ok(moved) => {
                     phalanx_base::info!(shard, from = me, to = moved.to, "rebalanced leaders");

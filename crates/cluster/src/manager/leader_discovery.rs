@@ -122,7 +122,7 @@ impl LeaderDiscovery {
     }
 
     /// Polls for a new leader whenever requests find none. Runs until dropped.
-    pub(super) async fn follow_misses(&self) {
+    pub(super) async fn poll_on_cache_misses(&self) {
         loop {
             self.node.leaders.missed().await;
             for _ in 0..POLLS_PER_MISS {
@@ -156,7 +156,7 @@ impl LeaderDiscovery {
         }
         let views = self.node.ask_about(&asked).await;
         for view in &views {
-            self.node.hear_leaderships(view);
+            self.node.record_leaderships(view);
         }
         for shard in shards {
             if leader_view(&views, shard).is_some() {
@@ -166,7 +166,7 @@ impl LeaderDiscovery {
     }
 
     /// The members to query first about a shard.
-    fn first_asked(&self, shard: ShardId) -> Vec<NodeId> {
+    fn first_poll_targets(&self, shard: ShardId) -> Vec<NodeId> {
         match self.node.leaders.known(shard).leader {
             Some(leader) if leader != self.node.me() => vec![leader],
             Some(_) | None => self.node.peers.peers(),
@@ -191,7 +191,7 @@ impl LeaderDiscovery {
     }
 
     /// If peers name a leader that this node cannot reach, caches it so that requests can be relayed.
-    fn hear_second_hand(&self, views: &[NodeView], shard: u32) {
+    fn cache_unreachable_leader(&self, views: &[NodeView], shard: u32) {
         let all = views.iter().flat_map(|view| &view.shards);
         for view in all.filter(|view| view.shard == shard) {
             if let Some(node) = view.leader.filter(|node| !self.node.reaches(*node)) {
@@ -213,7 +213,7 @@ impl LeaderDiscovery {
         let members = self.members_sequence();
         let mut asked = BTreeMap::new();
         for &shard in gaps.iter().chain(&due_for_check) {
-            asked.insert(shard, self.first_asked(shard));
+            asked.insert(shard, self.first_poll_targets(shard));
         }
         let views = self.node.views_about(&asked).await;
         for shard in due_for_check {
@@ -236,7 +236,7 @@ impl LeaderDiscovery {
             self.confirm(shard, without, members);
             self.node.leaders.set_in_doubt(shard, view.is_none());
             let Some(view) = view else {
-                self.hear_second_hand(&views, shard);
+                self.cache_unreachable_leader(&views, shard);
                 continue;
             };
             let voters = view.voters.iter().copied().collect();

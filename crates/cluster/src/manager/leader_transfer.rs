@@ -41,14 +41,14 @@ const MAX_UNAPPLIED: u64 = 16 * MAX_LAG;
 
 /// How urgent a transfer is, which decides the targets accepted as a last resort.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Need {
+pub(super) enum Urgency {
     /// The transfer is optional. The target must have disk space and must not be draining.
-    None,
+    Optional,
     /// This node should stop leading. Even a node with a full disk is an acceptable target.
-    Wanted,
+    Preferred,
     /// This node or its replica is leaving. Even a drained node is an acceptable target, and leads until another
     /// node can take over.
-    Certain,
+    Required,
 }
 
 /// The result of transferring all of a node's leaderships.
@@ -57,7 +57,7 @@ pub(super) struct HandedOver {
     pub(super) moved: Vec<Moved>,
     pub(super) kept: Vec<UndrainedShard>,
     /// The shards in `kept` for which retrying will find no target.
-    pub(super) hopeless: BTreeSet<ShardId>,
+    pub(super) without_target: BTreeSet<ShardId>,
 }
 
 pub(super) struct LeaderTransfer {
@@ -91,7 +91,7 @@ impl LeaderTransfer {
             return Err(MoveError::NoLeader { shard });
         };
         if led.node == self.node.membership.me {
-            return require_target(self.move_away(led, shard, to, Need::None).await?, to);
+            return require_target(self.move_away(led, shard, to, Urgency::Optional).await?, to);
         }
         let request = protocol::housekeeping(&(shard, to)).unwrap_or_default();
         let asked = self
@@ -99,7 +99,7 @@ impl LeaderTransfer {
             .ask(led.node, CallKind::Transfer, request, TRANSFER_TIMEOUT * 2);
         let moved: Result<Moved, MoveError> = asked.await?;
         if let Ok(moved) = &moved {
-            self.node.note(moved);
+            self.node.record_transfer(moved);
         }
         moved
     }
@@ -114,10 +114,10 @@ impl LeaderTransfer {
     }
 
     /// Tries once to transfer every shard that this node leads.
-    pub(super) async fn hand_over_all(&self, need: Need) -> HandedOver {
-        let need = match need {
-            Need::Wanted if self.node.is_leaving_or_stopping() => Need::Certain,
-            need => need,
+    pub(super) async fn hand_over_all(&self, urgency: Urgency) -> HandedOver {
+        let urgency = match urgency {
+            Urgency::Preferred if self.node.is_leaving_or_stopping() => Urgency::Required,
+            urgency => urgency,
         };
         let (views, slow) = tokio::join!(self.node.views(), self.slow_followers());
         let mut moves = FuturesUnordered::new();
@@ -131,21 +131,21 @@ impl LeaderTransfer {
             // If the shard was already transferred once, another stopping node has handed it back. Lower the
             // urgency, or the two would pass it back and forth until the timeout.
             let is_back = self.moved_since_stop.lock().contains(&shard);
-            let need = if is_back {
-                need.min(Need::Wanted)
+            let urgency = if is_back {
+                urgency.min(Urgency::Preferred)
             } else {
-                need
+                urgency
             };
             let others = self.other_voters(shard);
-            let to = self.best_target(&others, shard, &views, &slow, &planned, need);
+            let to = self.best_target(&others, shard, &views, &slow, &planned, urgency);
             match to {
                 Some(to) => *planned.entry(to).or_insert(0) += 1,
-                None if self.is_hopeless(shard, &others, &views) => {
-                    handed.hopeless.insert(shard);
+                None if self.has_no_viable_target(shard, &others, &views) => {
+                    handed.without_target.insert(shard);
                 }
                 None => {}
             }
-            moves.push(self.move_somewhere(shard, to, need));
+            moves.push(self.try_transfer(shard, to, urgency));
         }
         outcomes.extend(moves.collect::<Vec<_>>().await);
         for outcome in outcomes {
@@ -177,8 +177,8 @@ impl LeaderTransfer {
         let (slow, planned) = (BTreeSet::new(), BTreeMap::new());
         let moves = shards.into_iter().map(|shard| {
             let others = self.other_voters(shard);
-            let to = self.best_target(&others, shard, &views, &slow, &planned, Need::Certain);
-            self.move_somewhere(shard, to, Need::Certain)
+            let to = self.best_target(&others, shard, &views, &slow, &planned, Urgency::Required);
+            self.try_transfer(shard, to, Urgency::Required)
         });
         let moves: Vec<_> = moves.collect();
         for Moved { shard, to, .. } in join_all(moves).await.into_iter().flatten() {
@@ -233,13 +233,13 @@ impl LeaderTransfer {
         views: &[NodeView],
         slow: &BTreeSet<NodeId>,
         planned: &BTreeMap<NodeId, usize>,
-        need: Need,
+        urgency: Urgency,
     ) -> Option<NodeId> {
         let own = self.node.groups.shard(shard);
         let followers = own.map(|own| own.followers).unwrap_or_default();
         let candidates = voters.iter().filter_map(|voter| {
             let view = views.iter().find(|view| view.node == *voter)?;
-            let eligibility = self.eligibility(view, shard, need);
+            let eligibility = self.eligibility(view, shard, urgency);
             eligibility.is_ok().then_some((voter, view))
         });
         let best = candidates.min_by_key(|(voter, view)| {
@@ -260,7 +260,7 @@ impl LeaderTransfer {
         &self,
         target: &NodeView,
         shard: ShardId,
-        need: Need,
+        urgency: Urgency,
     ) -> Result<(), &'static str> {
         if !self.is_electable(target, shard) {
             return Err("reaches too few of its voters to be elected");
@@ -273,13 +273,13 @@ impl LeaderTransfer {
         };
         let standing = self.node.membership.roster.standing(target.node);
         let least = if !target.draining {
-            Need::Wanted
+            Urgency::Preferred
         } else if standing != Some(MembershipStatus::Leaving) {
-            Need::Certain
+            Urgency::Required
         } else {
             return Err(reason);
         };
-        (need >= least).then_some(()).ok_or(reason)
+        (urgency >= least).then_some(()).ok_or(reason)
     }
 
     fn is_electable(&self, target: &NodeView, shard: ShardId) -> bool {
@@ -291,7 +291,7 @@ impl LeaderTransfer {
 
     /// Whether waiting for a transfer target is pointless: the shard's membership is stable, and every other voter
     /// has declined or been unreachable for a while.
-    fn is_hopeless(&self, shard: ShardId, others: &[NodeId], views: &[NodeView]) -> bool {
+    fn has_no_viable_target(&self, shard: ShardId, others: &[NodeId], views: &[NodeView]) -> bool {
         let settled = |view: ShardView| !view.changing && view.learners.is_empty();
         // An unelectable voter may just be reconnecting.
         let declined = |voter: &NodeId| {
@@ -307,11 +307,11 @@ impl LeaderTransfer {
     }
 
     /// Transfers a shard's leadership to `to`, or reports why it stays.
-    async fn move_somewhere(
+    async fn try_transfer(
         &self,
         shard: ShardId,
         to: Option<NodeId>,
-        need: Need,
+        urgency: Urgency,
     ) -> Result<Moved, UndrainedShard> {
         let kept = |reason: &str| UndrainedShard {
             shard,
@@ -322,7 +322,7 @@ impl LeaderTransfer {
         let to = to.ok_or_else(|| {
             kept("the other voters are unreachable, cannot be elected, or are draining")
         })?;
-        self.move_away(led, shard, to, need)
+        self.move_away(led, shard, to, urgency)
             .await
             .map_err(|error| kept(&error.to_string()))
     }
@@ -333,7 +333,7 @@ impl LeaderTransfer {
         led: LeaderHint,
         shard: ShardId,
         to: NodeId,
-        need: Need,
+        urgency: Urgency,
     ) -> Result<Moved, MoveError> {
         let from = led.node;
         let moved = |to, term| Moved {
@@ -345,7 +345,7 @@ impl LeaderTransfer {
         if to == from {
             return Ok(moved(to, led.term));
         }
-        self.check_transfer(led, shard, to, need).await?;
+        self.check_transfer(led, shard, to, urgency).await?;
         let Some(mut news) = self.node.leaders.watch(shard) else {
             return Err(MoveError::NoLeader { shard });
         };
@@ -397,7 +397,7 @@ impl LeaderTransfer {
         led: LeaderHint,
         shard: ShardId,
         to: NodeId,
-        need: Need,
+        urgency: Urgency,
     ) -> Result<(), MoveError> {
         let refused = |reason: String| MoveError::Refused {
             shard,
@@ -411,14 +411,14 @@ impl LeaderTransfer {
             return Err(refused(reason));
         }
         // Urgent transfers already checked the replica's state when choosing the target.
-        let request = match need {
-            Need::None => Bytes::new(),
-            Need::Wanted | Need::Certain => protocol::WITHOUT_SHARDS,
+        let request = match urgency {
+            Urgency::Optional => Bytes::new(),
+            Urgency::Preferred | Urgency::Required => protocol::WITHOUT_SHARDS,
         };
         let Some(target) = self.node.ask_view(to, request).await else {
             return Err(refused(format!("node {to} is unreachable")));
         };
-        let eligibility = self.eligibility(&target, shard, need);
+        let eligibility = self.eligibility(&target, shard, urgency);
         eligibility.map_err(|reason| refused(format!("node {to} {reason}")))?;
         let Some(lag) = self.lag_of(shard, to).await else {
             return Err(refused(format!(

@@ -155,7 +155,7 @@ impl LocalNode {
     }
 
     /// Records the shards that another member reports leading. Returns whether the cache changed.
-    pub(super) fn hear_leaderships(&self, view: &NodeView) -> bool {
+    pub(super) fn record_leaderships(&self, view: &NodeView) -> bool {
         let (node, mut is_news) = (view.node, false);
         for led in view.shards.iter().filter(|at| at.leader == Some(node)) {
             let term = led.term;
@@ -187,7 +187,7 @@ impl LocalNode {
 
     /// Records a transfer in the leader cache, so that its caller sees the new leader even before
     /// this node's Raft group does.
-    pub(super) fn note(&self, moved: &Moved) {
+    pub(super) fn record_transfer(&self, moved: &Moved) {
         let (node, term) = (moved.to, moved.term);
         self.leaders.hear(moved.shard, LeaderHint { node, term });
     }

@@ -201,7 +201,7 @@ impl MembersClient {
                 let members: MembersState = serde_json::from_str(view.state.get())
                     .map_err(|error| broken(error.to_string()))?;
                 let sequence = view.sequence_number;
-                self.hear(MembershipSnapshot {
+                self.apply_membership(MembershipSnapshot {
                     sequence,
                     members: members.clone(),
                 });
@@ -264,7 +264,7 @@ impl MembersClient {
     }
 
     /// Applies a membership that is newer than the cached one.
-    pub(super) fn hear(&self, heard: MembershipSnapshot) {
+    pub(super) fn apply_membership(&self, heard: MembershipSnapshot) {
         // Serialised, so that an older membership cannot overwrite the peers of a newer one.
         let _one = self.update_lock.lock();
         match self.node.membership.roster.hear(heard) {

@@ -42,7 +42,7 @@ impl MoveScheduler {
                 (*fewest, *since) = (*lag, now);
             }
             if self.is_stuck(*shard) {
-                self.note(*shard, true);
+                self.record_result(*shard, true);
             }
         }
     }
@@ -81,7 +81,7 @@ impl MoveScheduler {
         (planned, postponed)
     }
 
-    pub(super) fn note(&mut self, shard: ShardId, refused: bool) {
+    pub(super) fn record_result(&mut self, shard: ShardId, refused: bool) {
         if refused {
             self.newest += 1;
             self.refused.insert(shard, self.newest);
@@ -117,7 +117,7 @@ mod tests {
         let (steps, postponed) = scheduler.choose(planned, copies);
         for step in postponed {
             copies[step.shard as usize].learners.clear();
-            scheduler.note(step.shard, true);
+            scheduler.record_result(step.shard, true);
         }
         for step in steps {
             let found = &mut copies[step.shard as usize];
@@ -127,7 +127,7 @@ mod tests {
                 found.voters = step.voters;
                 found.learners.clear();
             }
-            scheduler.note(step.shard, false);
+            scheduler.record_result(step.shard, false);
         }
         let learning = copies.iter().filter(|found| !found.learners.is_empty());
         assert!(learning.count() <= MAX_CONCURRENT_MOVES, "{copies:?}");
@@ -164,7 +164,7 @@ mod tests {
         let ill = first.iter().rposition(|begun| !begun).unwrap();
         copies[ill].damaged.insert(3);
         // As when its leader has just died.
-        scheduler.note(
+        scheduler.record_result(
             first.iter().position(|begun| *begun).unwrap() as ShardId,
             true,
         );

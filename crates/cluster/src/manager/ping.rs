@@ -56,7 +56,7 @@ struct PingHistory {
 impl PingHistory {
     /// Records the state of a ping that was sent `rounds` rounds ago. `is_answered` is `None` while the ping is
     /// pending, and `Some(false)` if it failed. Returns whether the peer counts as unresponsive.
-    fn note(&mut self, is_answered: Option<bool>, rounds: u32) -> bool {
+    fn record_round(&mut self, is_answered: Option<bool>, rounds: u32) -> bool {
         let is_late = rounds >= MAX_MISSED_PINGS;
         match is_answered {
             None => return is_late || self.late > 1,
@@ -101,7 +101,7 @@ impl Pinger {
     pub(super) async fn refresh_views(&self) -> Vec<NodeView> {
         let (views, ()) = tokio::join!(self.node.views(), self.ask_for_members());
         for view in views.iter().filter(|view| view.node != self.node.me()) {
-            self.node.hear_leaderships(view);
+            self.node.record_leaderships(view);
         }
         views
     }
@@ -121,7 +121,7 @@ impl Pinger {
                 let ended = ping.answer.as_mut().now_or_never();
                 ping.rounds += u32::from(ended.is_none());
                 let history = histories.entry(*peer).or_default();
-                if history.note(ended.as_ref().map(Result::is_ok), ping.rounds) {
+                if history.record_round(ended.as_ref().map(Result::is_ok), ping.rounds) {
                     silent.insert(*peer);
                 }
                 if askers.contains(peer) {
@@ -129,12 +129,16 @@ impl Pinger {
                 }
                 let Some(ended) = ended else { return true };
                 if let Ok(Some(peer_time)) = ended {
-                    clocks.note(*peer, peer_time, ping.sent..=self.node.groups.time_of_day());
+                    clocks.record_reading(
+                        *peer,
+                        peer_time,
+                        ping.sent..=self.node.groups.time_of_day(),
+                    );
                 }
                 false
             });
             self.node.leaders.set_silent(silent);
-            self.note_reach(&histories, silence);
+            self.update_reachability(&histories, silence);
             self.compare_clocks(&mut clocks);
             // A peer treats pings as proof that requests reach it, so ping only if the request connection is up
             // too.
@@ -149,7 +153,7 @@ impl Pinger {
 
     /// Marks this node as unreachable if every peer that answers its pings has stopped pinging it. No request can
     /// reach such a node, yet its outgoing heartbeats would keep it the leader.
-    fn note_reach(&self, histories: &BTreeMap<NodeId, PingHistory>, silence: Duration) {
+    fn update_reachability(&self, histories: &BTreeMap<NodeId, PingHistory>, silence: Duration) {
         let has_stopped = |peer: NodeId| {
             // Each peer's ping rate follows its own lease setting.
             let lease = self.node.peers.lease(peer).unwrap_or(silence).max(silence);
@@ -239,7 +243,7 @@ impl Pinger {
     fn apply_pong(&self, pong: &[u8]) -> Option<Timestamp> {
         let (heard, time) = protocol::read_pong(pong).ok()?;
         if let Some(heard) = heard {
-            self.members.hear(heard);
+            self.members.apply_membership(heard);
         }
         time
     }

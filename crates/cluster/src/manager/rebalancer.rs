@@ -19,7 +19,7 @@ use phalanx_net::status::{
     FollowerView, MembershipChangeOutcome, MembershipStatus, NodeView, ShardView,
 };
 
-use super::leader_transfer::{LeaderTransfer, Need};
+use super::leader_transfer::{LeaderTransfer, Urgency};
 use super::local_node::LocalNode;
 use super::membership_change::MembersClient;
 use super::move_scheduler::MoveScheduler;
@@ -112,7 +112,7 @@ impl Rebalancer {
                 shard,
                 "a new replica is not catching up; postponing it until other moves finish"
             );
-            self.scheduler.lock().note(shard, true);
+            self.scheduler.lock().record_result(shard, true);
         }
         let waiting = self.confirm(router, &survey, planned, &mut progress).await;
         // A damaged replica may be discarded by the next round, and can then be rebuilt.
@@ -173,7 +173,7 @@ impl Rebalancer {
             );
             asked.await.unwrap_or_else(|error| Err(error.to_string()))
         };
-        self.scheduler.lock().note(shard, outcome.is_err());
+        self.scheduler.lock().record_result(shard, outcome.is_err());
         match outcome {
             Ok(MembershipChangeOutcome::Done) => {
                 phalanx_base::info!(shard, ?voters, "moved a replica");
@@ -209,13 +209,18 @@ impl Rebalancer {
         let led = led.filter(|led| led.node == me);
         let led = led.ok_or("this node does not lead the shard")?;
         let (views, slow) = tokio::join!(self.node.views(), self.transfers.slow_followers());
-        let to =
-            self.transfers
-                .best_target(to, shard, &views, &slow, &BTreeMap::new(), Need::Certain);
+        let to = self.transfers.best_target(
+            to,
+            shard,
+            &views,
+            &slow,
+            &BTreeMap::new(),
+            Urgency::Required,
+        );
         let to = to.ok_or("no remaining voter has caught up and can take over")?;
         let moved = self
             .transfers
-            .move_away(led, shard, to, Need::Certain)
+            .move_away(led, shard, to, Urgency::Required)
             .await;
         moved.map(|_| outcome).map_err(|error| error.to_string())
     }

@@ -70,7 +70,7 @@ impl StatusReporter {
         let member = |(id, address): &(NodeId, String)| {
             let view = views.iter().find(|view| view.node == *id);
             let (state, mut reason) = self.state_of(*id);
-            reason = reason.or_else(|| cut_from(view?, &views));
+            reason = reason.or_else(|| describe_unreachable_peers(view?, &views));
             let standing = self.node.membership.roster.standing(*id);
             let holds = |found: &ReplicaSet| found.voters.contains(id);
             if standing == Some(MembershipStatus::Leaving)
@@ -78,7 +78,7 @@ impl StatusReporter {
                 && survey.copies.iter().any(holds)
             {
                 let before = reason.map_or_else(String::new, |reason| reason + "; ");
-                reason = Some(before + NOWHERE_TO_GO);
+                reason = Some(before + NO_ELIGIBLE_TARGET);
             }
             let count = |leads: bool| {
                 let shards = own.iter().filter(|s| s.voters.contains(id));
@@ -96,7 +96,7 @@ impl StatusReporter {
             {
                 let before = reason.map_or_else(String::new, |reason| reason + "; ");
                 reason = Some(format!(
-                    "{before}it advertises {own}, but {CONFIGURED_WINS}"
+                    "{before}it advertises {own}, but {ADDRESS_MISMATCH}"
                 ));
             }
             let announced = noted
@@ -207,15 +207,15 @@ impl StatusReporter {
 }
 
 /// Why a leaving member remains although no move is pending.
-pub(super) const NOWHERE_TO_GO: &str =
+pub(super) const NO_ELIGIBLE_TARGET: &str =
     "its replicas cannot be moved until another eligible member is reachable and has disk space";
 
 /// Why a member is dialled at an outdated address.
-pub(super) const CONFIGURED_WINS: &str =
+pub(super) const ADDRESS_MISMATCH: &str =
     "[[cluster.peers]] here has a different address: correct it and restart this node";
 
 /// Names the running nodes that `view`'s node cannot reach.
-pub(super) fn cut_from(view: &NodeView, views: &[NodeView]) -> Option<String> {
+pub(super) fn describe_unreachable_peers(view: &NodeView, views: &[NodeView]) -> Option<String> {
     let running = views.iter().map(|other| other.node);
     let cut: BTreeSet<NodeId> = running.filter(|node| !view.reaches(*node)).collect();
     let cut: Vec<String> = cut.iter().map(|node| format!("node {node}")).collect();

@@ -18,7 +18,7 @@ use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_net::NodeId;
 use phalanx_net::status::{MAX_LAG, NodeView, ShardView};
 
-use super::leader_transfer::{HandedOver, LeaderTransfer, Need};
+use super::leader_transfer::{HandedOver, LeaderTransfer, Urgency};
 use super::local_node::LocalNode;
 use super::ping::Pinger;
 use super::rebalancer::leader_view;
@@ -123,7 +123,7 @@ impl StepDown {
         if self.node.leaders.led_by(self.node.membership.me).is_empty() {
             return;
         }
-        let HandedOver { moved, kept, .. } = self.transfers.hand_over_all(Need::None).await;
+        let HandedOver { moved, kept, .. } = self.transfers.hand_over_all(Urgency::Optional).await;
         if moved.is_empty() {
             phalanx_base::debug!(
                 ?kept,

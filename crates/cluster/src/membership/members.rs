@@ -382,7 +382,7 @@ impl MembersState {
     }
 
     /// Checks that no other member uses `address`.
-    fn free(&self, id: NodeId, address: &str) -> Result<(), MembersRejection> {
+    fn check_address_unused(&self, id: NodeId, address: &str) -> Result<(), MembersRejection> {
         let mut others = self.nodes.iter().filter(|(other, _)| **other != id);
         match others.find(|(_, member)| member.address == address) {
             Some((other, member)) => Err(MembersRejection::AddressTaken {
@@ -407,7 +407,7 @@ impl MembersState {
                 // The node has not announced itself and holds nothing, so adding it again corrects
                 // its address.
                 MembershipStatus::Joining if self.is_silent(id) => {
-                    self.free(id, &address)?;
+                    self.check_address_unused(id, &address)?;
                     Ok(Some(MembersEvent::NodeAdded { id, address }))
                 }
                 MembershipStatus::Joining | MembershipStatus::Member => {
@@ -421,7 +421,7 @@ impl MembersState {
         if self.removed.contains(&id) {
             return Err(MembersRejection::IdUsed { id });
         }
-        self.free(id, &address)?;
+        self.check_address_unused(id, &address)?;
         Ok(Some(MembersEvent::NodeAdded { id, address }))
     }
 
@@ -437,7 +437,7 @@ impl MembersState {
             let known = member.incarnation.clone();
             return Err(MembersRejection::IncarnationDiffers { id, known });
         }
-        self.free(id, &address)?;
+        self.check_address_unused(id, &address)?;
         let same =
             member.address == address && member.zone == zone && member.incarnation == incarnation;
         Ok((!same).then_some(MembersEvent::NodeAnnounced {

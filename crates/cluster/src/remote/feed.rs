@@ -81,11 +81,11 @@ impl ReplicaState {
 
     /// Whether peers may read from this replica.
     pub(crate) fn serves_others(self) -> bool {
-        self == Self::Building || self.counts()
+        self == Self::Building || self.is_voter()
     }
 
     /// Whether the replica is a voter. A voter's data can be served even when no peer is reachable.
-    pub(crate) fn counts(self) -> bool {
+    pub(crate) fn is_voter(self) -> bool {
         matches!(self, Self::Stranded | Self::Full)
     }
 }
@@ -238,7 +238,7 @@ impl Inner {
     }
 
     /// Locks a shard's state for a reader, and keeps the shard followed for a while.
-    fn need<'a>(&self, remote: &'a Remote) -> MutexGuard<'a, State> {
+    fn lock_for_reader<'a>(&self, remote: &'a Remote) -> MutexGuard<'a, State> {
         let mut state = remote.state.lock();
         if state.following.renew() {
             self.replan.notify_one();
@@ -301,7 +301,7 @@ impl Inner {
         let Some(remote) = self.remote(shard) else {
             return Vec::new();
         };
-        let found = self.need(remote).pages.read(after, max_bytes);
+        let found = self.lock_for_reader(remote).pages.read(after, max_bytes);
         let Some((records, last)) = found else {
             self.start_fetch(shard, after);
             return Vec::new();
@@ -321,7 +321,7 @@ impl Inner {
         if copy == ReplicaState::Full {
             return false;
         }
-        let here = self.need(remote).pages.covers(beyond);
+        let here = self.lock_for_reader(remote).pages.covers(beyond);
         if !here {
             self.start_fetch(shard, beyond);
         }
@@ -331,7 +331,10 @@ impl Inner {
 
 impl Feed for ClusterFeed {
     fn committed_position(&self, shard: ShardId) -> u64 {
-        let known = self.0.remote(shard).map(|remote| self.0.need(remote).known);
+        let known = self
+            .0
+            .remote(shard)
+            .map(|remote| self.0.lock_for_reader(remote).known);
         let local = self.0.local.committed_position(shard);
         local.max(known.unwrap_or_default())
     }
@@ -438,7 +441,7 @@ impl Feed for ClusterFeed {
                     .is_some_and(|at| at.elapsed() < REPLICA_LEFT_GRACE_PERIOD);
                 state.heads.is_empty() && !(just_left && copy.is_readable())
             };
-            !copy.counts() && self.0.remote(*shard).is_none_or(nobody)
+            !copy.is_voter() && self.0.remote(*shard).is_none_or(nobody)
         };
         let shards = u32::try_from(self.0.shards.len()).unwrap_or(u32::MAX);
         (0..shards).filter(lacks).collect()

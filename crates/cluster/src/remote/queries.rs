@@ -133,7 +133,7 @@ struct Inner {
     peers: Arc<dyn Peers>,
     roles: Arc<dyn Roles>,
     /// Absent during startup and shutdown.
-    desk: OnceLock<Weak<dyn QueryHandler>>,
+    handler: OnceLock<Weak<dyn QueryHandler>>,
     by_store: Mutex<BTreeMap<String, Arc<Channel>>>,
     at_once: usize,
     /// The maximum size of a response to another node, in bytes.
@@ -162,7 +162,7 @@ impl Queries {
             me,
             peers,
             roles,
-            desk: OnceLock::new(),
+            handler: OnceLock::new(),
             by_store: Mutex::default(),
             at_once: limits.at_once,
             answer_bytes: limits.answer_bytes,
@@ -183,8 +183,8 @@ impl Queries {
     }
 
     /// Registers the handler of peers' requests. Only the first call has an effect.
-    pub fn open(&self, desk: Weak<dyn QueryHandler>) {
-        self.0.desk.get_or_init(|| desk);
+    pub fn open(&self, handler: Weak<dyn QueryHandler>) {
+        self.0.handler.get_or_init(|| handler);
     }
 
     /// Queries a member with read models. Returns that member and its response.
@@ -216,7 +216,7 @@ impl Queries {
         };
         let mut tried: Vec<NodeId> = Vec::new();
         let mut unavailable: Option<(NodeId, QueryResponse)> = None;
-        let mut last = self.0.nobody(whom);
+        let mut last = self.0.unavailable_reason(whom);
         let mut first = match whom {
             QueryTarget::Any => *self.1.last.lock(),
             QueryTarget::First(node) | QueryTarget::Only(node) => Some(node),
@@ -259,13 +259,13 @@ impl Queries {
 
     /// Answers another member's request from this node's read models.
     pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
-        let desk = self.0.desk.get().and_then(Weak::upgrade);
+        let handler = self.0.handler.get().and_then(Weak::upgrade);
         let question = protocol::read_housekeeping::<QueryRequest>(request);
         let most = self.0.answer_bytes;
         Box::pin(async move {
             let question = question?;
-            let desk = desk.ok_or(RemoteError::NotServing)?;
-            let answer = desk.answer(question).await.map_err(RemoteError::Query)?;
+            let handler = handler.ok_or(RemoteError::NotServing)?;
+            let answer = handler.answer(question).await.map_err(RemoteError::Query)?;
             let message = protocol::query_answer(&answer)?;
             if message.len() <= most {
                 return Ok(message);
@@ -300,7 +300,7 @@ impl Inner {
         fit.first().copied()
     }
 
-    fn nobody(&self, whom: QueryTarget) -> String {
+    fn unavailable_reason(&self, whom: QueryTarget) -> String {
         match whom {
             QueryTarget::Only(node) => format!("node {node} cannot be reached from here"),
             QueryTarget::Any | QueryTarget::First(_) => {

@@ -89,7 +89,7 @@ impl Streams for ClusterStreams {
 impl Inner {
     async fn read(&self, question: &StreamRequest) -> Result<Vec<Record>, String> {
         let mut why = Vec::new();
-        if self.copies.copy(question.shard).counts() {
+        if self.copies.copy(question.shard).is_voter() {
             match self.read_here(question).await {
                 Ok(records) => return Ok(records),
                 Err(reason) => why.push(reason.to_string()),

@@ -186,7 +186,7 @@ impl<'a> ForwardingAttempts<'a> {
             match self.attempt(known, &mut leader_changes).await {
                 Step::Answered(result, node) => {
                     self.leaderless_since = None;
-                    if let Some(outcome) = self.judge(result, node) {
+                    if let Some(outcome) = self.handle_result(result, node) {
                         return (outcome, node);
                     }
                 }
@@ -403,7 +403,7 @@ impl<'a> ForwardingAttempts<'a> {
     }
 
     /// Returns the result if it is final; otherwise records it for the next attempt.
-    fn judge(&mut self, result: OperationResult, node: NodeId) -> Option<OperationResult> {
+    fn handle_result(&mut self, result: OperationResult, node: NodeId) -> Option<OperationResult> {
         let here = node == self.router.node_id();
         if self.operation.stores()
             && stores_nothing(&result)

@@ -60,7 +60,7 @@ impl Router {
     /// [`FailureKind::NotReady`], which names that member.
     pub(crate) fn check_id(&self, stream: &StreamName) -> Result<(), Failure> {
         match stream.partition() {
-            Some(_) => self.refuse_beside_older_member("`!` in an id"),
+            Some(_) => self.refuse_if_member_predates_format_3("`!` in an id"),
             None => Ok(()),
         }
     }
@@ -73,9 +73,9 @@ impl Router {
         operation: OperationRef<'_>,
     ) -> Result<(), Failure> {
         match operation {
-            OperationRef::Transaction(_) => self.refuse_beside_older_member("transactions"),
+            OperationRef::Transaction(_) => self.refuse_if_member_predates_format_3("transactions"),
             OperationRef::Command(it) if it.is_internal && it.request.command == ERASE_COMMAND => {
-                self.refuse_beside_older_member("erasures")
+                self.refuse_if_member_predates_format_3("erasures")
             }
             _ => self.check_id(stream),
         }
@@ -85,10 +85,10 @@ impl Router {
     #[doc(hidden)]
     #[must_use]
     pub fn predates_modules(&self) -> bool {
-        self.refuse_beside_older_member("modules").is_err()
+        self.refuse_if_member_predates_format_3("modules").is_err()
     }
 
-    fn refuse_beside_older_member(&self, what: &str) -> Result<(), Failure> {
+    fn refuse_if_member_predates_format_3(&self, what: &str) -> Result<(), Failure> {
         // Once all members accept format 3, a cached older protocol version is stale.
         let is_closed = self.0.model.accepted_format() < 3;
         let Some(Cluster { peers, .. }) = self.0.cluster.as_ref().filter(|_| is_closed) else {

@@ -53,7 +53,7 @@ impl LeaderLease {
     }
 
     /// Records that `follower` acknowledged, in `term`, a request that was sent no earlier than `promise.sent`.
-    pub(crate) fn note(&self, term: u64, follower: NodeId, promise: LeaseGrant) {
+    pub(crate) fn record_grant(&self, term: u64, follower: NodeId, promise: LeaseGrant) {
         let mut kept = self.state.lock();
         if term < kept.term {
             return;
@@ -119,15 +119,15 @@ mod tests {
         };
         assert!(hold(&[&[1]], 0));
         assert!(!hold(&[], 0) && !hold(&[&[1, 2]], 0) && !hold(&[&[1, 2, 3]], 0));
-        leader_lease.note(7, 2, promise(at(10)));
+        leader_lease.record_grant(7, 2, promise(at(10)));
         assert!(hold(&[&[1, 2, 3]], 10) && !hold(&[&[1, 2, 3]], 11));
         // A leader that has no vote itself.
         assert!(!hold(&[&[2, 3]], 10));
         assert!(!hold(&[&[1, 2, 3], &[1, 4, 5]], 10));
-        leader_lease.note(7, 4, promise(at(12)));
+        leader_lease.record_grant(7, 4, promise(at(12)));
         assert!(hold(&[&[1, 2, 3], &[1, 4, 5]], 10));
         // A late response does not shorten the lease.
-        leader_lease.note(7, 2, promise(at(3)));
+        leader_lease.record_grant(7, 2, promise(at(3)));
         assert!(hold(&[&[1, 2, 3]], 10));
     }
 
@@ -135,14 +135,14 @@ mod tests {
     fn promises_are_of_one_term() {
         let (leader_lease, now) = (LeaderLease::default(), Instant::now());
         let voters = [BTreeSet::from([1, 2, 3])];
-        leader_lease.note(7, 2, promise(now));
+        leader_lease.record_grant(7, 2, promise(now));
         assert!(leader_lease.hold(7, 1, &voters, |promise| promise.sent >= now));
         assert!(
             !leader_lease.hold(6, 1, &voters, |promise| promise.sent >= now)
                 && !leader_lease.hold(8, 1, &voters, |promise| promise.sent >= now)
         );
-        leader_lease.note(9, 3, promise(now));
-        leader_lease.note(7, 2, promise(now));
+        leader_lease.record_grant(9, 3, promise(now));
+        leader_lease.record_grant(7, 2, promise(now));
         assert!(
             leader_lease.hold(9, 1, &voters, |promise| promise.sent >= now)
                 && !leader_lease.hold(7, 1, &voters, |promise| promise.sent >= now)

@@ -22,43 +22,44 @@ const TIE_WINDOW_DIVISOR: u32 = 8;
 #[derive(Debug)]
 pub(crate) struct TieBreak {
     me: NodeId,
-    moment: Duration,
+    window: Duration,
     /// The supported pre-candidate, and its window's end.
-    backed: Mutex<Option<(NodeId, Instant)>>,
+    supported: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl TieBreak {
     pub(crate) fn new(me: NodeId, election_timeout_min: Duration) -> Self {
         Self {
             me,
-            moment: election_timeout_min / TIE_WINDOW_DIVISOR,
-            backed: Mutex::default(),
+            window: election_timeout_min / TIE_WINDOW_DIVISOR,
+            supported: Mutex::default(),
         }
     }
 
     /// How long this node supports one pre-candidate before it considers another.
     pub(crate) fn window(&self) -> Duration {
-        self.moment
+        self.window
     }
 
     /// Waits until this node may ask for a pre-vote.
     pub(crate) async fn ask(&self) {
-        self.back(self.me, |backed| backed != self.me).await;
+        self.support(self.me, |supported| supported != self.me)
+            .await;
     }
 
     /// Waits until a pre-vote may be granted. Returns whether it waited, in which case the caller must recheck.
     pub(crate) async fn grant(&self, asker: NodeId) -> bool {
-        self.back(asker, |backed| backed < asker).await
+        self.support(asker, |supported| supported < asker).await
     }
 
-    async fn back(&self, node: NodeId, yields_to: impl Fn(NodeId) -> bool) -> bool {
+    async fn support(&self, node: NodeId, yields_to: impl Fn(NodeId) -> bool) -> bool {
         let now = Instant::now();
         let until = {
-            let mut backed = self.backed.lock();
-            match *backed {
+            let mut supported = self.supported.lock();
+            match *supported {
                 Some((other, until)) if until > now && yields_to(other) => until,
                 Some(_) | None => {
-                    *backed = Some((node, now + self.moment));
+                    *supported = Some((node, now + self.window));
                     return false;
                 }
             }

@@ -20,20 +20,21 @@ struct Reasons {
     retired: Option<Option<RaftLogId>>,
     /// Set if this replica replaces a discarded one and is replaying the log from the start. Membership entries up
     /// to this point refer to the discarded replica.
-    behind: Option<LogEnd>,
+    discarded_at: Option<LogEnd>,
     /// The data directory is a copy, and its log may lack entries that this node acknowledged.
     restored: bool,
 }
 
 impl Reasons {
     fn are_clear(&self) -> bool {
-        let counts = self.retired.is_none() && self.behind.is_none();
+        let counts = self.retired.is_none() && self.discarded_at.is_none();
         !self.promised && !self.aside && !self.restored && counts
     }
 
-    fn are_over(&self, membership: Option<RaftLogId>) -> bool {
+    fn is_obsolete(&self, membership: Option<RaftLogId>) -> bool {
         let is_older = |end: LogEnd| membership.is_none_or(|at| end_at(at) <= end);
-        self.retired.is_some_and(|then| membership <= then) || self.behind.is_some_and(is_older)
+        self.retired.is_some_and(|then| membership <= then)
+            || self.discarded_at.is_some_and(is_older)
     }
 }
 
@@ -44,20 +45,20 @@ pub(crate) struct Candidacy {
 
 impl Candidacy {
     /// Elections start disabled, until [`Self::expire_lease_promises`].
-    pub(super) fn new(behind: Option<LogEnd>) -> Self {
+    pub(super) fn new(discarded_at: Option<LogEnd>) -> Self {
         Self {
             reasons: Mutex::new(Reasons {
                 promised: true,
                 aside: false,
                 retired: None,
-                behind,
+                discarded_at,
                 restored: false,
             }),
         }
     }
 
     /// Whether the group may campaign now.
-    pub(super) fn stands(&self) -> bool {
+    pub(super) fn may_campaign(&self) -> bool {
         self.reasons.lock().are_clear()
     }
 
@@ -89,23 +90,23 @@ impl Candidacy {
 
     /// Lifts the restrictions on a replacement replica once its log has a membership entry from after the old
     /// replica was discarded.
-    pub(super) fn see(&self, raft: &ShardRaft, membership: Option<RaftLogId>) {
+    pub(super) fn observe_membership(&self, raft: &ShardRaft, membership: Option<RaftLogId>) {
         let is_newer = |end: LogEnd| membership.is_some_and(|at| end_at(at) > end);
-        if self.reasons.lock().behind.is_some_and(is_newer) {
-            self.change(raft, |reasons| reasons.behind = None);
+        if self.reasons.lock().discarded_at.is_some_and(is_newer) {
+            self.change(raft, |reasons| reasons.discarded_at = None);
         }
     }
 
     /// Whether a membership that includes this node is obsolete, because the node was removed after it or its
     /// replica was discarded.
-    pub(super) fn is_over(&self, membership: Option<RaftLogId>) -> bool {
-        self.reasons.lock().are_over(membership)
+    pub(super) fn is_obsolete(&self, membership: Option<RaftLogId>) -> bool {
+        self.reasons.lock().is_obsolete(membership)
     }
 
     /// Whether a log that ends at `last` may lack entries that the discarded replica acknowledged.
     pub(super) fn may_lack(&self, last: Option<RaftLogId>) -> bool {
-        let behind = self.reasons.lock().behind;
-        behind.is_some_and(|end| last.is_none_or(|at| end_at(at) <= end))
+        let discarded_at = self.reasons.lock().discarded_at;
+        discarded_at.is_some_and(|end| last.is_none_or(|at| end_at(at) <= end))
     }
 
     /// Changes the reasons and tells Raft under one lock, so that Raft ends up with the latest change.
@@ -130,20 +131,20 @@ mod tests {
             aside: false,
             retired: None,
             restored: false,
-            behind: Some(LogEnd {
+            discarded_at: Some(LogEnd {
                 term: 3,
                 index: 100,
             }),
         };
         for old in [None, at(0, 0), at(2, 500), at(3, 100)] {
-            assert!(reasons.are_over(old), "{old:?}");
+            assert!(reasons.is_obsolete(old), "{old:?}");
         }
         for new in [at(3, 101), at(4, 7)] {
-            assert!(!reasons.are_over(new), "{new:?}");
+            assert!(!reasons.is_obsolete(new), "{new:?}");
         }
-        reasons.behind = None;
-        assert!(!reasons.are_over(None));
+        reasons.discarded_at = None;
+        assert!(!reasons.is_obsolete(None));
         reasons.retired = Some(at(4, 7));
-        assert!(reasons.are_over(at(4, 7)) && !reasons.are_over(at(4, 8)));
+        assert!(reasons.is_obsolete(at(4, 7)) && !reasons.is_obsolete(at(4, 8)));
     }
 }

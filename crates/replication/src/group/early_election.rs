@@ -79,7 +79,9 @@ impl Group {
             return Vec::new();
         };
         // openraft does not check candidacy for a triggered election.
-        if !self.candidacy.stands() || self.journal.is_full() || self.journal.is_damaged(self.shard)
+        if !self.candidacy.may_campaign()
+            || self.journal.is_full()
+            || self.journal.is_damaged(self.shard)
         {
             return Vec::new();
         }

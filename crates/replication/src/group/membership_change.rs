@@ -29,7 +29,7 @@ const REMOVAL_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The current membership and each replica's progress.
-struct Shape {
+struct GroupProgress {
     configs: Vec<BTreeSet<NodeId>>,
     learners: BTreeSet<NodeId>,
     /// The log entry of the membership.
@@ -38,7 +38,7 @@ struct Shape {
     matched: Vec<(NodeId, u64)>,
 }
 
-impl Shape {
+impl GroupProgress {
     /// The number of log entries that `node` lacks.
     fn lag(&self, node: NodeId) -> u64 {
         self.last.saturating_sub(self.has(node))
@@ -82,12 +82,12 @@ impl Group {
         reachable: &BTreeSet<NodeId>,
     ) -> Result<Option<MembershipChangeOutcome>, String> {
         let me = self.options.node_id;
-        let shape = self.shape()?;
-        let from = shape.log_id;
-        let Some(voters) = shape.configs.last() else {
+        let progress = self.progress()?;
+        let from = progress.log_id;
+        let Some(voters) = progress.configs.last() else {
             return Err("the group is not initialized".to_owned());
         };
-        if shape.configs.len() > 1 {
+        if progress.configs.len() > 1 {
             // An earlier leader died during a joint change. Complete it whatever the goal is: if another
             // leader went back instead, the two could commit with disjoint quorums.
             self.change(from, ChangeMembers::ReplaceAllVoters(voters.clone()))
@@ -95,7 +95,7 @@ impl Group {
             return Ok(None);
         }
         let new: BTreeSet<NodeId> = goal.difference(voters).copied().collect();
-        let unknown = new.difference(&shape.learners).copied();
+        let unknown = new.difference(&progress.learners).copied();
         // The Raft membership stores no addresses; see `initialize`.
         let unknown: Vec<(NodeId, BasicNode)> =
             unknown.map(|id| (id, BasicNode::default())).collect();
@@ -105,14 +105,15 @@ impl Group {
             return Ok(None);
         }
         if goal == voters {
-            return self.remove_learners(&shape, reachable).await;
+            return self.remove_learners(&progress, reachable).await;
         }
         if let Some(waiting) = self.wait_until_caught_up(&new).await? {
             return Ok(Some(waiting));
         }
-        let shape = self.shape()?;
-        let ready =
-            |node: &NodeId| *node == me || reachable.contains(node) && shape.lag(*node) <= MAX_LAG;
+        let progress = self.progress()?;
+        let ready = |node: &NodeId| {
+            *node == me || reachable.contains(node) && progress.lag(*node) <= MAX_LAG
+        };
         if goal.iter().filter(|node| ready(node)).count() * 2 <= goal.len() {
             return Err(format!(
                 "no majority of {goal:?} is connected and has caught up"
@@ -138,17 +139,17 @@ impl Group {
     /// Removes the learners, after former voters among them have learned that they no longer vote.
     async fn remove_learners(
         &self,
-        shape: &Shape,
+        progress: &GroupProgress,
         reachable: &BTreeSet<NodeId>,
     ) -> Result<Option<MembershipChangeOutcome>, String> {
-        if shape.learners.is_empty() {
+        if progress.learners.is_empty() {
             return Ok(Some(MembershipChangeOutcome::Done));
         }
-        let since = shape.log_id.map_or(0, |id| id.index());
+        let since = progress.log_id.map_or(0, |id| id.index());
         let wait = self.raft.wait(Some(REMOVAL_NOTICE_TIMEOUT));
         let notified = wait.metrics(
             |m| {
-                shape.learners.iter().all(|node| {
+                progress.learners.iter().all(|node| {
                     let matched = m.replication.iter().flatten().find(|(id, _)| *id == node);
                     let index = matched.and_then(|(_, matched)| matched.map(|id| id.index()));
                     !reachable.contains(node) || index >= Some(since)
@@ -165,8 +166,8 @@ impl Group {
             );
         }
         self.change(
-            shape.log_id,
-            ChangeMembers::RemoveNodes(shape.learners.clone()),
+            progress.log_id,
+            ChangeMembers::RemoveNodes(progress.learners.clone()),
         )
         .await?;
         Ok(None)
@@ -193,16 +194,16 @@ impl Group {
         if all.await.is_ok() {
             return Ok(None);
         }
-        let shape = self.shape()?;
-        let behind = nodes.iter().map(|node| (shape.lag(*node), *node)).max();
+        let progress = self.progress()?;
+        let behind = nodes.iter().map(|node| (progress.lag(*node), *node)).max();
         Ok(
             behind.map(|(lag, node)| MembershipChangeOutcome::Unfinished {
-                reason: format!("node {node} lacks {lag} of {} log entries", shape.last),
+                reason: format!("node {node} lacks {lag} of {} log entries", progress.last),
             }),
         )
     }
 
-    fn shape(&self) -> Result<Shape, String> {
+    fn progress(&self) -> Result<GroupProgress, String> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
         if now.state != ServerState::Leader {
@@ -213,7 +214,7 @@ impl Group {
             let has = matched.map_or(0, |log_id| log_id.index() + 1);
             (*node, has)
         });
-        Ok(Shape {
+        Ok(GroupProgress {
             configs: membership.get_joint_config().clone(),
             learners: membership.learner_ids().collect(),
             log_id: *now.membership_config.log_id(),

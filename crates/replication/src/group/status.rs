@@ -28,11 +28,13 @@ impl Group {
                     leader: now.current_leader,
                 };
                 self.candidacy
-                    .see(&self.raft, *now.membership_config.log_id());
+                    .observe_membership(&self.raft, *now.membership_config.log_id());
                 // Report only while this node is in the group: an uninitialized group knows no voters, and a
                 // removed replica's view is stale. A leader always counts as in the group, even if a lagging peer
                 // said otherwise.
-                if self.is_in(&now.membership_config) || now.state == ServerState::Leader {
+                if self.is_current_member(&now.membership_config)
+                    || now.state == ServerState::Leader
+                {
                     self.retire(None);
                     let voters = now.membership_config.membership().get_joint_config();
                     leaders.set_voters(self.shard, voters);
@@ -91,7 +93,7 @@ impl Group {
     pub fn has_replica(&self) -> bool {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
-        self.is_in(&now.membership_config)
+        self.is_current_member(&now.membership_config)
     }
 
     /// Whether the local replica, if any, has caught up. It must have every entry that was committed when it first
@@ -101,7 +103,7 @@ impl Group {
     pub fn has_caught_up(&self) -> bool {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
-        if now.state == ServerState::Leader || !self.is_in(&now.membership_config) {
+        if now.state == ServerState::Leader || !self.is_current_member(&now.membership_config) {
             return true;
         }
         let leader_commit = self.leader_commit.load(Ordering::Relaxed);
@@ -120,7 +122,7 @@ impl Group {
         let now = metrics.borrow_watched();
         let voters: Vec<NodeId> = now.membership_config.voter_ids().collect();
         now.running_state.is_ok()
-            && self.is_in(&now.membership_config)
+            && self.is_current_member(&now.membership_config)
             && voters.contains(&self.options.node_id)
             && voters.len() > 1
     }
@@ -132,9 +134,9 @@ impl Group {
     }
 
     /// Whether the membership includes this node and is not obsolete.
-    fn is_in(&self, stored: &RaftStoredMembership) -> bool {
+    fn is_current_member(&self, stored: &RaftStoredMembership) -> bool {
         let counts = stored.membership().get_node(&self.options.node_id);
-        counts.is_some() && !self.candidacy.is_over(*stored.log_id())
+        counts.is_some() && !self.candidacy.is_obsolete(*stored.log_id())
     }
 
     /// How long this leader has gone without a response from a majority. `None` if this node does not lead or is

@@ -19,7 +19,7 @@ impl Group {
     /// leader relies on that lease for reads, and grants are not persisted.
     pub(crate) async fn vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::vote_ask_from_bytes(request)?;
-        self.knows_removal(request.last_log_id)?;
+        self.check_candidate_knows_removal(request.last_log_id)?;
         self.vote_floor.admit_candidate(request.last_log_id)?;
         // A leader that hands over has given its lease up.
         if !request.leadership_transfer {
@@ -47,7 +47,7 @@ impl Group {
 
     pub(crate) async fn pre_vote(&self, request: &[u8]) -> Result<Bytes, RaftCallError> {
         let request = wire::vote_ask_from_bytes(request)?;
-        self.knows_removal(request.last_log_id)?;
+        self.check_candidate_knows_removal(request.last_log_id)?;
         self.check_restart_lease()?;
         let asker = request.vote.leader_id.voted_for;
         let mut answer = self
@@ -74,7 +74,7 @@ impl Group {
 
     /// Refuses a candidate whose log does not extend past the removal of this node's discarded replica. It
     /// may lack entries that the old replica acknowledged, yet look up to date against the new, empty log.
-    fn knows_removal(&self, last: Option<RaftLogId>) -> Result<(), RaftCallError> {
+    fn check_candidate_knows_removal(&self, last: Option<RaftLogId>) -> Result<(), RaftCallError> {
         if self.candidacy.may_lack(last) {
             return Err(RaftCallError::CandidateBehindDiscard(self.shard));
         }

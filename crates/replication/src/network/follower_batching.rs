@@ -18,24 +18,24 @@ use tokio::time::Instant;
 
 /// After this many intervals of batching, a follower's appends are sent without delay for one interval. A delayed
 /// follower always lags, so it could otherwise never show that it has become the faster one.
-const RACE_EVERY_INTERVALS: u32 = 32;
+const MAX_DELAYED_INTERVALS: u32 = 32;
 
 /// Decides which follower's appends are delayed and batched. Shared by all groups of a node.
 #[derive(Debug)]
 pub struct FollowerBatching {
     interval: Duration,
-    last: Mutex<Option<Turn>>,
+    last: Mutex<Option<BatchWindow>>,
     /// Batching is suspended until then.
     suspended_until: watch::Sender<Option<Instant>>,
 }
 
 /// One follower's batching interval.
 #[derive(Debug, Clone, Copy)]
-struct Turn {
+struct BatchWindow {
     follower: NodeId,
     until: Instant,
-    /// This follower's consecutive batched intervals so far. At [`RACE_EVERY_INTERVALS`], appends are not delayed.
-    rests: u32,
+    /// This follower's consecutive batched intervals so far. At [`MAX_DELAYED_INTERVALS`], appends are not delayed.
+    delayed_intervals: u32,
 }
 
 impl FollowerBatching {
@@ -50,26 +50,28 @@ impl FollowerBatching {
     }
 
     /// Until when to delay appends to a lagging follower; `None` to send at once.
-    pub(crate) fn rest(&self, follower: NodeId, now: Instant) -> Option<Instant> {
+    pub(crate) fn delay_until(&self, follower: NodeId, now: Instant) -> Option<Instant> {
         if self.interval.is_zero() || Some(now) < *self.suspended_until.borrow() {
             return None;
         }
-        let next = |rests| Turn {
+        let next = |delayed_intervals| BatchWindow {
             follower,
             until: now + self.interval,
-            rests,
+            delayed_intervals,
         };
         let mut last = self.last.lock();
-        let turn = match *last {
-            Some(turn) if turn.follower == follower && now < turn.until => turn,
-            Some(turn) if turn.follower == follower => {
-                next((turn.rests + 1) % (RACE_EVERY_INTERVALS + 1))
+        let window = match *last {
+            Some(window) if window.follower == follower && now < window.until => window,
+            Some(window) if window.follower == follower => {
+                next((window.delayed_intervals + 1) % (MAX_DELAYED_INTERVALS + 1))
             }
-            Some(other) if now < other.until && other.rests < RACE_EVERY_INTERVALS => return None,
+            Some(other) if now < other.until && other.delayed_intervals < MAX_DELAYED_INTERVALS => {
+                return None;
+            }
             Some(_) | None => next(0),
         };
-        *last = Some(turn);
-        (turn.rests < RACE_EVERY_INTERVALS).then_some(turn.until)
+        *last = Some(window);
+        (window.delayed_intervals < MAX_DELAYED_INTERVALS).then_some(window.until)
     }
 
     /// Suspends batching for one interval, because the delayed follower is needed soon.
@@ -80,12 +82,12 @@ impl FollowerBatching {
 
     /// Waits until the deadline passes or batching is suspended. Never returns if there is no deadline. Safe to
     /// cancel.
-    pub(crate) async fn rested(&self, rest: Option<Instant>) {
-        let Some(until) = rest else {
+    pub(crate) async fn wait_for_delay(&self, deadline: Option<Instant>) {
+        let Some(until) = deadline else {
             return std::future::pending().await;
         };
         let mut suspended_until = self.suspended_until.subscribe();
-        let suspended = suspended_until.wait_for(|end| *end >= rest);
+        let suspended = suspended_until.wait_for(|end| *end >= deadline);
         drop(tokio::time::timeout_at(until, suspended).await);
     }
 }
@@ -94,39 +96,55 @@ impl FollowerBatching {
 mod tests {
     use super::*;
 
-    const REST: Duration = Duration::from_millis(20);
+    const INTERVAL: Duration = Duration::from_millis(20);
 
     #[test]
     fn one_follower_rests_at_a_time_and_all_its_shards_wake_together() {
-        let (batching, now) = (FollowerBatching::new(REST), Instant::now());
-        assert_eq!(batching.rest(2, now), Some(now + REST));
-        assert_eq!(batching.rest(2, now + REST / 2), Some(now + REST));
-        assert_eq!(batching.rest(3, now + REST / 2), None);
-        assert_eq!(batching.rest(3, now + REST), Some(now + REST * 2));
-        assert_eq!(FollowerBatching::new(Duration::ZERO).rest(2, now), None);
+        let (batching, now) = (FollowerBatching::new(INTERVAL), Instant::now());
+        assert_eq!(batching.delay_until(2, now), Some(now + INTERVAL));
+        assert_eq!(
+            batching.delay_until(2, now + INTERVAL / 2),
+            Some(now + INTERVAL)
+        );
+        assert_eq!(batching.delay_until(3, now + INTERVAL / 2), None);
+        assert_eq!(
+            batching.delay_until(3, now + INTERVAL),
+            Some(now + INTERVAL * 2)
+        );
+        assert_eq!(
+            FollowerBatching::new(Duration::ZERO).delay_until(2, now),
+            None
+        );
     }
 
     #[test]
     fn after_a_spell_there_is_a_race_whose_loser_rests() {
-        for (loser, after) in [(3, REST / 2), (2, REST)] {
-            let (batching, mut now) = (FollowerBatching::new(REST), Instant::now());
-            for _ in 0..RACE_EVERY_INTERVALS {
-                now = batching.rest(2, now).unwrap();
+        for (loser, after) in [(3, INTERVAL / 2), (2, INTERVAL)] {
+            let (batching, mut now) = (FollowerBatching::new(INTERVAL), Instant::now());
+            for _ in 0..MAX_DELAYED_INTERVALS {
+                now = batching.delay_until(2, now).unwrap();
             }
-            assert_eq!(batching.rest(2, now), None);
-            assert_eq!(batching.rest(2, now + REST / 4), None);
-            assert_eq!(batching.rest(loser, now + after), Some(now + after + REST));
+            assert_eq!(batching.delay_until(2, now), None);
+            assert_eq!(batching.delay_until(2, now + INTERVAL / 4), None);
+            assert_eq!(
+                batching.delay_until(loser, now + after),
+                Some(now + after + INTERVAL)
+            );
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn rousing_ends_this_rest_and_not_the_next() {
-        let (batching, began) = (FollowerBatching::new(REST), Instant::now());
-        let rest = batching.rest(2, began);
-        tokio::join!(batching.rested(rest), async { batching.suspend() });
+        let (batching, began) = (FollowerBatching::new(INTERVAL), Instant::now());
+        let deadline = batching.delay_until(2, began);
+        tokio::join!(batching.wait_for_delay(deadline), async {
+            batching.suspend()
+        });
         assert_eq!(began.elapsed(), Duration::ZERO);
-        assert_eq!(batching.rest(2, began + REST / 2), None);
-        batching.rested(batching.rest(2, began + REST)).await;
-        assert!(began.elapsed() >= REST * 2);
+        assert_eq!(batching.delay_until(2, began + INTERVAL / 2), None);
+        batching
+            .wait_for_delay(batching.delay_until(2, began + INTERVAL))
+            .await;
+        assert!(began.elapsed() >= INTERVAL * 2);
     }
 }

@@ -51,7 +51,7 @@ const BULK_TIMEOUT_FACTOR: u32 = 10;
 type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// A commit notice waiting to piggyback on entries.
-struct News {
+struct CommitNotice {
     request: AppendEntriesRequest<TypeConfig>,
     due: Instant,
 }
@@ -80,13 +80,13 @@ struct Sent {
 pub(crate) struct Pipeline<S> {
     link: PeerLink,
     input: Option<S>,
-    news: Option<News>,
+    notice: Option<CommitNotice>,
     /// The last commit sent to the follower, and when.
     last_commit_sent: Option<(Option<RaftLogId>, Instant)>,
     /// The last entry that the follower has confirmed.
     confirmed: Option<RaftLogId>,
     /// The end of the batching delay, during which `input` is not read.
-    rest: Option<Instant>,
+    delayed_until: Option<Instant>,
     held: Option<Ready>,
     lane: Lane,
     sent: VecDeque<Sent>,
@@ -103,10 +103,10 @@ where
         Self {
             link,
             input: Some(input),
-            news: None,
+            notice: None,
             last_commit_sent: None,
             confirmed: None,
-            rest: None,
+            delayed_until: None,
             held: None,
             lane: Lane::Raft,
             sent: VecDeque::new(),
@@ -139,10 +139,10 @@ where
                 && self.sent.len() < MAX_IN_FLIGHT
                 && self.sent_bytes < DEPTH_BYTES;
             let reading = room && self.input.is_some();
-            let due = self.news.as_ref().filter(|_| room).map(|news| {
+            let due = self.notice.as_ref().filter(|_| room).map(|notice| {
                 // Once the input has ended, no entries will come to carry the commit index, so send it now.
                 if self.input.is_some() {
-                    Some(news.due)
+                    Some(notice.due)
                 } else {
                     None
                 }
@@ -154,8 +154,8 @@ where
             let oldest = self.sent.front_mut();
             let outcome = tokio::select! {
                 biased;
-                request = read(&mut self.input), if reading && self.rest.is_none() => match request {
-                    Some(request) => self.take_in(request),
+                request = read(&mut self.input), if reading && self.delayed_until.is_none() => match request {
+                    Some(request) => self.accept_request(request),
                     None => {
                         self.input = None;
                         Ok(())
@@ -165,11 +165,11 @@ where
                     self.take(answer);
                     Ok(())
                 }
-                () = self.link.batching.rested(self.rest) => {
-                    self.rest = None;
+                () = self.link.batching.wait_for_delay(self.delayed_until) => {
+                    self.delayed_until = None;
                     Ok(())
                 }
-                () = until(due) => self.send_news(),
+                () = until(due) => self.send_commit_notice(),
             };
             if let Err(error) = outcome {
                 return Some(self.end(error));
@@ -178,7 +178,7 @@ where
     }
 
     /// Accepts a request. Commit notices wait for entries to carry them.
-    fn take_in(
+    fn accept_request(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<(), RPCError<TypeConfig>> {
@@ -188,15 +188,15 @@ where
             && request.entries.is_empty()
         {
             let due = sent_at + COMMIT_NOTICE_DELAY;
-            self.news = Some(News { request, due });
-            self.rest_if_overtaken(committed);
+            self.notice = Some(CommitNotice { request, due });
+            self.delay_if_lagging(committed);
             return Ok(());
         }
-        self.news = None;
+        self.notice = None;
         let ready = self.encode(request)?;
         // Never delay appends to a follower that is catching up.
         if ready.last >= committed && ready.bytes.len() < FULL_BYTES {
-            self.rest_if_overtaken(committed);
+            self.delay_if_lagging(committed);
         }
         self.held = Some(ready);
         Ok(())
@@ -204,16 +204,19 @@ where
 
     /// Starts batching if an entry was committed without this follower. Does nothing before the follower's first
     /// response, because the requests until then are probes or heartbeats.
-    fn rest_if_overtaken(&mut self, committed: Option<RaftLogId>) {
+    fn delay_if_lagging(&mut self, committed: Option<RaftLogId>) {
         if self.confirmed.is_some() && self.confirmed < committed {
-            self.rest = self.link.batching.rest(self.link.target, Instant::now());
+            self.delayed_until = self
+                .link
+                .batching
+                .delay_until(self.link.target, Instant::now());
         }
     }
 
     /// Sends the commit notice without entries.
-    fn send_news(&mut self) -> Result<(), RPCError<TypeConfig>> {
-        if let Some(news) = self.news.take() {
-            self.held = Some(self.encode(news.request)?);
+    fn send_commit_notice(&mut self) -> Result<(), RPCError<TypeConfig>> {
+        if let Some(notice) = self.notice.take() {
+            self.held = Some(self.encode(notice.request)?);
         }
         Ok(())
     }
@@ -308,7 +311,7 @@ where
                 return self.items.push_back(item);
             }
         };
-        self.link.note(sent.term, sent.at, &answer);
+        self.link.record_grant(sent.term, sent.at, &answer);
         // An append without a previous entry cannot conflict.
         if answer.is_conflict() && sent.prev.is_none() {
             let text = "a conflict was reported for an append without a previous entry";

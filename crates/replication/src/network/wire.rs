@@ -66,14 +66,14 @@ struct TakeOverAsk {
     last: Option<StoredLogId>,
 }
 
-fn cut_short() -> CodecError {
+fn truncated() -> CodecError {
     CodecError::Decode(bincode::error::DecodeError::Other(
         "the message is truncated",
     ))
 }
 
 pub(crate) fn take_shard(message: &mut Bytes) -> Result<ShardId, CodecError> {
-    message.try_get_u32_le().map_err(|_| cut_short())
+    message.try_get_u32_le().map_err(|_| truncated())
 }
 
 fn for_shard<T: Serialize>(shard: ShardId, value: &T) -> Result<Bytes, CodecError> {
@@ -149,7 +149,7 @@ fn length(len: usize) -> Result<u32, CodecError> {
 pub(crate) fn append_from_bytes(
     mut message: Bytes,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {
-    let count = message.try_get_u32_le().map_err(|_| cut_short())?;
+    let count = message.try_get_u32_le().map_err(|_| truncated())?;
     let (head, rest) = codec::take_borrowed::<AppendHead>(&message)?;
     let rest = message.len() - rest.len();
     message.advance(rest);
@@ -172,7 +172,7 @@ pub(crate) fn append_from_bytes(
 
 fn take_entry(message: &mut Bytes) -> Result<RaftEntry, CodecError> {
     if message.len() < ENTRY_HEAD {
-        return Err(cut_short());
+        return Err(truncated());
     }
     let log_id = RaftLogId::new_term_index(message.get_u64_le(), message.get_u64_le());
     let payload = match message.get_u32_le() {
@@ -188,10 +188,10 @@ fn take_entry(message: &mut Bytes) -> Result<RaftEntry, CodecError> {
 }
 
 fn take_sized(message: &mut Bytes) -> Result<Bytes, CodecError> {
-    let len = message.try_get_u32_le().map_err(|_| cut_short())?;
-    let len = usize::try_from(len).map_err(|_| cut_short())?;
+    let len = message.try_get_u32_le().map_err(|_| truncated())?;
+    let len = usize::try_from(len).map_err(|_| truncated())?;
     if message.len() < len {
-        return Err(cut_short());
+        return Err(truncated());
     }
     Ok(message.split_to(len))
 }

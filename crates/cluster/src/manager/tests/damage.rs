@@ -13,7 +13,7 @@ async fn a_conductor_looks_when_somebody_says_that_a_copy_is_damaged() {
     house
         .manager
         .members
-        .hear(with_fourth(8, MembershipStatus::Member));
+        .apply_membership(with_fourth(8, MembershipStatus::Member));
     let manager = Arc::new(house.manager);
     let following = tokio::spawn(Arc::clone(&manager).follow(router, Duration::from_secs(1)));
     let asked_within = |seconds| {

@@ -51,7 +51,7 @@ async fn whoever_goes_hands_over_to_the_drained_if_nobody_else_is_left() {
     let both = house(others(&[2, 3]), &lags, None);
     let mut heard = with_fourth(9, MembershipStatus::Member);
     heard.members.nodes.get_mut(&2).unwrap().standing = MembershipStatus::Leaving;
-    both.manager.members.hear(heard);
+    both.manager.members.apply_membership(heard);
     let drained = both.manager.drain_to_stop().await;
     assert!(drained.kept.is_empty() && drained.moved.iter().all(|moved| moved.to == 3));
 }

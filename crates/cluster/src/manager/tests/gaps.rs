@@ -138,7 +138,7 @@ async fn only_the_leader_of_a_shard_elsewhere_is_asked_and_rarely_until_somethin
     assert_eq!(calls_of_a_round(&house).await, 1);
 
     let joined = with_fourth(8, MembershipStatus::Member);
-    house.manager.members.hear(joined);
+    house.manager.members.apply_membership(joined);
     assert_eq!(calls_of_a_round(&house).await, 1, "the members changed");
     leaders.hear(3, LeaderHint { node: 3, term: 7 });
     assert_eq!(calls_of_a_round(&house).await, 1, "the leader changed");
@@ -158,7 +158,7 @@ async fn a_request_that_finds_no_leader_starts_a_poll_at_once() {
     assert_eq!(calls_of_a_round(&house).await, 1);
     for (shard, expected) in [(0, 0), (3, 2)] {
         leaders.note_miss(shard);
-        let misses = house.manager.sync.discovery.follow_misses();
+        let misses = house.manager.sync.discovery.poll_on_cache_misses();
         let _endless = tokio::time::timeout(Duration::from_millis(1), misses).await;
         assert_eq!(house.there.asked.load(Ordering::Acquire), expected);
     }
@@ -175,7 +175,7 @@ async fn a_waiting_request_learns_of_an_election_soon_unless_the_outage_has_last
             leaders.note_served(3, false);
         }
         leaders.note_miss(3);
-        let mut misses = Box::pin(house.manager.sync.discovery.follow_misses());
+        let mut misses = Box::pin(house.manager.sync.discovery.poll_on_cache_misses());
         let _endless = tokio::time::timeout(Duration::from_millis(60), &mut misses).await;
         *house.there.followed.lock() = Some(ShardView {
             leader: Some(3),

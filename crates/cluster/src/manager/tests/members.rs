@@ -53,12 +53,12 @@ fn the_transport_goes_by_the_newest_members_also_when_two_hear_at_once() {
             house
                 .manager
                 .members
-                .hear(with_fourth(8, MembershipStatus::Leaving))
+                .apply_membership(with_fourth(8, MembershipStatus::Leaving))
         });
         while house.manager.node.membership.roster.heard().is_none() {
             std::thread::yield_now();
         }
-        house.manager.members.hear(without);
+        house.manager.members.apply_membership(without);
     });
     assert_eq!(*house.there.told.lock(), [vec![2, 3, 4], vec![2, 3]]);
 }
@@ -69,14 +69,14 @@ async fn nobody_is_removed_by_a_look_from_before_it_was_told_to_leave() {
     house
         .manager
         .members
-        .hear(with_fourth(8, MembershipStatus::Joining));
+        .apply_membership(with_fourth(8, MembershipStatus::Joining));
     let views = house.manager.node.views().await;
     let survey = house.manager.rebalancer.survey(&views);
     // The survey misses any replica that node 4 receives now.
     house
         .manager
         .members
-        .hear(with_fourth(9, MembershipStatus::Leaving));
+        .apply_membership(with_fourth(9, MembershipStatus::Leaving));
     assert_eq!(survey.confirmations(true), (Vec::new(), true));
     let survey = house
         .manager
@@ -112,7 +112,7 @@ async fn a_node_that_has_read_of_its_removal_tells_of_it_without_asking_anybody(
     let mut heard = with_fourth(9, MembershipStatus::Member);
     heard.members.nodes.remove(&1);
     heard.members.removed.insert(1);
-    house.manager.members.hear(heard);
+    house.manager.members.apply_membership(heard);
     let told = house.manager.remove_node(&router, 1).await.unwrap();
     assert_eq!(told.standing, MembershipStatus::Removed);
 }
@@ -124,7 +124,7 @@ async fn a_member_that_is_away_is_shown_with_the_incarnation_that_it_announced()
     house
         .manager
         .members
-        .hear(with_fourth(9, MembershipStatus::Member));
+        .apply_membership(with_fourth(9, MembershipStatus::Member));
     let third = house.manager.cluster().await.members.remove(2);
     assert_eq!(third.incarnation.as_deref(), Some("incarnation 3"));
 }

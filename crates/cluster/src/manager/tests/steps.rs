@@ -13,7 +13,7 @@ async fn a_refused_step_lets_others_go_first() {
     let mut heard = with_fourth(9, MembershipStatus::Member);
     heard.members.nodes.get_mut(&3).unwrap().standing = MembershipStatus::Leaving;
     heard.members.nodes.remove(&4);
-    house.manager.members.hear(heard);
+    house.manager.members.apply_membership(heard);
     let mut steps = Vec::new();
     for _ in 0..4 {
         assert_eq!(

@@ -30,7 +30,7 @@ async fn nobody_gets_a_shard_that_could_not_lead_it_now() {
     absent
         .manager
         .members
-        .hear(with_fourth(8, MembershipStatus::Member));
+        .apply_membership(with_fourth(8, MembershipStatus::Member));
     let nobody = absent.manager.transfer(0, 9).await.unwrap_err();
     assert_eq!(nobody, MoveError::NoMember { node: 9 });
     for (to, reason) in [
@@ -72,7 +72,7 @@ async fn a_copy_leaves_its_leader_also_while_others_are_drained() {
         if let Some(id) = leaving {
             heard.members.nodes.get_mut(&id).unwrap().standing = MembershipStatus::Leaving;
         }
-        house.manager.members.hear(heard);
+        house.manager.members.apply_membership(heard);
         *house.groups.reshaped.lock() = Some(MembershipChangeOutcome::HandOver { to: vec![2, 3] });
         let voters = BTreeSet::from([2, 3]);
         house

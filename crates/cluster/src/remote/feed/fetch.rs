@@ -14,7 +14,7 @@ use phalanx_net::NodeId;
 use phalanx_net::rpc::transport::{CallKind, Lane};
 use tokio::time::Instant;
 
-use super::pages::fit;
+use super::pages::continues_from;
 use super::{Inner, Remote, State};
 use crate::protocol::{self, RecordsRequest, RecordsResponse};
 use crate::remote::error::RemoteError;
@@ -127,7 +127,7 @@ impl Inner {
         let answer = protocol::read_records(&answer)?;
         // A member that has crashed since it reported its head may be behind again.
         let floor = self.remote(shard).map_or(0, |it| it.state.lock().floor);
-        if answer.committed >= floor && fit(after, &answer.records) {
+        if answer.committed >= floor && continues_from(after, &answer.records) {
             Ok(answer)
         } else {
             let committed = answer.committed;

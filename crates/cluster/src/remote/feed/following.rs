@@ -39,7 +39,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Why a member is polled about a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Duty {
+pub(super) enum PollRole {
     /// This node follows the member's replica.
     Source,
     /// The member may have a replica to fall back on.
@@ -51,7 +51,7 @@ impl Inner {
     pub(super) async fn follow(
         self: Arc<Self>,
         member: NodeId,
-        duty: Duty,
+        role: PollRole,
         mut wanted: watch::Receiver<Vec<ShardId>>,
     ) {
         loop {
@@ -63,18 +63,18 @@ impl Inner {
                         return;
                     }
                 }
-                () = self.poll_and_pause(member, duty, &shards) => {}
+                () = self.poll_and_pause(member, role, &shards) => {}
             }
         }
     }
 
-    async fn poll_and_pause(&self, member: NodeId, duty: Duty, shards: &[ShardId]) {
-        let (polls, pause) = match duty {
-            Duty::Source => {
+    async fn poll_and_pause(&self, member: NodeId, role: PollRole, shards: &[ShardId]) {
+        let (polls, pause) = match role {
+            PollRole::Source => {
                 let pause = SOURCE_PAUSE * self.sources.load(Ordering::Relaxed).max(1);
                 (&self.metrics.source_polls, pause.min(MAX_SOURCE_PAUSE))
             }
-            Duty::Standby => (&self.metrics.standby_polls, STANDBY_PAUSE),
+            PollRole::Standby => (&self.metrics.standby_polls, STANDBY_PAUSE),
         };
         polls.increment(1);
         let answer = self.poll_replicas(member, shards).await;
@@ -84,7 +84,7 @@ impl Inner {
             RETRY_BACKOFF
         };
         // Without an answer, the member counts as having no replica.
-        self.note(member, shards, &answer.unwrap_or_default());
+        self.record_heads(member, shards, &answer.unwrap_or_default());
         tokio::time::sleep(pause).await;
     }
 
@@ -116,7 +116,7 @@ impl Inner {
         let mut rest: BTreeMap<NodeId, BTreeSet<ShardId>> = BTreeMap::new();
         for &shard in shards {
             let found = reports.get(&shard).copied().unwrap_or_default();
-            let found = found + usize::from(self.copies.copy(shard).counts());
+            let found = found + usize::from(self.copies.copy(shard).is_voter());
             if (1..=found).contains(&self.copies.voters(shard).len()) {
                 continue;
             }
@@ -197,7 +197,7 @@ impl Inner {
     }
 
     /// Records the commit positions that a member reported for `shards`.
-    fn note(&self, member: NodeId, shards: &[ShardId], answer: &ReplicasResponse) {
+    fn record_heads(&self, member: NodeId, shards: &[ShardId], answer: &ReplicasResponse) {
         let copies: BTreeMap<ShardId, u64> = answer.copies.iter().copied().collect();
         for shard in shards {
             let Some(remote) = self.remote(*shard) else {

@@ -67,7 +67,7 @@ impl Pages {
         before.map(|(_, page)| page).find(|page| page.last > after)
     }
 
-    /// Caches records that [`fit`] after a position, and evicts the oldest pages beyond `most_bytes`. `committed`
+    /// Caches records that satisfy [`continues_from`], and evicts the oldest pages beyond `most_bytes`. `committed`
     /// is their source's commit position. If they include a tombstone, call [`Self::retain_current`] first.
     pub(super) fn insert(
         &mut self,
@@ -139,7 +139,7 @@ impl Pages {
 }
 
 /// Whether records follow a position without a gap.
-pub(crate) fn fit(after: u64, records: &[Record]) -> bool {
+pub(crate) fn continues_from(after: u64, records: &[Record]) -> bool {
     let mut next = after + 1;
     for (at, record) in records.iter().enumerate() {
         let follows = if at == 0 {

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::following::{Duty, REPLICA_POLL_INTERVAL};
+use super::following::{PollRole, REPLICA_POLL_INTERVAL};
 use super::{ClusterFeed, Inner, ReplicaState, State};
 
 /// How long a shard is still polled after its last use. This allows for a reader that is busy between two reads.
@@ -29,7 +29,7 @@ pub(super) const LINGER: Duration = Duration::from_secs(5);
 const ROUNDS_BEFORE_SEARCH: u32 = 2;
 
 /// The shards that each member is polled about.
-type Plan = BTreeMap<(NodeId, Duty), Vec<ShardId>>;
+type Plan = BTreeMap<(NodeId, PollRole), Vec<ShardId>>;
 
 /// Whether and where one shard is followed.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl ClusterFeed {
         let inner = &self.0;
         let mut rounds = AlignedInterval::every(REPLICA_POLL_INTERVAL);
         let mut tasks = JoinSet::new();
-        let mut polls: BTreeMap<(NodeId, Duty), watch::Sender<Vec<ShardId>>> = BTreeMap::new();
+        let mut polls: BTreeMap<(NodeId, PollRole), watch::Sender<Vec<ShardId>>> = BTreeMap::new();
         let mut copies = Vec::new();
         loop {
             let is_round = tokio::select! {
@@ -96,16 +96,16 @@ impl ClusterFeed {
                 () = rounds.next() => true,
                 () = inner.replan.notified() => false,
             };
-            copies = inner.look(&copies, needs_all);
+            copies = inner.refresh_local_states(&copies, needs_all);
             let plan = inner.plan(&copies, is_round);
-            let sources = plan.keys().filter(|(_, duty)| *duty == Duty::Source);
+            let sources = plan.keys().filter(|(_, role)| *role == PollRole::Source);
             let sources = u32::try_from(sources.count()).unwrap_or(u32::MAX);
             inner.sources.store(sources, Ordering::Relaxed);
             // Dropping its sender ends a poll.
             polls.retain(|poll, _| {
                 let stays = plan.contains_key(poll);
                 if !stays {
-                    show(*poll, 0);
+                    report_followed_shards(*poll, 0);
                 }
                 stays
             });
@@ -114,11 +114,11 @@ impl ClusterFeed {
                     let (wanted, receiver) = watch::channel(shards.clone());
                     let follow = Arc::clone(inner).follow(poll.0, poll.1, receiver);
                     tasks.spawn(inner.tasks.supervise("feed-follower", follow));
-                    show(poll, shards.len());
+                    report_followed_shards(poll, shards.len());
                     wanted
                 });
                 if *wanted.borrow() != shards {
-                    show(poll, shards.len());
+                    report_followed_shards(poll, shards.len());
                     wanted.send_replace(shards);
                 }
             }
@@ -127,15 +127,15 @@ impl ClusterFeed {
     }
 }
 
-fn show((member, duty): (NodeId, Duty), shards: usize) {
-    if duty == Duty::Source {
+fn report_followed_shards((member, role): (NodeId, PollRole), shards: usize) {
+    if role == PollRole::Source {
         metrics::set_followed_shards(member, shards);
     }
 }
 
 impl Inner {
     /// Reads the local replicas' states, and wakes the readers of those that changed.
-    fn look(&self, before: &[ReplicaState], needs_all: bool) -> Vec<ReplicaState> {
+    fn refresh_local_states(&self, before: &[ReplicaState], needs_all: bool) -> Vec<ReplicaState> {
         let mut copies = Vec::with_capacity(self.shards.len());
         let mut informed = None;
         for (shard, remote) in (0..).zip(&self.shards) {
@@ -144,7 +144,7 @@ impl Inner {
             if needs_all || remote.changed.receiver_count() > 0 {
                 state.following.last_needed = now;
             }
-            if copy.counts() {
+            if copy.is_voter() {
                 state.counted = now;
             }
             if !state.is_followed(copy) || !state.heads.is_empty() {
@@ -187,14 +187,14 @@ impl Inner {
             let searches = voters.is_empty() || following.empty_rounds >= ROUNDS_BEFORE_SEARCH;
             for &member in &connected {
                 let is_known = voters.contains(&member) || leader == Some(member);
-                let duty = if following.source == Some(member) {
-                    Duty::Source
+                let role = if following.source == Some(member) {
+                    PollRole::Source
                 } else if searches || is_known || heads.contains_key(&member) {
-                    Duty::Standby
+                    PollRole::Standby
                 } else {
                     continue;
                 };
-                plan.entry((member, duty)).or_default().push(shard);
+                plan.entry((member, role)).or_default().push(shard);
             }
         }
         plan

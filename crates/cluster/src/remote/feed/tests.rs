@@ -10,7 +10,7 @@ use phalanx_actors::format::record::{Draft, RecordHead};
 use phalanx_net::rpc::transport::{CallError, Lane};
 use proptest::prelude::*;
 
-use super::pages::{Pages, fit};
+use super::pages::{Pages, continues_from};
 use super::*;
 use crate::test_peers::{Answering, impl_peers};
 
@@ -453,9 +453,12 @@ fn a_commit_elsewhere_wakes_a_reader_within_milliseconds() {
 fn what_does_not_follow_is_refused_and_what_is_kept_is_bounded() {
     let history = history(400);
     let after = history[9].last_position();
-    assert!(fit(after, &history[10..20]) && fit(after - 1, &history[9..20]));
-    assert!(!fit(after, &history[11..20]) && !fit(after, &history[9..10]));
-    assert!(!fit(after, &[]) && !fit(0, &[history[0].clone(), history[2].clone()]));
+    assert!(continues_from(after, &history[10..20]) && continues_from(after - 1, &history[9..20]));
+    assert!(!continues_from(after, &history[11..20]) && !continues_from(after, &history[9..10]));
+    assert!(
+        !continues_from(after, &[])
+            && !continues_from(0, &[history[0].clone(), history[2].clone()])
+    );
     let mut pages = Pages::default();
     for at in (0_usize..400).step_by(10) {
         let after = at

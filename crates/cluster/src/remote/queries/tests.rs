@@ -338,11 +338,11 @@ async fn others_are_answered_while_there_is_a_desk_and_never_too_long() {
         Ok::<_, RemoteError>(protocol::read_query_answer(&message).unwrap())
     };
     assert!(ask("/a".to_owned()).await.is_err());
-    let desk: Arc<dyn QueryHandler> = Arc::new(Echo);
-    queries.open(Arc::downgrade(&desk));
+    let handler: Arc<dyn QueryHandler> = Arc::new(Echo);
+    queries.open(Arc::downgrade(&handler));
     assert_eq!(ask("/a".to_owned()).await.unwrap().body, "/a");
     let long = ask("x".repeat(2000)).await.unwrap_err();
     assert!(long.to_string().contains("max_message_bytes"), "{long}");
-    drop(desk);
+    drop(handler);
     assert!(ask("/a".to_owned()).await.is_err());
 }

@@ -107,7 +107,7 @@ fn a_page_never_ends_between_the_parts_of_one_stored_event() {
         occurred_at: None,
     };
     let page = |sequences: &[u64]| {
-        let page = cut(HistoryPage {
+        let page = truncate_page(HistoryPage {
             events: sequences.iter().map(|sequence| event(*sequence)).collect(),
             next_sequence: None,
         });

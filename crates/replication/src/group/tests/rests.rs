@@ -28,7 +28,7 @@ impl Scene {
         let script = Script::new([2, 3]);
         let pace = Arc::new(FollowerBatching::new(rest));
         // Start batching node 3 first, so that a race cannot select node 2.
-        pace.rest(3, Instant::now());
+        pace.delay_until(3, Instant::now());
         let options = GroupOptions {
             pace,
             // No heartbeats are sent here, and the lease must outlast a slow machine.
