@@ -43,7 +43,7 @@ def openssl(directory: Path, arguments: str) -> bytes:
 
 
 def configure(directory: Path) -> None:
-    """The role `person` takes its teams from the view, and the role `own` from its token."""
+    """Configures two roles: `person` reads its teams from the view, and `own` reads them from its token."""
     openssl(directory, "genpkey -algorithm ed25519 -out key.pem")
     public = openssl(directory, "pkey -in key.pem -pubout -outform DER")[-32:]
     keys, policy = directory / "keys.json", directory / "policy.toml"

@@ -29,7 +29,7 @@ def read_until(stream: socket.socket, text: str) -> None:
 
 @contextlib.contextmanager
 def subscribed(node: Node, count: int) -> Iterator[list[socket.socket]]:
-    """One connection for the row of each account. Unread messages wait in the kernel."""
+    """Opens one live query per account, each on its own connection. The kernel buffers unread messages."""
     with contextlib.ExitStack() as stack:
         streams: list[socket.socket] = []
         for account in range(count):
@@ -52,7 +52,7 @@ def write_cost(node: Node, writes: int) -> tuple[float, float]:
     began, used = time.perf_counter(), node.processor_us()
     for write in range(writes):
         if write % SUBSCRIBERS == 0:
-            # A view without readers is filled in larger batches.
+            # Read the view now and then, because a view without readers is updated in larger batches.
             node.ask("/v1/views/accounts/a-0")
         deposit(node, write % SUBSCRIBERS)
     elapsed = time.perf_counter() - began
@@ -79,7 +79,7 @@ def measure_writes(node: Node, rounds: int, writes: int) -> None:
             followed = write_cost(node, writes)
             delays += [delay_ms(node, account, streams[account]) for account in range(100)]
         for name, before, after in zip(("elapsed", "processor"), alone, followed):
-            print(f"{name} time of a write: {before:.0f} us alone, {after:.0f} us followed, ratio {after / before:.2f}")
+            print(f"{name} time per write: {before:.0f} us, {after:.0f} us with live queries ({after / before:.2f}x)")
         time.sleep(1)
     percentiles = statistics.quantiles(delays, n=100)
     print(f"command to result: median {percentiles[49]:.1f} ms, p99 {percentiles[98]:.1f} ms")

@@ -153,7 +153,7 @@ def measure_pages(node: Node, rows: int, requests: int, clients: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
-    parser.add_argument("--store", default="sqlite", help="or the URL of an empty PostgreSQL database; needs psql")
+    parser.add_argument("--store", default="sqlite", help="sqlite, or an empty PostgreSQL database's URL (needs psql)")
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=15, help="runs per grouping; 0 for none")
     parser.add_argument("--requests", type=int, default=20_000, help="requests per kind of page; 0 for none")

@@ -13,7 +13,7 @@ from sizing import VIEWS, account_id, peak_mib, purge, wait_until
 
 
 def history(accounts: int, events: int) -> Iterator[str]:
-    """Each round gives every account one event, in another order."""
+    """Each round adds one event to every account, in a different order each time."""
     random.seed(1)
     ids = [account_id(number) for number in range(accounts)]
     for event in range(events // accounts):
@@ -55,9 +55,9 @@ def main() -> None:
         "purge": lambda node: purge(node, options.accounts),
     }
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("directory", type=Path, help="keeps the data, so that a later run can take the next steps")
+    parser.add_argument("directory", type=Path, help="data directory; a later run can reuse it for further steps")
     parser.add_argument("--binary", default=os.environ.get("PHALANX_BINARY", "target/release/phalanx"))
-    parser.add_argument("--store", default="sqlite", help="or the URL of a PostgreSQL database")
+    parser.add_argument("--store", default="sqlite", help="sqlite, or the URL of a PostgreSQL database")
     parser.add_argument("--accounts", type=int, default=1_000_000, help="at least 1000")
     parser.add_argument("--events", type=int, default=10_000_000, help="at least two for each account")
     parser.add_argument("--steps", nargs="*", choices=steps, default=list(steps))

@@ -24,7 +24,7 @@ STEP_SECONDS = 6 * 3600
 
 
 def account_id(number: int) -> str:
-    """Scattered as random ids are, so that new rows of the index fall among the old ones."""
+    """Returns a random-looking id, so that new index entries land between existing ones."""
     return f"a-{number * 0x9E3779B97F4B % 2**48:012x}"
 
 
@@ -91,7 +91,7 @@ def wait_until(is_done: Callable[[], bool]) -> None:
 
 
 def rebuild(node: Node, _accounts: int) -> None:
-    """The views were paused before the first event, so they fold the whole log."""
+    """Resumes the views. They were paused before the first event, so they must process the whole log."""
     for view in VIEWS:
         node.ask(f"/v1/projections/{view}/resume", "POST")
     wait_until(lambda: all(node.ask(f"/v1/projections/{view}")["lag"]["events"] == 0 for view in VIEWS))
@@ -145,7 +145,7 @@ def main() -> None:
     }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
-    parser.add_argument("directory", type=Path, help="keeps the data, so that a later run can take the next steps")
+    parser.add_argument("directory", type=Path, help="data directory; a later run can reuse it for further steps")
     parser.add_argument("--millions", type=int, default=100, help="millions of events")
     parser.add_argument("--steps", nargs="+", choices=steps, default=list(steps))
     options = parser.parse_args()

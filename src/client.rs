@@ -84,7 +84,8 @@ impl Client {
         SendTransaction::new(self, &transaction)
     }
 
-    /// Prepares the erasure of the aggregate `id`, which [`Aggregate::erase`] must allow. It is not in the audit trail.
+    /// Prepares the erasure of the aggregate `id`, which [`Aggregate::erase`] must allow. Erasures made through this
+    /// client are not recorded in the audit trail.
     pub fn erase<A: Aggregate>(&self, id: &str) -> Erase<'_> {
         Erase::new(self, A::TYPE, id)
     }

@@ -174,7 +174,8 @@ impl Node {
         let deadline = end - CLOSE_TIMEOUT.min(self.grace / 4);
         tracing::info!(in_flight = self.model.in_flight(), "shutting down");
         self.application.request_stop();
-        // Stop delivery while this node still leads. A timeout only causes duplicates.
+        // Stop the outbox while this node is still the leader. If that times out, some messages are merely
+        // delivered twice.
         let stopped = self.outbox.stop_delivery();
         let _late = tokio::time::timeout(CLOSE_TIMEOUT.min(self.grace / 4), stopped).await;
         if self.router.has_peers() {
@@ -199,7 +200,7 @@ impl Node {
         let mut http = self.http;
         let lingered = deadline.min(Instant::now() + self.linger);
         let _ended = tokio::time::timeout_at(lingered, &mut http).await;
-        // The application's handlers and tasks may have further commands to send.
+        // Wait for the application's handlers and tasks first, because they may still send commands.
         let until = deadline.min(Instant::now() + self.grace / 2);
         self.application.finish(until).await;
         self.model.stop_admitting();

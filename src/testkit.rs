@@ -43,9 +43,11 @@ const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
 
 /// A real single node with one shard, a free loopback port and a temporary data directory.
 ///
-/// Dropping it stops the node and removes the directory. It has a runtime of its own, and its
-/// methods block, in `#[test]` and `#[tokio::test]` alike. Any number can run at once, but they
-/// share the process's metrics. If a background task of the node has panicked, so does the drop.
+/// The node has its own runtime, and its methods block, so it works in both `#[test]` and
+/// `#[tokio::test]`. Any number of nodes can run at once, but they share the process's metrics.
+///
+/// Dropping it stops the node and removes the directory. The drop panics if one of the node's background
+/// tasks has panicked.
 #[derive(Debug)]
 pub struct TestNode {
     address: SocketAddr,
@@ -102,7 +104,8 @@ impl TestNode {
         node
     }
 
-    /// `http://127.0.0.1:PORT`, for an external HTTP client, which event streams require.
+    /// The node's URL, `http://127.0.0.1:PORT`. Use it with your own HTTP client, for example to read
+    /// event streams.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.address)

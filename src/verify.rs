@@ -32,7 +32,7 @@ use crate::node::shapes::{self, ShapeFailure};
 
 /// Streams that a worker takes at once.
 const BATCH: usize = 64;
-/// Further findings are only counted.
+/// The maximum number of findings to report. The rest are only counted.
 const MAX_FINDINGS: usize = 100;
 
 /// The options of a run.
@@ -134,7 +134,7 @@ pub struct Progress {
     pub ended: AtomicBool,
 }
 
-/// Replays a data directory. Blocks; see `progress` from another thread.
+/// Replays a data directory. This blocks, but another thread can watch `progress`.
 ///
 /// # Errors
 /// [`VerifyError`] when the journal cannot be read. Findings go in the report instead.
@@ -269,7 +269,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The next streams; none at the end.
+    /// Returns the next batch of streams, which is empty when none are left.
     fn next(&mut self) -> Result<Vec<(ShardId, StreamName)>, JournalError> {
         if let Some(chosen) = &mut self.chosen {
             let rest = chosen.len().saturating_sub(BATCH);
@@ -285,8 +285,8 @@ impl<'a> Source<'a> {
                 self.shard += 1;
                 self.after = None;
             }
-            // Skip bookkeeping and phase streams, which have no state, and shapes and modules, which were already
-            // read.
+            // Skip the bookkeeping and phase streams, which have no state. Also skip the shape and module streams,
+            // which have already been read.
             found.retain(|stream| {
                 ![BOOKKEEPING_TYPE, PHASE_TYPE, SHAPES_TYPE, MODULES_TYPE]
                     .contains(&stream.aggregate_type())

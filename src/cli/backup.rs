@@ -90,7 +90,8 @@ impl Node {
         }
     }
 
-    /// The node times out after a few seconds, so retry while the backup advances.
+    /// Creates a restore point. The node stops waiting for the backup after a few seconds, so the
+    /// request is retried for as long as the backup makes progress.
     fn make_point(&self, name: &str) -> ExitCode {
         let body = json!({"name": name}).to_string();
         let mut line = ProgressLine::new(WithoutTerminal::EachChange);
@@ -135,7 +136,7 @@ impl Node {
 
 fn describe(status: &Status) -> String {
     if status.drill {
-        return "the backup is off: this cluster is a drill\n".to_owned();
+        return "the backup is off: this cluster was restored with --drill\n".to_owned();
     }
     let (Some(url), Some(lag)) = (&status.url, status.lag) else {
         return "the backup is off: this node has no backup.url\n".to_owned();

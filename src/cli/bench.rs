@@ -57,8 +57,8 @@ pub(super) struct Arguments {
     /// With `--effects`: number of timers (standing orders) to leave pending during the measurement.
     #[arg(long, default_value_t = 0, requires = "effects", value_name = "COUNT")]
     idle_timers: u64,
-    /// Send the transaction `MoveMoney` instead of commands. All accounts are in one partition: a `--prefix` without
-    /// `!` gets one at its end.
+    /// Send the transaction `MoveMoney` instead of commands. To keep all accounts in one partition, `!` is appended
+    /// to a `--prefix` that has none.
     #[arg(
         long,
         value_enum,
@@ -68,8 +68,8 @@ pub(super) struct Arguments {
     transfers: Option<Pairs>,
 }
 
-/// Lets `--url` or `PHALANX_URL` replace the positional URLs. The default address does not, because a run
-/// stores events that cannot be deleted.
+/// Makes the positional URLs optional if `--url` or `PHALANX_URL` is set. There is no fallback to the default
+/// address, because a run stores events that cannot be deleted.
 fn or_node_url(urls: clap::Arg) -> clap::Arg {
     let urls = urls.required(false).conflicts_with("url");
     match NodeUrl::from_environment() {

@@ -40,8 +40,8 @@ pub(crate) enum RequestError {
     Options(#[from] OptionsError),
     /// The TLS handshake failed.
     #[error(
-        "failed to ask {url}: {source}; https:// needs a node with [http.tls] whose certificate has \
-         this host name, and --ca names its CA"
+        "failed to ask {url}: {source}; check that the node has [http.tls] with a certificate for this host \
+         name, and pass its CA with --ca"
     )]
     Tls {
         url: String,
@@ -50,8 +50,8 @@ pub(crate) enum RequestError {
     },
     /// Connecting failed.
     #[error(
-        "failed to ask {url}: {source}; --url or PHALANX_URL names a running node, by default \
-         http://127.0.0.1:8080"
+        "failed to ask {url}: {source}; set --url or PHALANX_URL to a running node (the default is \
+         http://127.0.0.1:8080)"
     )]
     Connect {
         url: String,
@@ -67,8 +67,8 @@ pub(crate) enum RequestError {
     },
     /// The server does not speak HTTP/1.1, or closed the connection without responding.
     #[error(
-        "failed to ask {url}: {source}; if that is `cluster.listen`, the address for other members: \
-         --url takes `http.listen` of a node, by default http://127.0.0.1:8080"
+        "failed to ask {url}: {source}; check that --url is the node's `http.listen` address (by default \
+         http://127.0.0.1:8080), not its `cluster.listen` address"
     )]
     NoHttp {
         url: String,
@@ -269,7 +269,7 @@ async fn exchange(
         .into_parts();
     let mut body = Vec::new();
     while let Some(frame) = timeout(time_limit, rest.frame()).await.map_err(late)? {
-        let cut = |_| failed(url, ErrorKind::UnexpectedEof, "the answer is cut short");
+        let cut = |_| failed(url, ErrorKind::UnexpectedEof, "the response is truncated");
         body.extend_from_slice(&frame.map_err(cut)?.into_data().unwrap_or_default());
         if body.len() > MAX_BYTES {
             return Err(failed(
@@ -392,7 +392,7 @@ mod tests {
             let message = get(&answering(greeting), "/x", TIME_LIMIT).unwrap_err();
             let message = message.to_string();
             assert!(message.contains("`cluster.listen`"), "{message}");
-            assert!(message.contains("--url takes `http.listen`"), "{message}");
+            assert!(message.contains("the node's `http.listen`"), "{message}");
         }
         // Closing a socket with unread data resets the connection.
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -226,7 +226,7 @@ fn members(cluster: &ClusterView) -> String {
         let id = member.id;
         writeln!(
             text,
-            "node {id}: its disk is full; it leads no shard that other members have space for"
+            "node {id}: its disk is full; it leads a shard only if no other member has space for it"
         )
         .ok();
     }
@@ -334,7 +334,7 @@ mod tests {
              1     127.0.0.1:7081  unreachable  unknown   0      1        -\n\
              2     127.0.0.1:7082  this         draining  1      0        6f9d\n\
              node 1: connection refused (for 3 s)\n\
-             node 2: its disk is full; it leads no shard that other members have space for\n\
+             node 2: its disk is full; it leads a shard only if no other member has space for it\n\
              \n\
              SHARD  LEADER  TERM  VOTERS  LOG  APPLIED  LAG   HERE\n\
              0      2       7     1,2     41   40       1:11  serves\n"

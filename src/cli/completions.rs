@@ -17,7 +17,7 @@ impl Arguments {
     pub(super) fn run<C: CommandFactory>(self) -> ExitCode {
         let mut command = C::command();
         let name = command.get_name().to_owned();
-        // Into memory first: the generator panics when its output is closed.
+        // Generate into a buffer, because `clap_complete` panics if its output is closed.
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut command, name, &mut script);
         output::result(&script)

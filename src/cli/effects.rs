@@ -54,14 +54,14 @@ enum Command {
     },
     /// List the calls, with their breakers and last errors
     Calls,
-    /// Retry a parked effect and those parked behind it, or all
+    /// Retry a parked effect and those parked behind it, or all parked effects
     Retry(Parked),
     /// Reject a parked effect as `given-up`, which starts its source's compensation
     Reject {
         /// Effect id, from the first column of `list --parked`
         id: String,
     },
-    /// Discard a parked effect permanently, or all; the source gets no reply
+    /// Permanently discard one parked effect or all of them; the source gets no reply
     Discard(Parked),
     /// Pause delivery; commands still store their effects
     Pause,
@@ -74,7 +74,7 @@ struct Parked {
     /// Effect id, from the first column of `list --parked`
     #[arg(required_unless_present = "all")]
     id: Option<String>,
-    /// Every parked effect, also those that are parked behind another
+    /// All parked effects, including those parked behind another
     #[arg(long, conflicts_with = "id")]
     all: bool,
 }
@@ -210,10 +210,10 @@ impl Arguments {
             Command::Discard(Parked { all: true, .. }) => show(&body, "count", |it: Resolved| {
                 format!("{} parked effects are discarded\n", it.count)
             }),
-            Command::Retry(_) => output::result(b"it is pending again\n"),
-            Command::Discard(_) => output::result(b"it is discarded\n"),
+            Command::Retry(_) => output::result(b"the effect is pending again\n"),
+            Command::Discard(_) => output::result(b"the effect was discarded\n"),
             Command::Pause => output::result(b"effects are paused\n"),
-            Command::Resume => output::result(b"effects are delivered again\n"),
+            Command::Resume => output::result(b"effect delivery has resumed\n"),
         }
     }
 }
@@ -243,8 +243,10 @@ fn show<T: DeserializeOwned>(body: &[u8], what: &str, render: fn(T) -> String) -
 
 fn render_outcome(outcome: Outcome) -> String {
     match outcome.rejection {
-        Some(code) => format!("it is rejected as {}\n", output::printable(&code)),
-        None => "it is done, not rejected: its target had accepted it already\n".to_owned(),
+        Some(code) => format!("the effect was rejected as {}\n", output::printable(&code)),
+        None => {
+            "the effect was not rejected, because its target had already accepted it\n".to_owned()
+        }
     }
 }
 
@@ -263,7 +265,7 @@ fn render_calls(list: Calls) -> String {
             list.calls.into_iter().map(row).collect(),
         );
     } else if list.complete {
-        text.push_str("this program has no calls\n");
+        text.push_str("this program defines no calls\n");
     }
     if !list.complete {
         text.push_str("incomplete: the leader of a shard did not answer\n");

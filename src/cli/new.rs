@@ -56,8 +56,8 @@ enum NewError {
     #[error("--path {}: {source}", path.display())]
     Path { path: PathBuf, source: io::Error },
     #[error(
-        "the checkout that this program was built from is not available: \
-         give --git URL, --path DIR or --crate-version REQ"
+        "the checkout that this program was built from is not available: pass --git URL, --path DIR or \
+         --crate-version REQ"
     )]
     NoSource,
     #[error("failed to write {}: {source}", path.display())]

@@ -60,7 +60,7 @@ impl ProgressLine {
         }
     }
 
-    /// What to write for `text`, if anything.
+    /// Returns the output that displays `text`, or `None` if no update is due.
     fn update(&mut self, text: &str, now: Instant) -> Option<String> {
         let shown = self.shown.as_ref();
         let is_due = match self.fallback {

@@ -23,7 +23,7 @@ use crate::cli::client::{self, NodeUrl, RequestError};
 /// The characters to percent-encode in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Retrying a dead letter also applies its aggregate's later events.
+/// Long, because retrying a dead letter also applies the aggregate's later events.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// A node's maximum page size.
 const DEAD_LETTER_PAGE_SIZE: usize = 1000;
@@ -51,9 +51,9 @@ enum Command {
     Rebuild(rebuild::Arguments),
     /// List the projection's dead letters and their errors
     DeadLetters(Letters),
-    /// Retry a dead letter, or all, and the aggregate's later events
+    /// Retry one dead letter or all of them, then process the aggregate's later events
     Retry(Letter),
-    /// Skip a dead letter, or all, and retry the aggregate's later events
+    /// Skip one dead letter or all of them, then process the aggregate's later events
     Skip(Letter),
 }
 
@@ -409,8 +409,9 @@ impl Letter {
             let reason = output::printable(&retried.reason.unwrap_or_default());
             let (name, node_flags) = (&named.name, named.node.node_flags());
             return Err(Failed::Incomplete(format!(
-                "{} events were applied, then: {reason}\nfix the cause and retry, or skip that \
-                 event: `phalanx projections skip {name} {letter} {node_flags}`",
+                "{} events were applied, then one failed: {reason}\n\
+                 fix the cause and retry, or skip that event: `phalanx projections skip {name} {letter} \
+                 {node_flags}`",
                 retried.handled
             )));
         }
@@ -426,8 +427,8 @@ impl Letter {
 fn warn_if_local(is_local: bool) {
     if is_local {
         crate::cli::settings::warn(
-            "this applies only to the rows that this node uses, until their next rebuild, because a member may still \
-             run an older release",
+            "a member may still run an older release, so this applies only to the rows that this node uses, \
+             and only until they are rebuilt",
         );
     }
 }
@@ -493,7 +494,7 @@ fn listed(all: &Projections) -> String {
         if projection.kept_rows {
             writeln!(
                 text,
-                "{name} has kept rows of earlier code; a rebuild replaces them"
+                "{name} still has rows written by earlier code; rebuild it to replace them"
             )
             .ok();
         }
@@ -559,9 +560,9 @@ fn letter_table(letters: &DeadLetters, named: &Named) -> String {
         .ok();
     }
     let next = format!(
-        "\nonce the cause is fixed: phalanx projections retry {name} LETTER {node_flags}\nto skip the \
-         event:       phalanx projections skip {name} LETTER {node_flags}\n--all in place of \
-         LETTER does it for each\n"
+        "\nonce the cause is fixed: phalanx projections retry {name} LETTER {node_flags}\n\
+         to skip the event:       phalanx projections skip {name} LETTER {node_flags}\n\
+         use --all instead of LETTER for all dead letters\n"
     );
     text + &next
 }

@@ -99,8 +99,8 @@ impl Arguments {
                 Some("the backup may hold newer events. Make it readable, or add --accept-stale")
             }
             Ok(Some(stored)) if missing_events(&recovery, &stored.positions) > 0 => Some(
-                "some replicas are behind the backup. Restore it instead (phalanx restore), pass another \
-                 survivor with --from, or give those events up with --accept-stale",
+                "some replicas are behind the backup. Restore the backup instead (phalanx restore), pass \
+                 another survivor with --from, or accept losing the newer events with --accept-stale",
             ),
             Ok(_) => None,
         };
@@ -125,7 +125,7 @@ enum ComparisonError {
     Runtime(#[from] std::io::Error),
     #[error("the store did not answer within {} s", BACKUP_TIMEOUT.as_secs())]
     Timeout,
-    #[error("a standby has taken over from this cluster. Use that one, or restore its backup")]
+    #[error("a standby has taken over from this cluster. Use the standby, or restore its backup")]
     Succeeded,
 }
 
@@ -133,7 +133,7 @@ enum ComparisonError {
 struct Stored {
     /// Each shard's last position.
     positions: Vec<u64>,
-    /// The aggregates whose erasure the chosen replicas lack.
+    /// Aggregates that are erased in the backup, but not in the chosen replicas.
     erased: BTreeSet<StreamName>,
 }
 
@@ -166,12 +166,12 @@ fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {
         let stored = tokio::time::timeout(BACKUP_TIMEOUT, Box::pin(stored)).await;
         Ok(Some(stored.map_err(|_| ComparisonError::Timeout)??))
     });
-    // A read of a mount that hangs may never return.
+    // Do not wait for blocked threads, because a read from a hung mount may never return.
     runtime.shutdown_background();
     compared
 }
 
-/// The events that the backup has beyond the chosen replicas.
+/// Counts the events that are in the backup, but not in the chosen replicas.
 fn missing_events(recovery: &Recovery, stored: &[u64]) -> u64 {
     let shards = recovery.choices.iter().zip(stored);
     shards
@@ -197,7 +197,7 @@ fn apply(recovery: &Recovery) -> ExitCode {
             output::result(text.as_bytes())
         }
         Err(error) => output::failed(&format_args!(
-            "{error}. Do not start the node; remove the cause and repeat this command"
+            "{error}. Do not start the node; fix the cause and repeat this command"
         )),
     }
 }
@@ -265,9 +265,10 @@ fn describe(recovery: &Recovery, backup: &Comparison) -> String {
     let _written = write!(
         text,
         "\nCommands that were acknowledged after these positions may be lost, and commands whose outcome was \
-         unknown may turn out to be stored.\nShards end independently, so a recent effect may have lost its cause or \
-         its result: reconcile recent sagas, or restore a backup instead.\nThese members are removed for good and must never be started \
-         again: {}.\n",
+         unknown may turn out to be stored.\n\
+         Each shard may have stopped at a different time, so a recent effect may have lost its cause or its \
+         result: reconcile recent sagas, or restore a backup instead.\n\
+         These members are removed for good and must never be started again: {}.\n",
         lost.join(", ")
     );
     text

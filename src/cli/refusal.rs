@@ -15,9 +15,9 @@ use crate::cli::client::RequestError;
 pub(crate) enum Subject<'a> {
     /// A request to this URL that concerns neither subscriptions nor projections.
     Node(&'a str),
-    /// Subscriptions, at this address.
+    /// A request about subscriptions, sent to this URL.
     Subscriptions(&'a str),
-    /// Projections, at this address with these options.
+    /// A request about projections. `node_flags` selects the same node in suggested commands.
     Projections { url: &'a str, node_flags: &'a str },
 }
 
@@ -102,16 +102,16 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
             if matches!(subject, Subject::Subscriptions(_)) =>
         {
             format!(
-                "`phalanx subscriptions list {node_flags}` shows the subscriptions, `phalanx \
-                 subscriptions dead-letters NAME {node_flags}` their dead letters."
+                "`phalanx subscriptions list {node_flags}` shows the subscriptions, and `phalanx \
+                 subscriptions dead-letters NAME {node_flags}` shows their dead letters."
             )
         }
         ("outcome-unknown", _) if matches!(subject, Subject::Projections { .. }) => {
             format!("{projections} shows the outcome.")
         }
         ("justification-required" | "justification-unknown", _) => {
-            "say why the state has to be fresh with --justification NAME, or read what `at` and \
-             `history` show without one."
+            "say why the state has to be fresh with --justification NAME, or use `at` or `history`, which \
+             need no justification."
                 .to_owned()
         }
         ("aggregate-not-found", _) => {
@@ -127,15 +127,15 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
                 .to_owned()
         }
         ("not-erased", _) => format!("`phalanx erase TYPE/ID {node_flags}` erases it."),
-        ("unknown-aggregate-type", _) => format!("{url}/v1/types lists the types of the node."),
+        ("unknown-aggregate-type", _) => format!("{url}/v1/types lists the node's aggregate types."),
         ("sequence-not-reached", _) => "ask for a sequence number that exists.".to_owned(),
         ("not-found" | "unknown-view", _) => format!(
-            "{projections} shows the projections, `phalanx projections dead-letters NAME {node_flags}` \
-             their dead letters."
+            "{projections} shows the projections, and `phalanx projections dead-letters NAME {node_flags}` \
+             shows their dead letters."
         ),
         ("rebuild-running", _) => format!(
-            "`phalanx projections rebuild NAME --wait {node_flags}` waits for it, {projections} shows \
-             the progress."
+            "`phalanx projections rebuild NAME --wait {node_flags}` waits for it, and {projections} shows the \
+             progress."
         ),
         ("unknown-node", _) => format!("{status} shows the members."),
         ("unknown-shard", _) => format!("{status} shows the shards."),
@@ -144,12 +144,13 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
              lagging replica catches up by itself, and `phalanx cluster undrain ID` ends a drain."
         ),
         ("membership-refused", "id-taken") => format!(
-            "{status} shows the members. If this node is connected there, it needs no further join. \
-             Give any other or emptied node a node.id that was never used, in its config file as well."
+            "{status} shows the members. If this node is listed as connected, it has already joined. A \
+             different node, or one whose data was deleted, needs a node.id that was never used, both in this \
+             command and in its config file."
         ),
         ("membership-refused", "id-used") => format!(
-            "give the new node a node.id that was never used, in its config file as well; {status} \
-             shows the members."
+            "give the new node a node.id that was never used, both in this command and in its config file; \
+             {status} shows the members."
         ),
         ("membership-refused", "address-taken") => {
             format!(
@@ -182,11 +183,11 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
             format!("`phalanx standby status --url {url}` shows the state of that cluster.")
         }
         ("standby" | "sealed", _) => format!(
-            "ask the cluster that serves; `phalanx standby status --url {url}` shows the state of this one."
+            "send the request to the active cluster; `phalanx standby status --url {url}` shows the state of \
+             this one."
         ),
         ("member-unreachable", _) => format!(
-            "{status} shows why it is unreachable; if it runs, ask it directly with --url. \
-             Retrying is safe."
+            "{status} shows why it is unreachable; if it is running, ask it directly with --url. Retrying is safe."
         ),
         ("transfer-timeout" | "outcome-unknown", _) => {
             format!("{status} shows the outcome; retrying is safe.")
@@ -195,7 +196,7 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
             format!("retry in a moment, or ask another member; {status} shows the leaders.")
         }
         ("unauthenticated", _) => {
-            "give a valid token with --token-file FILE, or in the variable PHALANX_TOKEN."
+            "pass a valid token with --token-file FILE, or in the variable PHALANX_TOKEN."
                 .to_owned()
         }
         ("forbidden", _) => {

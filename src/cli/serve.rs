@@ -40,7 +40,8 @@ impl Arguments {
         }
         let loopback = LoopbackMember::find(&loaded.settings.cluster).map(|found| found.message);
         for warning in loaded.warnings().iter().chain(&loopback) {
-            // The log's level may hide warnings, and these must be seen: the node may start empty.
+            // Print to standard error if the log level hides warnings. They must be seen, because
+            // they can mean that the node will start without its data.
             if tracing::enabled!(tracing::Level::WARN) {
                 tracing::warn!("{warning}");
             } else {
@@ -64,7 +65,8 @@ impl Arguments {
         })
     }
 
-    /// Records the flags in the data directory, where they outlast a crash.
+    /// Records `--restored` and `--rebuild-index` in the data directory, so that they still apply
+    /// after a crash.
     fn mark(&self, data_dir: &Path) -> io::Result<()> {
         if (self.restored || self.rebuild_index) && !phalanx_journal::is_data_dir(data_dir) {
             let reason =

@@ -83,7 +83,7 @@ enum Command {
     },
     /// Retry delivery for a parked aggregate, or for all
     Retry(Letters),
-    /// Skip the failed message of a parked aggregate, or of each, and deliver the later ones
+    /// Skip the failed message of one or all parked aggregates, and deliver the later messages
     Skip(Letters),
 }
 
@@ -164,7 +164,7 @@ impl Arguments {
             Command::DeadLetters { .. } => dead_letters(&list("dead_letters")),
             Command::Retry(letters) | Command::Skip(letters) if letters.all => {
                 match list("dead_letters").len() {
-                    0 => "no dead letter is waiting\n".to_owned(),
+                    0 => "no dead letters are waiting\n".to_owned(),
                     count if matches!(self.command, Command::Skip(_)) => format!(
                         "failed messages skipped: {count}; each dead letter goes away once its \
                          aggregate's later messages are delivered\n"

@@ -133,7 +133,7 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     )?;
     writeln!(
         out,
-        "{} recorded states compared; {} of another schema version; {} aggregates have none to compare",
+        "{} recorded states compared; {} skipped for a different schema version; {} aggregates have none to compare",
         report.states_compared, report.states_not_comparable, report.without_recorded_state
     )?;
     for of in &report.event_types {
@@ -201,13 +201,13 @@ fn describe(finding: &Finding, out: &mut String) -> std::fmt::Result {
     writeln!(out, "    state before {}", divergence.state_before)?;
     writeln!(
         out,
-        "    state after  {} (of this build)",
+        "    state after  {} (in this build)",
         divergence.state_after
     )?;
     if let Some(at) = divergence.compared_at {
         writeln!(
             out,
-            "    in the snapshot at event {at}, recorded -> of this build:"
+            "    in the snapshot at event {at}, recorded -> this build:"
         )?;
     }
     for field in &divergence.difference {

@@ -31,7 +31,7 @@ impl Draft {
     pub(super) fn set_principal(&mut self, principal: Option<&str>) -> Result<(), Error> {
         if principal.is_some_and(|name| !is_fit_for_principal(name)) {
             let cause = "it is empty, too long, or has a control character";
-            return Err(Error::internal("the principal is not allowed", &cause));
+            return Err(Error::internal("the principal is invalid", &cause));
         }
         self.request.origin = Origin::said(principal.map(str::to_owned), None);
         Ok(())
@@ -53,7 +53,7 @@ impl Draft {
         }
         let request = finite::check(request)
             .and_then(|()| serde_json::to_value(request))
-            .map_err(|error| Error::internal("the request has no JSON form", &error))?;
+            .map_err(|error| Error::internal("the request cannot be serialized as JSON", &error))?;
         let (key, digest) = key.checked()?.for_request(request).unzip();
         self.request.idempotency_key = key;
         self.request_digest = digest;
@@ -73,7 +73,8 @@ impl Draft {
     }
 }
 
-/// Changes a request that is being prepared. The first error replaces the request.
+/// Applies `change` to a request that is being prepared. If it fails, the error replaces the
+/// request, and later changes are skipped.
 pub(super) fn amend<T>(
     prepared: &mut Result<T, Error>,
     change: impl FnOnce(&mut T) -> Result<(), Error>,

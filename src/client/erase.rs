@@ -36,7 +36,7 @@ impl<'a> Erase<'a> {
         }
     }
 
-    /// Names the principal under which the erasure's effects run. It grants and restricts nothing.
+    /// Sets the principal under which the erasure's effects run. This does not affect permissions.
     pub fn by(mut self, principal: impl Principal) -> Self {
         amend(&mut self.draft, |(_, draft)| {
             draft.set_principal(principal.principal())

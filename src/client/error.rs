@@ -53,7 +53,7 @@ impl Error {
                 detail: rejection.to_string(),
                 fields,
             })),
-            Err(error) => Self::internal("the rejection has no JSON form", &error),
+            Err(error) => Self::internal("the rejection cannot be serialized as JSON", &error),
         }
     }
 

@@ -48,9 +48,9 @@ impl<T: Principal> Principal for Option<T> {
     }
 }
 
-/// The key under which a command may be retried, or none: 1 to 255 visible ASCII characters.
+/// An optional key that makes a command safe to retry. It has 1 to 255 visible ASCII characters.
 ///
-/// As an extractor it reads the header `Idempotency-Key`, which a request need not have.
+/// As an extractor, it reads the optional `Idempotency-Key` header.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IdempotencyKey(Option<String>);
 

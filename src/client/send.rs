@@ -46,7 +46,7 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
         }
     }
 
-    /// Names the sender, whom `decide` sees as `Context::principal`. It grants and restricts nothing.
+    /// Sets the sender, which `decide` sees as `Context::principal`. This does not affect permissions.
     pub fn by(self, principal: impl Principal) -> Self {
         self.change(|draft| draft.set_principal(principal.principal()))
     }
@@ -70,17 +70,17 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
         self.change(|draft| draft.set_key_for(key.into(), request))
     }
 
-    /// Runs only if the aggregate does not exist yet; else [`SendError::Conflict`].
+    /// Runs only if the aggregate does not exist yet. Otherwise fails with [`SendError::Conflict`].
     pub fn if_new(self) -> Self {
         self.only_if(Precondition::Absent)
     }
 
-    /// Runs only if the aggregate exists; else [`SendError::Conflict`].
+    /// Runs only if the aggregate exists. Otherwise fails with [`SendError::Conflict`].
     pub fn if_exists(self) -> Self {
         self.only_if(Precondition::Exists)
     }
 
-    /// Runs only if the aggregate has exactly this many events; else [`SendError::Conflict`].
+    /// Runs only if the aggregate has exactly this many events. Otherwise fails with [`SendError::Conflict`].
     pub fn if_sequence(self, sequence_number: u64) -> Self {
         self.only_if(match sequence_number {
             0 => Precondition::Absent,
@@ -134,7 +134,7 @@ where
 
 /// The name and body that the command would have over HTTP.
 fn encode<C: Serialize>(command: &C) -> Result<(&'static str, Bytes), Error> {
-    const UNSENDABLE: &str = "the command has no JSON form";
+    const UNSENDABLE: &str = "the command cannot be serialized as JSON";
     let name = variant_name(command);
     let name = name.ok_or_else(|| Error::internal(UNSENDABLE, &"it is not an enum"))?;
     let body = finite::check(command).and_then(|()| variant_fields(command, name));

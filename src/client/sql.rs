@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::view::unfit;
 use super::{Client, Error, Positions};
 
-/// A `SELECT` over views. Awaiting it gives all of its rows.
+/// A `SELECT` over views. Awaiting it returns all of its rows.
 ///
 /// A statement that the store refuses fails with `internal`. The error's `Display` gives the reason; its HTTP
 /// response does not.
@@ -47,7 +47,7 @@ impl<'a, T: DeserializeOwned> Sql<'a, T> {
         }
     }
 
-    /// Gives the next placeholder its value: each `?` in order, or `$1`, `$2` and so on.
+    /// Binds a value to the next placeholder: each `?` in order, or `$1`, `$2` and so on.
     pub fn bind(mut self, value: impl Into<Parameter>) -> Self {
         let Parameter(value) = value.into();
         self.statement.query.values.push(value);

@@ -10,7 +10,7 @@ use phalanx_http::Code;
 
 use super::{Client, Error, Positions};
 
-/// A read of an aggregate's current state from its leader. Awaiting it gives the state, or the error
+/// A read of an aggregate's current state from its leader. Awaiting it returns the state, or fails with
 /// `aggregate-not-found` or `aggregate-erased`.
 #[derive(Debug)]
 #[must_use = "a state is read only when this is awaited"]
@@ -77,7 +77,7 @@ impl<'a, A: Aggregate> ReadState<'a, A> {
     pub async fn versioned(self) -> Result<(A::State, u64), Error> {
         let view = self.read.fetch().await?;
         let state = serde_json::from_str(view.state.get())
-            .map_err(|error| Error::internal("the state does not fit its type", &error))?;
+            .map_err(|error| Error::internal("the state cannot be deserialized", &error))?;
         Ok((state, view.sequence_number))
     }
 }

@@ -36,7 +36,10 @@ impl<'a, T: Transaction> SendTransaction<'a, T> {
         let draft = match finite::check(transaction).and_then(|()| serde_json::to_vec(transaction))
         {
             Ok(body) => Ok(Draft::new(T::NAME, body.into())),
-            Err(error) => Err(Error::internal("the transaction has no JSON form", &error)),
+            Err(error) => Err(Error::internal(
+                "the transaction cannot be serialized as JSON",
+                &error,
+            )),
         };
         Self {
             client,
@@ -45,8 +48,8 @@ impl<'a, T: Transaction> SendTransaction<'a, T> {
         }
     }
 
-    /// Names the sender, whom the transaction and its participants see as their principal. It grants and
-    /// restricts nothing.
+    /// Sets the sender, which the transaction and its participants see as their principal. This does not affect
+    /// permissions.
     pub fn by(mut self, principal: impl Principal) -> Self {
         amend(&mut self.draft, |it| {
             it.set_principal(principal.principal())

@@ -35,7 +35,7 @@ pub struct ViewQuery<'a> {
 pub struct Page<T> {
     /// The rows. A page with fewer than the limit need not be the last.
     pub rows: Vec<T>,
-    /// For [`cursor`](ViewQuery::cursor) with the same query; `None` on the last page.
+    /// Pass this to [`cursor`](ViewQuery::cursor) on the same query to get the next page. `None` on the last page.
     pub next_cursor: Option<String>,
     /// With [`count`](ViewQuery::count), the number of rows on all pages.
     pub total: Option<u64>,
@@ -136,7 +136,7 @@ impl<'a> ViewQuery<'a> {
         self.set(&format!("{column}[search]"), &words)
     }
 
-    /// Like [`search`](Self::search), but accents do not count, and the last word is a prefix.
+    /// Like [`search`](Self::search), but ignores accents and treats the last word as a prefix.
     pub fn matches(self, column: &str, words: impl Display) -> Self {
         self.set(&format!("{column}[match]"), &words)
     }
@@ -167,7 +167,7 @@ impl<'a> ViewQuery<'a> {
         self.set("page[count]", &true)
     }
 
-    /// Gives the rows only these columns.
+    /// Returns only these columns.
     pub fn fields(self, columns: impl IntoIterator<Item: Display>) -> Self {
         (columns.into_iter()).fold(self, |query, column| query.append("page[fields]", &column))
     }
@@ -289,7 +289,8 @@ impl<'a> ViewQuery<'a> {
         self.set(&name, value)
     }
 
-    /// An unused parameter name. Repeating an earlier filter's name would widen that filter or be refused.
+    /// Returns a unique query parameter name for `filter`. A repeated name would either widen the earlier filter or
+    /// be refused.
     fn unused(&self, filter: &str) -> String {
         let (mut name, mut number) = (filter.to_owned(), 0);
         while self.pairs.iter().any(|(used, _)| *used == name) {
@@ -315,5 +316,5 @@ impl<'a> ViewQuery<'a> {
 }
 
 pub(super) fn unfit(error: serde_json::Error) -> Error {
-    Error::internal("a row does not fit its type", &error)
+    Error::internal("a row cannot be deserialized as the requested type", &error)
 }

@@ -112,6 +112,6 @@ fn warn_of_gaps(settings: &Settings) {
         );
     }
     if !http.principal_header.is_empty() {
-        tracing::warn!("http.principal_header is ignored, because tokens name the caller");
+        tracing::warn!("http.principal_header is ignored, because tokens identify the caller");
     }
 }

@@ -51,7 +51,7 @@ pub struct NodeBuilder {
     refused_publication: Option<PublicationError>,
     refused_inbox: Option<InboxError>,
     validates_commands: bool,
-    /// Samples are added last, because the settings may disable them.
+    /// Whether the samples were requested. They are added last, because the settings may disable them.
     wants_samples: bool,
     has_samples: bool,
     pub(crate) engines: EngineOptions,

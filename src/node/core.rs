@@ -346,7 +346,8 @@ fn spawn_cluster_tasks(
         extra.cluster.leader_zones.clone(),
     );
     vec![
-        // One task for both: each persists the membership, so a slow disk could otherwise block two threads.
+        // Run both in one task. Each writes the membership to disk, so as separate tasks they could block two
+        // threads on a slow disk.
         tasks.spawn(
             "membership",
             join(manager().ping(lease, key_lifetime), follow).map(drop),

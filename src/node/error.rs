@@ -51,18 +51,19 @@ pub enum NodeError {
     /// The stored ids of other members' data directories cannot be read.
     #[error("failed to read the known members: {0}")]
     KnownMembers(#[source] std::io::Error),
-    /// A joining node knows no member, and would wait for ever because it refuses unknown peers.
+    /// A joining node has no configured peers. It refuses connections from unknown peers, so it would wait
+    /// forever.
     #[error(
-        "cluster.bootstrap = false makes this node wait to be added to a cluster, but it knows no member: name \
-         at least one in [[cluster.peers]]"
+        "cluster.bootstrap = false makes this node wait to be added to a cluster, but it knows no member: \
+         list at least one in [[cluster.peers]]"
     )]
     NobodyToJoin,
-    /// A joining node's data belongs to its own cluster. It would appear to be a member while writing a
-    /// separate history.
+    /// A joining node's data directory already holds a separate cluster. The node would appear to be a
+    /// member while writing its own history.
     #[error(
         "cluster.bootstrap = false makes this node wait to be added to a cluster, but it was started alone \
-         before and its data directory holds a cluster of its own. To join its peers, name an empty directory in \
-         node.data_dir; to keep this data and let them join here, set cluster.bootstrap = true"
+         before and its data directory holds a cluster of its own. To join its peers, set node.data_dir to an \
+         empty directory; to keep this data and let them join here, set cluster.bootstrap = true"
     )]
     FoundedAlone,
     /// The certificates for other members cannot be used.

@@ -12,7 +12,7 @@ use phalanx_journal::Journal;
 use phalanx_net::handshake::FORMAT_PROTOCOLS;
 use phalanx_net::rpc::peers::Peers;
 
-/// Ends when the directory is at the newest format.
+/// Raises the data format as the members are upgraded. Returns once the directory has the newest format.
 pub(super) async fn watch(
     journal: Journal,
     peers: Arc<dyn Peers>,
@@ -32,7 +32,8 @@ pub(super) async fn watch(
         let Some(heard) = member_cache.heard() else {
             continue;
         };
-        // Skip members that were added but never started: they hold no data, and are refused if too old.
+        // Skip members that were added but never started. They hold no data, and will be refused if they
+        // start with a release that is too old.
         let others = heard.members.nodes.keys();
         let others =
             others.filter(|id| **id != member_cache.me() && !heard.members.is_silent(**id));

@@ -19,14 +19,14 @@ use phalanx_net::status::{FollowerView, LogEnd, MembershipChangeOutcome, ShardVi
 use phalanx_net::{NodeId, metrics};
 use phalanx_replication::group::service::RaftCalls;
 
-/// Multiples of the quorum timeout after which a leader abandons pending commits. Followers with stalled disks may be
-/// silent for longer than a lease, and then acknowledge everything.
+/// A leader abandons its pending commits after this many quorum timeouts. It waits that long because followers with
+/// stalled disks may be silent for more than a lease, and then acknowledge everything.
 const ABANDON_TIMEOUT_FACTOR: u32 = 5;
 const MONITOR_INTERVAL: Duration = GRANULARITY;
 /// The disk counts as stalled once a committed entry stays unsynced for this many rounds. Commits continue, but no
 /// aggregate can load, and queued work fills the memory.
 const STALL_ROUNDS: u32 = 5;
-/// A sync that lasts longer is worth a warning.
+/// A disk sync that takes this long triggers a warning.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
 const SLOW_SYNC_WARNING: &str = "a disk sync is hanging: this node acknowledges no writes meanwhile, so the cluster \
     may not tolerate another node failure; check the device and the kernel log";
@@ -94,11 +94,11 @@ impl NodeGroups {
         }
     }
 
-    /// Tracks leaders without a quorum, replicas that have caught up or stalled, and disk stalls, and updates the
-    /// gauges, until aborted.
+    /// Monitors the Raft groups and updates their gauges until aborted. Detects lost quorums, disk stalls, and
+    /// replicas that have caught up or stalled.
     ///
-    /// A leader without a quorum's response for `quorum_timeout` is marked as cut off, since new requests would wait
-    /// for ever. Its pending requests are later abandoned, to free their in-flight slots.
+    /// If a leader has not heard from a quorum for `quorum_timeout`, it is marked as cut off, because new requests
+    /// would wait forever. Its pending requests are later abandoned to free their in-flight slots.
     pub(super) async fn watch(self, quorum_timeout: Duration) {
         let mut rounds = AlignedInterval::every(MONITOR_INTERVAL);
         let mut lags = Lags::default();
@@ -173,8 +173,8 @@ impl DiskStall {
     }
 }
 
-/// Counts the rounds in which a replica neither grew nor was known to be current. Reaching the leader proves nothing:
-/// the reverse link or the local disk may have failed.
+/// Counts the monitoring rounds in which a replica's log did not grow and was not known to be up to date. Being able
+/// to reach the leader is not enough, because the link back from it or the local disk may have failed.
 #[derive(Debug, Clone, Default)]
 struct ReplicaStall {
     synced: Option<u64>,
@@ -227,7 +227,7 @@ impl Groups for NodeGroups {
             self.router.prepare_transfer(shard).await;
             match self.groups.get(shard) {
                 Some(group) => group.hand_over(to).await,
-                None => Err("the shard is refused here".to_owned()),
+                None => Err("the shard is out of service on this node".to_owned()),
             }
         })
     }
@@ -241,7 +241,7 @@ impl Groups for NodeGroups {
         Box::pin(async move {
             match self.groups.get(shard) {
                 Some(group) => group.change_membership(&voters, &reachable).await,
-                None => Err("the shard is refused here".to_owned()),
+                None => Err("the shard is out of service on this node".to_owned()),
             }
         })
     }

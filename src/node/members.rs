@@ -107,7 +107,8 @@ pub(crate) fn member_cache(
     }
 }
 
-/// Whether every shard has a quorum without this node, which can then rebuild its replicas.
+/// Whether every shard has a quorum without this node. If so, this node can rebuild its replicas from its
+/// peers.
 pub(crate) fn is_replicated(settings: &Settings) -> bool {
     replication_factor(settings).min(MembershipCache::holders_known_in(&settings.node.data_dir))
         >= 3

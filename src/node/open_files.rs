@@ -9,11 +9,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Three sockets in each direction.
 const FILES_PER_MEMBER: u64 = 6;
 const FILES_FOR_UNAUTHENTICATED: u64 = 384;
-/// Reserve for at least this many members, since more may join.
+/// File descriptors are reserved for at least this many members, since more may join.
 const MIN_MEMBERS: usize = 8;
 /// Log files, read models, listeners, pipes and timers.
 const OTHER_FILES: u64 = 128;
-/// Clients get at least this many, or the node would be useless.
+/// Clients always get at least this many file descriptors, or the node would be useless.
 const MIN_CLIENT_FILES: usize = 16;
 
 /// Raises the soft limit, and returns the client connection limit: `http.max_connections`, or fewer if descriptors

@@ -55,19 +55,19 @@ pub(crate) enum RecoveryError {
     )]
     Missing(Vec<ShardId>),
     #[error(
-        "node {node} accepts connections at {address}. If it works, the quorum may not be lost; otherwise \
-         stop it first"
+        "node {node} accepts connections at {address}. If it is healthy, the quorum may not be lost; \
+         otherwise stop it first"
     )]
     Alive { node: NodeId, address: String },
     #[error(
-        "shard {0} is sealed, so a standby may have taken over. Use that one (phalanx standby promote \
-         --source-lost), or restore a backup if it is gone"
+        "shard {0} is sealed, so a standby may have taken over. Use the standby (phalanx standby promote \
+         --source-lost), or restore a backup if the standby is gone"
     )]
     Sealed(ShardId),
     #[error(
-        "the replica of shard {0} is a standby's. Run `phalanx standby forget NAME` at the source, and start the \
-         standby again with empty data directories. If it was promoted, pass another survivor with --from, or \
-         restore a backup"
+        "the replica of shard {0} belongs to a standby. Run `phalanx standby forget NAME` at the source, and \
+         start the standby again with empty data directories. If it was promoted, pass another survivor with \
+         --from, or restore a backup"
     )]
     Standby(ShardId),
     #[error("shard {shard}: {source}")]
@@ -159,8 +159,9 @@ impl Recovery {
         }
     }
 
-    /// Rejects sealed and standby replicas: seals and standby registrations are tied to the old timeline. A
-    /// promoted replica holds all the data copied before its promotion, so its predecessor timelines stay valid.
+    /// Rejects sealed replicas and standby replicas, because seals and standby registrations are tied to the old
+    /// timeline. A promoted standby is accepted: it holds all the data copied before its promotion, so its
+    /// predecessor timelines stay valid.
     fn require_serving(&self) -> Result<(), RecoveryError> {
         let may_be_standby = self.timeline()? >= Some(STANDBY_GAP);
         for (shard, Choice { replica, .. }) in (0..).zip(&self.choices) {
@@ -266,7 +267,7 @@ impl Recovery {
         let is_drill = Timeline::open(&self.data_dir, || false)?.is_drill();
         MembershipCache::isolate(&self.data_dir, self.node, &self.lost)?;
         phalanx_journal::forget_fingerprint(&self.data_dir)?;
-        // Read models may hold events that were fetched from a lost member.
+        // Delete the read models, which may reflect events that only a lost member stored.
         read_side::remove_files(&self.data_dir)?;
         timeline::store(&self.data_dir, TimelineName { start, is_drill })
     }
@@ -287,7 +288,8 @@ impl Recovery {
     }
 }
 
-/// Picks the longest intact log among those at least as long as some voter's. Ties go to the last candidate.
+/// Picks the replica to continue from. A log that is shorter than every voter's counts as stale. Prefers logs
+/// that are not stale, then intact ones, then the longest. Ties go to the last candidate.
 fn best(mut candidates: Vec<Choice>) -> Option<Choice> {
     let voters = candidates.iter().filter(|choice| !choice.is_stale);
     if let Some(shortest) = voters.map(|choice| choice.replica.end).min() {
@@ -311,7 +313,8 @@ fn open_survivor(
             .map_err(io_error(dir))
     };
     let own = &settings.node.data_dir;
-    // An interrupted recovery has moved the local directory to its new timeline already.
+    // Do not compare timelines when resuming an interrupted recovery, which has already moved the local
+    // directory to a new one.
     let is_resumed = MembershipCache::is_isolated(own);
     let fits = identity.cluster_name == settings.cluster.name
         && journal.layout() == layout

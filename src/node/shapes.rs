@@ -49,7 +49,7 @@ pub(crate) enum ShapeFailure {
     #[error("failed to read the recorded event shapes: {0}")]
     Record(#[from] CodecError),
     #[error(
-        "the cluster has recorded different event shapes than this node started with; start it again to use them"
+        "the cluster has recorded different event shapes than this node started with; restart the node to use them"
     )]
     Overtaken,
 }
@@ -67,10 +67,11 @@ pub(super) struct ShapeCheck {
 }
 
 impl ShapeCheck {
-    /// Checks this binary's shapes against the cached catalog. If that is inconclusive, blocks its aggregate types.
+    /// Checks this binary's event shapes against the cached catalog. If that is inconclusive, blocks the
+    /// compiled-in aggregate types.
     ///
-    /// A node without peers or a backup uses only the file, unless its events need translation. This avoids a log
-    /// write, which would change its positions and data format.
+    /// A node with no peers and no backup keeps the catalog only in the cache file, unless its events need
+    /// translation. Writing the catalog to the log would change the node's positions and data format.
     pub(super) fn begin(
         settings: &Settings,
         shapes: &Shapes,
@@ -81,7 +82,7 @@ impl ShapeCheck {
         let may_be_logged = journal.format_version() >= FORMAT_WITH_LOG;
         let cached = match file::read(&data_dir) {
             Err(error) if may_be_logged => {
-                tracing::warn!(%error, "failed to read the event shapes; taking them from the log");
+                tracing::warn!(%error, "failed to read the cached event shapes; reading them from the log instead");
                 Catalog::default()
             }
             read => read?,
@@ -102,8 +103,8 @@ impl ShapeCheck {
         Ok(Arc::new(check))
     }
 
-    /// Records this binary's shapes in the cluster's catalog; a standby waits to copy them from its source. On
-    /// failure, the aggregate types stay blocked.
+    /// Records this binary's event shapes in the cluster's catalog. A standby instead waits until it has copied
+    /// them from its source. On failure, the aggregate types stay blocked.
     pub(super) async fn run(
         self: Arc<Self>,
         router: Router,
@@ -117,7 +118,7 @@ impl ShapeCheck {
             return Ok(());
         }
         loop {
-            // Read the role first, so the catalog is at least as recent.
+            // Read the cluster's role before the catalog, so that the catalog is never the older of the two.
             let role = timeline.role();
             match self.attempt(&router, &journal, &*peers, &role).await {
                 Ok(Ok(())) => return Ok(()),
@@ -134,7 +135,8 @@ impl ShapeCheck {
         }
     }
 
-    /// The inner error is transient.
+    /// Makes one attempt to check and record the shapes. The inner error can be retried, but the outer one is
+    /// fatal.
     async fn attempt(
         &self,
         router: &Router,
@@ -221,7 +223,7 @@ pub(crate) fn in_directory(
     Ok(catalog)
 }
 
-/// As [`in_directory`], but the file alone suffices if the log cannot be read.
+/// Like [`in_directory`], but falls back to the cache file if the log cannot be read.
 pub(crate) fn in_damaged_directory(
     data_dir: &Path,
     journal: &Journal,

@@ -19,7 +19,7 @@ use phalanx_projection::{Activity, Coverage, StoreRole, ViewsHandle};
 
 use super::{NodeFailure, members};
 
-/// A view that is further behind blocks a planned switch.
+/// A view that lags by more events than this blocks a planned switch.
 const MAX_VIEW_LAG_EVENTS: u64 = 10_000;
 const PURGE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,8 +50,8 @@ pub(super) async fn prepare(
             timeline::store(data_dir, start.into()).map_err(StandbyError::Directory)?;
             timeline = members::timeline(settings, journal)?;
         }
-        // Raise the format now. `format_gate` needs the membership, which a standby stores only after a
-        // format 5 record.
+        // Raise the format now instead of waiting for `format_gate`. That needs the membership, which a
+        // standby stores only after it has written a format 5 record.
         journal.raise_format(5).map_err(StandbyError::Directory)?;
     }
     let may_be_standby = standby.is_on() && (is_blank || timeline.start() >= STANDBY_GAP);

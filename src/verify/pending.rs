@@ -12,7 +12,7 @@ use phalanx_actors::runtime::types::TypeRegistry;
 use phalanx_cluster::effects::schedule::{self, Schedule};
 use phalanx_journal::{EffectRange, Journal};
 
-/// Further failures of one aggregate are only counted.
+/// The maximum number of failures to list per aggregate. The rest are only counted.
 const MAX_NAMED: usize = 10;
 
 /// Names the aggregate's pending commands that do not parse; `None` if all do.

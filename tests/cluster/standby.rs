@@ -111,7 +111,7 @@ fn recover_refuses_a_standby_and_a_source_that_has_a_successor() {
     };
     let mut source = Site::new(3, 1).serving();
     let mut standby = source.standby(1);
-    recover(&mut standby).fails(1, "is a standby's");
+    recover(&mut standby).fails(1, "belongs to a standby");
     let mut standby = standby.following();
     source.kill();
     standby.cli(&["standby", "promote", "--source-lost"]).ok();

@@ -89,7 +89,7 @@ class Operator:
         self.enter("kubectl exec phalanx-1 -- sh /etc/phalanx/settings/run backup verify")
         for block in blocks("Restore a backup"):
             self.enter(block)
-        assert self.has_seen("at this cut")
+        assert self.has_seen("up to these positions")
         self.expect([1, 2, 3], ["installed", "one-down"])
         self.client.open_account(self.url(3), "restored")
 

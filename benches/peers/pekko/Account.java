@@ -100,7 +100,7 @@ final class Account extends EventSourcedBehavior<Account.Command, Account.Event,
     return store(new Changed(change.deltaCents()), change.replyTo());
   }
 
-  /** The reply follows the database's commit. */
+  /** Persists the event, and replies once the database has committed it. */
   private Effect<Event, State> store(Event event, ActorRef<Reply> replyTo) {
     return Effect().persist(event).thenReply(replyTo, state -> new Stored(state.sequenceNumber()));
   }

@@ -12,7 +12,7 @@ pub(crate) enum Command {
     Open(OpenAccount),
     /// Adds to the balance.
     Deposit(u64),
-    /// Takes from the balance if it is covered.
+    /// Subtracts from the balance, if the funds are sufficient.
     Withdraw(u64),
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// The single node's configuration; its data directory and addresses are overridden.
     #[arg(long, default_value = "config/node.toml")]
     config: PathBuf,
-    /// How often everyone is measured; the table shows medians.
+    /// Number of rounds. Each contestant is measured once per round, and the table shows medians.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Seconds of each measurement.
@@ -177,7 +177,7 @@ async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
     }
     let unable = |one: &&Contestant| args.transfers && !one.has_transactions();
     if let Some(contestant) = args.only.iter().find(unable) {
-        let why = format!("{} takes no transfers", contestant.name());
+        let why = format!("{} does not support transfers", contestant.name());
         return Err(CompareError::Measure(why));
     }
     let contestants = installed(args, &mut outcome);
@@ -226,7 +226,7 @@ async fn everything(
     (idle, failures)
 }
 
-/// Measures everyone in each round; returns what failed.
+/// Measures every contestant in each round. Returns the failures.
 async fn all_rounds(args: &Args, contestants: &[Contestant], samples: &mut Samples) -> Vec<String> {
     let mut failures = Vec::new();
     for round in 0..args.rounds {

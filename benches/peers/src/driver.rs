@@ -11,9 +11,7 @@ use tokio::time::Instant;
 
 /// The share of commands that are withdrawals, as in the load generator.
 const WITHDRAWALS: f64 = 0.25;
-/// What a withdrawal takes.
 const TAKEN_CENTS: i64 = 123;
-/// What a deposit adds.
 const ADDED_CENTS: i64 = 345;
 
 /// When to measure and when to end.
@@ -37,7 +35,7 @@ impl Window {
 pub(crate) enum Next {
     /// A fresh read of this account.
     Read(u64),
-    /// A command that changes this account's balance by so many cents.
+    /// A command with an account number and a balance change in cents.
     Change(u64, i64),
 }
 
@@ -161,7 +159,7 @@ impl Report {
     pub(crate) fn new(all: &Seen, seconds: f64) -> Self {
         let mut unexpected = Vec::new();
         if all.errors > 0 {
-            unexpected.push(format!("{} requests were answered by an error", all.errors));
+            unexpected.push(format!("{} requests returned an error", all.errors));
         }
         if all.commands.is_empty() && all.reads.is_empty() {
             unexpected.push("no request succeeded".to_owned());

@@ -133,7 +133,7 @@ async fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Box<dyn std
             }
         }
         if Instant::now() >= give_up {
-            return Err("no member says that it leads".into());
+            return Err("no etcd member became leader in time".into());
         }
         tokio::time::sleep(BETWEEN_LOOKS).await;
     }

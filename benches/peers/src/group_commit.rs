@@ -52,7 +52,7 @@ impl Store for GroupCommit {
     async fn execute(&self, id: String, command: Command) -> Result<Outcome, Refusal> {
         let (outcome, durable) = self.map.change(id, command, |record| {
             let (done, durable) = oneshot::channel();
-            // A closed queue shows as a dropped reply below.
+            // If the queue is closed, the reply channel is dropped, which is handled below.
             self.queue
                 .send(Waiting {
                     record,

@@ -18,7 +18,7 @@ use crate::account::{Account, Command, MoveMoney, Outcome, Refusal};
 
 /// The storage backend of a compared system.
 pub(crate) trait Store: Send + Sync + 'static {
-    /// Carries out a command; returns when its event is as durable as the peer makes it.
+    /// Executes a command, and returns once its event is as durable as this backend can make it.
     fn execute(
         &self,
         id: String,

@@ -38,11 +38,11 @@ struct Cli {
 enum Command {
     /// axum answering from a map; nothing is stored.
     Map(Listen),
-    /// axum appending to one log file: group commit, one fdatasync for whatever waits.
+    /// axum appending to one log file, with group commit: one fdatasync for all pending records.
     Wal(ListenAndStore),
-    /// axum over RocksDB: one writer thread, one synced batch for whatever waits.
+    /// axum over RocksDB: one writer thread, and one synced batch for all pending records.
     RocksdbFloor(ListenAndStore),
-    /// axum over PostgreSQL: one transaction a command or a transfer.
+    /// axum over PostgreSQL: one transaction per command or transfer.
     Postgres(postgres::Args),
     /// Drive a Redis server directly, with the rule in Lua, and print a report.
     RedisBench(redis::Args),

@@ -72,7 +72,7 @@ const MOVE_MONEY: &str = "
             RETURNING *;
     END $$";
 
-/// What `move_money` raises.
+/// The exceptions that the SQL function `move_money` raises.
 const TRANSFER_REJECTIONS: [&str; 3] = [
     "insufficient-funds",
     "account-not-open",

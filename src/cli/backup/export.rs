@@ -108,7 +108,7 @@ struct Missing {
     /// Counts of unexported timers, claims and the like. `None` if the node is too old to report them.
     omitted: Option<Omitted>,
     left_out: Vec<LeftOut>,
-    /// Losses to damage, one line each.
+    /// One line for each loss caused by damage.
     losses: Vec<String>,
 }
 
@@ -232,7 +232,7 @@ impl Arguments {
     }
 }
 
-/// The newest modules of the timeline, which can read all of its events.
+/// Loads the timeline's newest modules, because they can read all of its events.
 async fn modules_in(store: &Store, target: &TargetArguments) -> Result<Option<Stored>, Failed> {
     let cut = Cut::open(store, &target.target(), target.timeline).await?;
     let records = cut
@@ -306,7 +306,7 @@ async fn from_backup(
         }
         if lines.len() >= CHUNK_BYTES {
             out.write(&lines.split())?;
-            // Lets a signal be noticed.
+            // Yield, so that a signal can interrupt the export.
             tokio::task::yield_now().await;
         }
     }

@@ -123,7 +123,7 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         writeln!(text, "{nonconforming} events {what}").ok();
     }
     if *renumbered > 0 {
-        let why = "their aggregates' numbers did not run 1, 2, 3";
+        let why = "their aggregates' sequence numbers were not consecutive from 1";
         writeln!(
             text,
             "{renumbered} events have a new sequence number: {why}"
@@ -131,7 +131,7 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         .ok();
     }
     if *retimed > 0 {
-        let what = "were older than their predecessor and got its time";
+        let what = "were older than their predecessor, so its time was used instead";
         writeln!(text, "{retimed} events {what}").ok();
     }
     if *nudged > 0 {
@@ -146,11 +146,12 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         let what = "have no `time`; the import time was used";
         writeln!(text, "{undated} events {what}").ok();
     }
-    // Undated events inflate `unsorted`, so the advice to sort the file would not help.
+    // Report only one of these. Events without a time inflate `unsorted`, and sorting the file
+    // would not fix them.
     if *overtaken > 0 {
-        let what = "precede dated events in the file, but views with shared rows may get those first; \
-                    if that matters, give each a `time` no later than that of the next event, \
-                    and import the file again";
+        let what = "precede dated events in the file, but views with shared rows may process the dated ones \
+                    first; if that matters, give each a `time` no later than that of the next event, and \
+                    import the file again";
         writeln!(text, "{overtaken} of them {what}").ok();
     } else if *unsorted > 0 {
         let what = "follow newer ones, so views with shared rows get them out of time order; \

@@ -18,7 +18,7 @@ use crate::cli::{output, settings};
 /// Exit code for a result that is usable, but lacks some requested events.
 pub(super) const EXIT_INCOMPLETE: u8 = 3;
 
-/// Which state of a backup is meant.
+/// Selects the point in a backup's history to read.
 #[derive(Debug, Args)]
 pub(super) struct TargetArguments {
     /// Use the state at this time (RFC 3339); without --to or --point, the latest state
@@ -71,7 +71,7 @@ pub(super) fn open_store(settings: &Settings, from: Option<&str>) -> Result<Stor
         from.clone_into(&mut backup.url);
     } else if backup.url.trim().is_empty() {
         return Err(output::unusable(
-            &"name the backup with --from, or with backup.url in --config",
+            &"no backup was specified; select one with --from, or with backup.url in --config",
         ));
     }
     let store = Store::open(&backup).map_err(|error| output::unusable(&error))?;
@@ -94,7 +94,7 @@ pub(super) fn run<T, E: std::fmt::Display>(
             _ = terminate.recv() => Err(Stopped::Interrupted),
         }
     });
-    // A read of standard input may never return.
+    // Do not wait for blocked threads, because a read from standard input may never return.
     runtime.shutdown_background();
     outcome
 }

@@ -14,7 +14,7 @@ use phalanx_base::settings::{ExtraSettings, LoadedSettings, Settings};
 use super::offline::{self, TargetArguments};
 use crate::cli::{self, output, table};
 
-/// How many aggregates or effects a warning names. `--json` has all.
+/// The maximum number of aggregates or effects listed in a warning. `--json` lists them all.
 const MAX_NAMES: usize = 10;
 
 #[derive(Debug, Args)]
@@ -88,9 +88,9 @@ impl Arguments {
         }
         if restored.reordered > 0 {
             cli::settings::warn(&format!(
-                "events with equal times that are now reordered for views with shared rows, \
-                 as in a transaction or an import: {}. If a view depends on that order, restore with the backup's \
-                 shard count and boundaries, or export and import, which keeps it",
+                "events with equal times (as in a transaction or an import) may now reach views with shared \
+                 rows in a different order. Events reordered: {}. If a view depends on that order, restore \
+                 with the backup's shard count and boundaries, or use export and import, which preserve it",
                 restored.reordered
             ));
         }
@@ -109,7 +109,7 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     if was_undo_asked && report.erased > 0 {
         cli::settings::warn(&format!(
             "erased aggregates that cannot be brought back, because a purge or an earlier restore has made \
-             that final: {}",
+             their erasure final: {}",
             report.erased
         ));
     }
@@ -117,7 +117,7 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     warn_of_effects(report);
     for damage in &report.damaged_notes {
         cli::settings::warn(&format!(
-            "{}. The aggregates that it names may be back; erase them again",
+            "{}. The aggregates listed in it may have been restored; erase them again",
             output::printable(damage)
         ));
     }
@@ -136,13 +136,13 @@ fn warn_of_withheld(report: &ErasureReport, was_undo_asked: bool) {
         let undo = if is_final {
             "Their erasure is final"
         } else {
-            "Until their purge, `restore --undo-erasures` keeps them"
+            "Until they are purged, `restore --undo-erasures` can bring them back"
         };
         let list = list(&names);
         cli::settings::warn(&match timeline {
             None => format!(
-                "these aggregates exist in the restored state, but were erased later, so what they held then \
-                 (a balance, say) is missing: {list}. {undo}"
+                "these aggregates existed at the restore point, but were erased later, so their data (such as \
+                 a balance) is missing: {list}. {undo}"
             ),
             Some(timeline) => format!(
                 "these aggregates are missing because timeline {timeline} has erased them: {list}. If that was \
@@ -158,8 +158,9 @@ fn warn_of_effects(report: &ErasureReport) {
         None => format!("{} (call {})", it.id, it.command),
     });
     warn_of(
-        "these effects are held, because their source or target was erased later, so their sagas cannot end as \
-         they did. They stay parked until you run `phalanx effects reject`, `retry` or `discard`",
+        "these effects are held, because their source or target was erased later, so their sagas cannot end \
+         as they originally did. They stay parked until you run `phalanx effects reject`, `retry` or \
+         `discard`",
         &held.collect::<Vec<String>>(),
     );
     warn_of(
@@ -167,11 +168,12 @@ fn warn_of_effects(report: &ErasureReport) {
         &report.lost_effect_ids,
     );
     warn_of(
-        "once effects are resumed, the cascades of later erasures also erase these aggregates",
+        "once effects are resumed, erasures made after the restore point will cascade to these aggregates",
         &report.cascades,
     );
     warn_of(
-        "the tombstones of these aggregates cannot be read, so manually erase whatever their cascades have left",
+        "the tombstones of these aggregates cannot be read, so their erasures may not have cascaded fully. \
+         Manually erase any aggregates that their cascades have left",
         &report.unknown_cascades,
     );
 }
@@ -192,7 +194,7 @@ fn list(names: &[String]) -> String {
 
 fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> String {
     let mut text = format!(
-        "restored {} events of timeline {} into {}, at this cut:\n\n",
+        "restored {} events of timeline {} into {}, up to these positions:\n\n",
         restored.events,
         restored.from_timeline,
         settings.node.data_dir.display()
@@ -212,7 +214,8 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     if let Some(newest) = restored.ends_at {
         writeln!(
             text,
-            "\nThe backup's newest event is dated {newest}, before the target. If there were later ones, it lacks them."
+            "\nThe backup's newest event is dated {newest}, before the target. If there were later events, \
+             they are not in the backup."
         )
         .ok();
     }
@@ -243,7 +246,7 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     }
     for (key, url) in extra.store_urls(settings) {
         if matches!(StoreAddress::parse(url), Ok(StoreAddress::Postgres(_))) {
-            let advice = "give it a PostgreSQL database without the original's schema `phalanx`";
+            let advice = "give it a PostgreSQL database that does not contain the original cluster's `phalanx` schema";
             writeln!(text, "- {advice} ({key})").ok();
         }
     }
@@ -267,9 +270,9 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
         text += "- it will write to its backup.url; for a drill, restore with --drill instead\n";
     }
     text += "- start it, and add empty nodes with `phalanx cluster join`\n\
-             - once the original cluster is stopped for good, resume effects (`phalanx effects resume`) \
-             and subscriptions (`phalanx subscriptions resume NAME`), which are paused\n\
-             - calls that the original made after this point have reached their providers, and keep their \
-             keys only if commands are repeated in the same order\n";
+             - once the original cluster is stopped for good, resume effects (`phalanx effects resume`) and \
+             subscriptions (`phalanx subscriptions resume NAME`), which are paused\n\
+             - calls that the original made after this point have already reached their providers. Repeated \
+             calls get the same idempotency keys only if commands are repeated in the same order\n";
     text
 }

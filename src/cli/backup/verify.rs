@@ -34,7 +34,7 @@ pub(super) struct Arguments {
 }
 
 fn refuse_url(_: &str) -> Result<String, &'static str> {
-    Err("this command needs no node; name the backup with --from")
+    Err("this command does not contact a node; select the backup with --from")
 }
 
 impl Arguments {

@@ -18,9 +18,10 @@ use super::template::{Shape, Template};
 pub(crate) const EVENT_BYTES: usize = 100;
 /// Far below a node's size limit for one command.
 const MAX_EVENT_BYTES: usize = 60_000;
-/// Quantities take three digits in a request and the same number of bytes in every stored event.
+/// Every quantity in this range has three digits in a request, and the same encoded size in a stored
+/// event.
 const QUANTITIES: (u64, u64) = (200, 999);
-/// A single price keeps every order at one line.
+/// The price is fixed, so that repeated additions merge into one order line.
 const UNIT_PRICE_CENTS: i64 = 100;
 /// Covers a billion transfers, so that none is rejected.
 const TRANSFER_FUNDS_CENTS: u64 = 1_000_000_000_000;

@@ -49,11 +49,12 @@ impl Random {
 pub(crate) enum Choice {
     /// Every aggregate below the bound equally often.
     Uniform(u64),
-    /// Walker's alias table: per slot, how often to keep it and where to go otherwise.
+    /// Walker's alias table. Each slot holds the probability of choosing its own aggregate, and the
+    /// alternative.
     Alias(Vec<Slot>),
 }
 
-/// Which two accounts a transfer has.
+/// How the two accounts of a transfer are chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Pairs {
     /// Any two, each chosen by `--distribution`.
@@ -102,7 +103,8 @@ impl Pairs {
             Self::Any => choice.next(random),
             Self::Hot => 0,
         };
-        // Drawing until they differ could take long under a steep distribution.
+        // If the same account is drawn twice, use its neighbour. Redrawing could take a long time
+        // with a highly skewed distribution.
         let other = match choice.next(random) {
             same if same == one => one.checked_sub(1).unwrap_or(1),
             other => other,
@@ -142,7 +144,8 @@ fn alias_table(aggregates: u32, exponent: f64) -> Vec<Slot> {
             light.push(large);
         }
     }
-    // Rounding may leave a few slots without a partner; they are full by definition.
+    // Rounding errors may leave a few slots without an alias. Such a slot always chooses its own
+    // aggregate.
     for rank in light.into_iter().chain(heavy) {
         if let Some(slot) = table.get_mut(rank as usize)
             && slot.other == rank

@@ -20,7 +20,7 @@ use super::workload::{Kind, Next, Workload};
 /// A pause after a failure to connect, so that a server that is gone is not hammered.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Replies are only sampled for leader hints, to save the generator's CPU time.
+/// Only one in this many replies is checked for a leader hint, to save the generator's CPU time.
 const REPLIES_PER_HINT: u64 = 16;
 
 /// The start and end times of a run.

@@ -20,7 +20,8 @@ use tokio_rustls::TlsConnector;
 use super::response::{BadResponse, Head, parse_head};
 use super::target::Target;
 
-/// Limits the response head, plus the part of the body kept for reading error codes.
+/// The read buffer's size. It must hold the response head, and enough of the body to find an error
+/// code.
 const BUFFER_BYTES: usize = 16 * 1024;
 
 /// Why an exchange did not end in a reply.
@@ -29,14 +30,14 @@ pub(crate) enum ExchangeError {
     #[error("failed to connect: {0}; is a node running there?")]
     Connect(#[source] io::Error),
     /// The connection was not made in time.
-    #[error("not connected in time")]
+    #[error("timed out while connecting")]
     ConnectTimeout,
     #[error("the connection broke: {0}")]
     Broken(#[source] io::Error),
     /// The server closed the connection instead of answering.
     #[error("the server closed the connection before it answered")]
     Closed,
-    #[error("no reply in time")]
+    #[error("timed out waiting for a reply")]
     Timeout,
     /// The reply is not one this client can read.
     #[error("unreadable reply: {0}")]

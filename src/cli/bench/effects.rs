@@ -45,7 +45,7 @@ type Result<T> = std::result::Result<T, EffectsBenchError>;
 enum Until {
     Time(Duration),
     Requests(u64),
-    /// After so many requests, sent on a schedule of [`TIMERS_PER_SECOND`].
+    /// After this many requests, sent at a rate of [`TIMERS_PER_SECOND`].
     Paced(u64),
 }
 
@@ -200,7 +200,7 @@ impl Bench<'_> {
         )
     }
 
-    /// Posts the requests that `make` gives for 0, 1, 2 ... over all connections, and returns their count.
+    /// Posts `make(0)`, `make(1)` and so on, using all connections. Returns the number of requests sent.
     async fn drive(&self, until: Until, make: impl Fn(u64) -> (String, String)) -> Result<u64> {
         let (began, next) = (Instant::now(), AtomicU64::new(0));
         let (next, make) = (&next, &make);

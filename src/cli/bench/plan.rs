@@ -222,8 +222,8 @@ fn check(args: &Args) -> Result<(), BenchError> {
     }
     if args.event_bytes.is_some() && (args.aggregate_type != "order" || args.command.is_some()) {
         return refuse(
-            "--event-bytes needs --type order and its own commands: events are padded through the \
-             product name, which other workloads do not have",
+            "--event-bytes needs --type order without --command: events are padded through the product name, \
+             which other workloads do not have",
         );
     }
     if args.urls.len() > MAX_URLS {
@@ -243,7 +243,7 @@ fn check_texts(args: &Args) -> Result<(), BenchError> {
     for text in optional.chain([&args.aggregate_type, &args.prefix, &args.justification]) {
         if !is_path_part(text) || text.len() > 180 {
             return Err(BenchError::Arguments(format!(
-                "`{text}` may hold only letters, digits and . _ ~ : @ - ! and 180 characters"
+                "`{text}` must be at most 180 characters long, and contain only letters, digits and . _ ~ : @ - !"
             )));
         }
     }

@@ -94,7 +94,7 @@ pub struct Node {
 pub struct Requests {
     /// Sent to a node: `answered` and `unanswered` together.
     pub sent: u64,
-    /// Replies of whatever status.
+    /// Replies with any status.
     pub answered: u64,
     /// Sent, and no reply came; `connection_errors` says why.
     pub unanswered: u64,
@@ -111,7 +111,8 @@ pub struct Part {
     pub count: u64,
     /// How many per second.
     pub per_second: f64,
-    /// Uncorrected in a closed loop; from the scheduled start in an open loop.
+    /// In a closed loop, this is measured from when a request was sent. In an open loop, it is
+    /// measured from the request's scheduled start.
     pub latency: Latency,
     /// Closed loop only: corrected for coordinated omission.
     pub latency_corrected: Option<Latency>,
@@ -134,7 +135,7 @@ pub struct Latency {
     pub max_us: f64,
 }
 
-/// How well the schedule of an open loop was kept.
+/// How closely an open loop followed its schedule.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Schedule {
     /// Requests that were due but never sent, because no client was free.
@@ -275,13 +276,13 @@ fn nodes(args: &Args, stats: &Stats) -> Vec<Node> {
 fn statement(interval_ns: Option<u64>) -> String {
     match interval_ns {
         Some(interval) => format!(
-            "closed loop: `latency` is from send to reply and is not corrected, so requests that a \
-             stalled server kept from being sent are missing in it; `latency_corrected` fills them \
-             in at the expected interval of {:.1} us per client",
+            "closed loop: `latency` is from send to reply and is not corrected, so requests that a stalled \
+             server kept from being sent are missing from it; `latency_corrected` fills them in at the \
+             expected interval of {:.1} us per client",
             ratio(interval, 1_000)
         ),
-        None => "open loop: `latency` is corrected, it is measured from each request's intended \
-                 start on the schedule, so time spent waiting to be sent is included"
+        None => "open loop: `latency` is corrected: it is measured from each request's intended start on the \
+                 schedule, so time spent waiting to be sent is included"
             .to_owned(),
     }
 }
@@ -317,7 +318,7 @@ fn unexpected(args: &Args, measured: &Measured) -> Vec<String> {
     );
     if let Some(moved @ 1..) = measured.leaders_moved {
         lines.push(format!(
-            "{moved} shards changed their leader during the run, so `--route` did not hold"
+            "{moved} shards changed their leader during the run, so some requests did not follow `--route`"
         ));
     }
     if stats.commands.is_empty() && stats.reads.is_empty() {

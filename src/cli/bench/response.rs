@@ -72,7 +72,7 @@ pub(crate) fn parse_head(bytes: &[u8]) -> Result<Option<Head>, BadResponse> {
     Ok(None)
 }
 
-/// The shard and its leader's id, if the `Phalanx-Route` header names another leader than the answering node.
+/// Returns the shard and leader id from the `Phalanx-Route` header, unless the responding node is the leader.
 pub(crate) fn leader_hint(head: &[u8]) -> Option<(usize, u64)> {
     let mut lines = head.rsplit(|&byte| byte == b'\n');
     let value = lines.find_map(|line| value_of(line, b"phalanx-route:"))?;

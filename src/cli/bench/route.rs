@@ -114,7 +114,8 @@ impl Directory {
         }
     }
 
-    /// Reroutes shards from a failed URL to the next URL, whose replies will name their leaders.
+    /// After a URL fails, sends its shards' requests to the next URL. The replies from there will
+    /// identify the new leaders.
     pub(super) fn avoid(&self, place: usize) {
         for followed in &self.followed {
             if followed.load(Ordering::Relaxed) == place {
@@ -123,7 +124,7 @@ impl Directory {
         }
     }
 
-    /// How many shards have another leader now than when the run began.
+    /// Counts the shards whose leader has changed since the run began.
     pub(super) fn moved(&self, args: &Args) -> Result<u64, BenchError> {
         let now = leaders(args)?;
         let moved = self.leaders.iter().zip(&now).filter(|(a, b)| a != b);

@@ -59,7 +59,7 @@ impl Target {
             let config = http_client::tls_config(client::ca_file().as_deref());
             let config = config.map_err(|error| BenchError::Arguments(error.to_string()))?;
             let name = ServerName::try_from(name.to_owned());
-            let name = name.map_err(|_| bad("no certificate can have this host name"))?;
+            let name = name.map_err(|_| bad("its host name is not valid for TLS"))?;
             Some((Arc::new(config), name))
         } else {
             None

@@ -44,7 +44,7 @@ pub(crate) struct Next<'a> {
     pub(super) bytes: &'a [u8],
 }
 
-/// Idempotency keys per client: enough for years at any rate.
+/// The size of each client's range of idempotency keys, which is enough to last for years.
 const KEYS_PER_CLIENT: u64 = 100_000_000_000;
 
 impl Workload {
@@ -67,7 +67,8 @@ impl Workload {
         }
     }
 
-    /// The next request; `None` without a target, which a valid plan rules out.
+    /// Returns the next request. It is `None` only if there are no targets, which a valid plan
+    /// rules out.
     pub(super) fn next(&mut self) -> Option<Next<'_>> {
         let random = &mut self.random;
         let (number, payee) = match self.plan.pairs() {

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::super::{output, refusal};
 use crate::cli::client::{RequestError, delete, post};
 
-/// A drain waits for slightly lagging replicas.
+/// Long enough for a drain, which waits for slightly lagging replicas to catch up.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
@@ -155,13 +155,13 @@ fn describe_drain(drained: &Drained, url: &str) -> (String, bool) {
     if drained.draining {
         if !kept.is_empty() {
             text.push_str(
-                "it hands these over by itself as soon as another member can lead them\n",
+                "it will hand these over automatically as soon as another member can lead them\n",
             );
         }
         writeln!(
             text,
-            "it leads only shards that no other member can, until `phalanx cluster undrain {node} \
-             --url {url}` or its restart"
+            "it will lead only shards that no other member can lead, until you run `phalanx cluster undrain \
+             {node} --url {url}` or restart it"
         )
         .ok();
     }

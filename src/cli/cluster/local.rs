@@ -59,7 +59,8 @@ struct Node {
 #[derive(Debug, Default)]
 struct Nodes {
     running: Vec<Node>,
-    /// Refuses new nodes: the worker thread may still run after an interruption.
+    /// Once set, no more nodes can start. The worker thread may still try to start one after an
+    /// interruption.
     closed: bool,
 }
 
@@ -138,7 +139,7 @@ impl LocalCluster {
         let work = runtime.spawn_blocking(move || work(&shared));
         let outcome = runtime.block_on(async {
             tokio::select! {
-                // Ctrl-C also stops the nodes, which may fail `work`, so check it first.
+                // Check for a signal first. Ctrl-C also stops the nodes, which can make `work` fail.
                 biased;
                 () = interrupted => Err(LocalError::Interrupted.into()),
                 done = work => done.unwrap_or_else(|error| {
@@ -208,7 +209,7 @@ impl LocalCluster {
         nodes.running.iter().map(|node| node.url.clone()).collect()
     }
 
-    /// Fails with the log of a node that has ended.
+    /// Fails if a node has exited. The error includes that node's log.
     pub(super) fn check_running(&self) -> Result<(), LocalError> {
         let Some((node, status)) = self.nodes.lock().take_ended() else {
             return Ok(());

@@ -26,7 +26,7 @@ use crate::cli::progress::{ProgressLine, WithoutTerminal};
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Consecutive polls that may fail, as during a leader change.
 const MAX_FAILURES: u32 = 40;
-/// The contacted node may first have to find a leader.
+/// Allows time for the contacted node to find a leader first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
@@ -79,9 +79,9 @@ enum WaitError {
     #[error("node {id} is no longer a member; another operator may have removed it")]
     Gone { id: NodeId },
     #[error(
-        "node {id} lacks a connection and gets no further replica: {reason}. The cluster keeps \
-         trying. If the address is wrong, repeat the join with the right one; if the node will not \
-         come up, remove it with `phalanx cluster leave --id {id}`"
+        "node {id} is not fully connected and is not receiving any more replicas: {reason}. The cluster keeps \
+         trying. If the address is wrong, repeat the join with the right one; if the node will not come up, \
+         remove it with `phalanx cluster leave --id {id}`"
     )]
     Absent { id: NodeId, reason: String },
 }
@@ -107,9 +107,11 @@ impl Join {
         Ok(self.connection.read::<ClusterStatus>(&answer)?.advice)
     }
 
-    /// Returns the join's progress, or `None` when complete. Fails if the contacted member does not list the node
-    /// yet. `reached` holds when the node was last connected both ways or gained a replica, and its replica count
-    /// then.
+    /// Returns the join's progress, or `None` once it is complete. Fails if the contacted member does not list
+    /// the new node yet.
+    ///
+    /// `reached` records the last time that the new node was connected in both directions or gained a replica,
+    /// and how many replicas it had at that time.
     fn has_joined(&self, reached: &Cell<(Instant, u32)>) -> Result<Option<String>, WaitError> {
         let id = self.id;
         let (cluster, member) = self

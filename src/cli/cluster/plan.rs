@@ -117,14 +117,14 @@ fn warnings(planned: &Layout, current: &Layout, summary: &TypeSummary) -> Vec<St
     for (name, types) in planned.boundaries() {
         if summary.share(types) > 0.5 {
             warnings.push(format!(
-                "the boundary `{name}` keeps most of the load in one shard, so more shards gain little"
+                "the boundary `{name}` keeps most of the load in one shard, so adding shards will not help much"
             ));
         }
     }
     for name in &summary.unresolved {
         warnings.push(format!(
-            "a pending `{name}` is left out, because the active code fails to name its participants; \
-             see `phalanx effects list`"
+            "a pending `{name}` is left out, because the active code cannot determine its participants; see \
+             `phalanx effects list`"
         ));
     }
     if !planned.refines(current) {

@@ -32,14 +32,14 @@ pub(crate) struct Arguments {
 /// Why the tour ended early.
 #[derive(Debug, thiserror::Error)]
 enum TourError {
-    #[error("there is no {}; name the directory with node-1.toml to node-3.toml by --config", .0.display())]
+    #[error("{} does not exist; set --config to the directory with node-1.toml to node-3.toml", .0.display())]
     Missing(PathBuf),
     #[error(transparent)]
     Settings(SettingsError),
     #[error(transparent)]
     Local(#[from] LocalError),
     #[error(
-        "node {node} cannot listen at {address}, its {setting}: {source}. Stop what runs there, or \
+        "node {node} cannot listen at {address} ({setting}): {source}. Stop the process that is using it, or \
          change the address in a copy of the config files (--config)"
     )]
     Taken {

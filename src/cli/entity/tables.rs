@@ -92,8 +92,8 @@ pub(crate) fn diff(answer: &Value) -> Option<String> {
     let named = rows
         .last()
         .and_then(|row| row.first()?.parse::<u64>().ok())?;
-    // Only a full list can be truncated. A shorter one ends early if upcasters dropped its last
-    // events.
+    // The list can be truncated only if it has reached the limit. A shorter list may also stop
+    // before `last`, if upcasters dropped the final events.
     let is_cut = rows.len() >= MAX_EVENTS_BETWEEN && named < last;
     table(&mut text, &["SEQUENCE", "EVENT"], rows);
     if is_cut {

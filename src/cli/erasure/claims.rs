@@ -16,8 +16,8 @@ use crate::cli::{output, refusal};
 
 const PATH: &str = "/v1/erasures/release-claims";
 const EXIT_BLOCKED: u8 = 3;
-const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 some claims stay, \
-                          because their holders have pending effects.";
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 some claims were not \
+                          released because their holders have pending effects.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Claims {

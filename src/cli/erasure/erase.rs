@@ -94,7 +94,7 @@ impl Erased {
         let is_refused = rejections.iter().any(|code| code == REFUSED_CODE);
         if is_refused {
             text.push_str(
-                "\nbut an aggregate of its cascade has refused its own erasure, and keeps its data",
+                "\nbut the erasure cascaded to an aggregate that refused it and keeps its data",
             );
         }
         if !self.settled {
@@ -110,7 +110,8 @@ impl Scheduled {
     fn render(self, stream: &StreamName) -> (String, u8) {
         let (due, id) = (printable(&self.due), printable(&self.schedule_id));
         let text = format!(
-            "{stream} will be erased at {due}, if its type allows that then; DELETE /v1/scheduled/{id} cancels that"
+            "{stream} will be erased at {due}, if its type allows it at that time; to cancel, send DELETE \
+             /v1/scheduled/{id}"
         );
         (text, 0)
     }

@@ -12,7 +12,7 @@ use crate::cli::{output, refusal};
 
 /// A node's maximum page size.
 const PAGE_LETTERS: usize = 1000;
-/// Further new dead letters are only counted.
+/// The maximum number of new dead letters to list. The rest are only counted.
 const MAX_NAMED: usize = 20;
 
 #[derive(Deserialize)]
@@ -56,7 +56,7 @@ impl Letter {
 pub(super) fn all(connection: &Connection) -> Result<Vec<Letter>, RequestError> {
     let listed = match get::<Projections>(connection, "/v1/projections") {
         Ok(Some(listed)) => listed,
-        // A cluster may have no member with views.
+        // It is not an error if no member has the `query` role: the cluster then has no views.
         Err(error) if !refusal::problem(&error).is_some_and(|it| it["role"] == "query") => {
             return Err(error);
         }
@@ -106,7 +106,8 @@ pub(super) fn new_among(mut letters: Vec<Letter>, before: &[Letter]) -> Vec<Lett
 
 pub(super) fn describe(letters: &[Letter]) -> String {
     let mut text = format!(
-        "the views have {} new dead letters, so their rows lack these events and their aggregates' later ones:\n",
+        "the views have {} new dead letters, so they are missing these events and all later events of the \
+         same aggregates:\n",
         letters.len()
     );
     for letter in letters.iter().take(MAX_NAMED) {
@@ -114,5 +115,5 @@ pub(super) fn describe(letters: &[Letter]) -> String {
         let line = format!("{view}: event {sequence} of {kind}/{id}: {}", letter.reason);
         writeln!(text, "  {}", output::printable(&line)).ok();
     }
-    text + "a handler must not expect the row of an erased aggregate; `phalanx projections dead-letters VIEW` lists all"
+    text + "a handler must not expect the row of an erased aggregate; `phalanx projections dead-letters VIEW` lists them all"
 }

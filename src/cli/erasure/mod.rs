@@ -87,8 +87,8 @@ fn obstacles(waiting_for: &[String]) -> String {
             "{name} (another cluster's backup: delete that folder only if that cluster is gone for good)"
         ),
         _ if name.starts_with("standby-") => format!(
-            "{name} (`phalanx standby status` shows that timeline's name; if the standby is gone for good, \
-             run `phalanx standby forget NAME`)"
+            "{name} (`phalanx standby status` shows the standby's name; if the standby is gone for good, run \
+             `phalanx standby forget NAME`)"
         ),
         _ => name.clone(),
     };

@@ -20,7 +20,7 @@ const PROGRESS_PATH: &str = "/v1/erasures";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls in a row that may fail, as they do while a node restarts or a shard elects a leader.
 const MAX_FAILURES: u32 = 60;
-/// Exit code for a complete purge whose rebuilds have made dead letters.
+/// Exit code for a purge that completed, but caused dead letters when it rebuilt the views.
 const EXIT_NEW_LETTERS: u8 = 3;
 const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 with --status: not purged \
                           yet, 3 with --wait: purged, but views have new dead letters.";
@@ -64,7 +64,8 @@ impl Purge {
                 (progress.describe("no purge is running"), code)
             });
         }
-        // Unavailable views must not block the purge. All dead letters then count as new.
+        // Record the existing dead letters. If the views are unavailable, purge anyway, and treat
+        // every dead letter found afterwards as new.
         let before = self
             .wait
             .then(|| letters::all(connection).unwrap_or_default());
@@ -153,8 +154,8 @@ impl Progress {
         }
     }
 
-    /// Whether the purge waits for a member or the backup, which may be unreachable rather than
-    /// still purging.
+    /// Whether the purge is waiting for a member or the backup. If so, they may just be
+    /// unreachable, and the progress may be understated.
     fn may_lack_answers(&self) -> bool {
         let mut names = self.waiting_for.iter();
         names.any(|name| name == "backup" || name.starts_with("node-"))
@@ -165,7 +166,8 @@ impl Progress {
         let purge = match self.waiting_for.is_empty() {
             true => idle.to_owned(),
             false if self.may_lack_answers() => format!(
-                "{}\nmore may be purged: shards stay unconfirmed while a member or the backup is unreachable",
+                "{}\nmore shards may already be purged, but they cannot be confirmed while a member or the \
+                 backup is unreachable",
                 self.running()
             ),
             false => self.running(),
@@ -203,7 +205,7 @@ mod tests {
                 views_to_rebuild: BTreeMap::new(),
             };
             let text = progress.describe("");
-            assert_eq!(text.contains("more may be purged"), is_uncertain, "{text}");
+            assert_eq!(text.contains("already be purged"), is_uncertain, "{text}");
         }
     }
 
@@ -223,7 +225,7 @@ mod tests {
             "3 of 8 shards are purged and confirmed; waiting for effects (parked or paused? See \
              `phalanx effects list`), node-2, \
              timeline-0 (another cluster's backup: delete that folder only if that cluster is gone for good)\n\
-             more may be purged: shards stay unconfirmed while a member or the backup is unreachable\n\
+             more shards may already be purged, but they cannot be confirmed while a member or the backup is unreachable\n\
              left for the next purge: 1 aggregate"
         );
     }

@@ -12,7 +12,7 @@ use crate::cli::client::{self, RequestError};
 
 /// What is percent-encoded in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
-/// A deployment may have to search the whole log.
+/// Long, because a deployment may have to search the whole log.
 const DEPLOY_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request is repeated while the answer is 503 or 504.

@@ -133,8 +133,8 @@ pub(super) fn build(file: &Path) -> Result<Bundle, BundleError> {
     }
     let replacement = (decoded.as_bytes() != bytes).then_some(decoded.as_str());
     let mut bundle = esbuild::bundle(file, replacement, false)?;
-    // Use `--keep-names` only from `api: 2`: events stored under `api: 1` may contain esbuild's
-    // renamed identifiers.
+    // Use `--keep-names` only for `api: 2` and later, because events stored under `api: 1` may
+    // contain identifiers that esbuild renamed.
     if api_of(&bundle.text)? > 1 {
         bundle = esbuild::bundle(file, replacement, true)?;
     }

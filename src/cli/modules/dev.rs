@@ -28,7 +28,8 @@ use crate::cli::client::ClientOptions;
 use crate::cli::{output, settings, token};
 use crate::node::{NodeBuilder, NodeError};
 
-/// Settings that the environment may change. Others could lead to a real database or backup store.
+/// The settings that environment variables may override. Any others could point the node at a real
+/// database or backup store.
 const OVERRIDABLE: [&str; 5] = [
     "MODULES__",
     "LOG__",
@@ -66,14 +67,14 @@ pub(crate) struct Arguments {
     /// Settings file with sections of endpoints, inboxes and calls, and no others
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     config: Option<PathBuf>,
-    /// Require tokens, with the roles of this policy file; saves are deployed whatever it allows
+    /// Require tokens, using the roles in this policy file; deploying on save is always allowed
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     policy: Option<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum AddressError {
-    #[error("give a port, or an address such as 127.0.0.1:8081")]
+    #[error("expected a port, or an address such as 127.0.0.1:8081")]
     Malformed(#[from] AddrParseError),
     #[error("a development node runs any code without a token, so it listens only on loopback")]
     NotLoopback,
@@ -214,7 +215,8 @@ fn loopback_address(text: &str) -> Result<SocketAddr, AddressError> {
     }
 }
 
-/// Ignores unreadable or invalid TOML: loading reports that, with the line.
+/// Rejects sections that are not in `SECTIONS`. Unreadable or invalid TOML is ignored here, because
+/// loading the settings reports it with a line number.
 fn check_sections(file: &Path) -> Result<(), SetupError> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let document: toml_edit::DocumentMut = text.parse().unwrap_or_default();

@@ -102,7 +102,7 @@ fn add_entry(
     if is_typescript(entry) {
         command.arg("--loader=ts");
     }
-    // For standard input, esbuild does not look for the compiler options by itself.
+    // esbuild does not look for `tsconfig.json` when it reads from standard input.
     let mut candidates = entry.ancestors().map(|it| it.join("tsconfig.json"));
     if let Some(config) = candidates.find(|it| it.is_file()) {
         command.arg(option("--tsconfig=", &config));

@@ -77,7 +77,7 @@ impl Deploy {
             };
             if modules.iter().any(|it| it.name == module.name) {
                 return output::unusable(&format_args!(
-                    "two files give the module name `{}`",
+                    "two files have the same module name `{}`",
                     module.name
                 ));
             }
@@ -204,7 +204,7 @@ fn advice(code: &str, url: &str) -> Option<String> {
         "content-too-large" => {
             "import less, or raise `modules.max_source_bytes` on every node.".to_owned()
         }
-        "not-found" => "upgrade the node: its release lacks this route.".to_owned(),
+        "not-found" => "upgrade the node: its release does not support this request.".to_owned(),
         _ => return None,
     })
 }

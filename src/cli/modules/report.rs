@@ -241,7 +241,7 @@ impl Module {
 fn unique_fields(status: &UniqueStatus) -> Vec<(&'static str, String)> {
     let (kind, checked) = (&status.aggregate_type, status.checked);
     let state = match (status.takes_values, status.unfinished_shards.is_empty()) {
-        (false, _) => "unfinished, so new values get 503",
+        (false, _) => "unfinished, so claims of new values get 503",
         (true, false) => "running in the background",
         (true, true) => "done",
     };
@@ -257,10 +257,13 @@ fn unique_fields(status: &UniqueStatus) -> Vec<(&'static str, String)> {
         ));
     }
     for id in &status.unreadable {
-        fields.push(("", format!("the values of {kind}/{id} cannot be computed")));
+        fields.push((
+            "",
+            format!("the unique values of {kind}/{id} cannot be computed"),
+        ));
     }
     if status.has_more {
-        fields.push(("", "more appear as these are fixed".to_owned()));
+        fields.push(("", "more will be listed once these are fixed".to_owned()));
     }
     fields
 }
@@ -282,7 +285,8 @@ pub(super) fn problem(problem: &Value) -> String {
     )];
     let reasons = problem["reasons"].as_array().into_iter().flatten();
     lines.extend(reasons.map(|it| format!("{}: {}", text(&it["code"]), text(&it["detail"]))));
-    // `detail` only summarizes the reasons, so print it only if there are none.
+    // The problem's `detail` only summarizes its reasons, so print it only if no reasons were
+    // listed.
     if lines.len() == 1 {
         lines.push(text(&problem["detail"]));
     }

@@ -57,7 +57,7 @@ pub(super) fn run(command: &mut Command) -> Result<Output, ToolError> {
 pub(super) fn messages(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr);
     match text.trim() {
-        "" if !output.status.success() => format!("it ended with {}", output.status),
+        "" if !output.status.success() => format!("it exited with {}", output.status),
         text => super::printable_lines(text),
     }
 }

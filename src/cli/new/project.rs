@@ -52,8 +52,8 @@ const RESERVED: [(&str, &str); 4] = [
          return self static struct super trait true try type typeof unsafe unsized use virtual \
          where while yield",
     ),
-    ("a crate of Rust itself", "alloc core proc_macro std test"),
-    ("a directory of Cargo", "build deps examples incremental"),
+    ("a built-in Rust crate", "alloc core proc_macro std test"),
+    ("a Cargo build directory", "build deps examples incremental"),
     (
         "a crate or module that the project imports",
         "evolution jiff phalanx phalanx_actors projection schemars serde testkit thiserror",

@@ -27,8 +27,8 @@ const TEMPLATE: [(&str, &str); 7] = [
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SdkError {
     #[error(
-        "{SDK_FILE} is not beside this program. Give it with --sdk FILE; \
-         `.ci/npm target/packages` packs it in a checkout of Phalanx"
+        "{SDK_FILE} was not found next to this program. Pass it with --sdk FILE. To build it, run `.ci/npm \
+         target/packages` in a Phalanx checkout"
     )]
     Missing,
     #[error("failed to read the SDK {}: {source}", path.display())]
@@ -72,7 +72,7 @@ pub(super) fn next_steps(name: &Name) -> String {
     let note = if scripts_find_phalanx() {
         ""
     } else {
-        "\n`npm run dev` and `npm run deploy` need `phalanx` on the PATH, where it is not yet.\n"
+        "\nAdd `phalanx` to your PATH: `npm run dev` and `npm run deploy` need it.\n"
     };
     format!(
         "Created {name}. Next:\n\n  cd {name}\n  npm install\n  npm test\n  npm run dev\n{note}"

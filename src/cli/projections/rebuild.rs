@@ -14,9 +14,10 @@ use crate::cli::progress::{ProgressLine, WithoutTerminal};
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How often progress is printed without a terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the store's writer is looked up. That request covers all views, and may reach other members.
+/// How often to look up which node writes the view's store. The lookup is costly: it covers all views, and
+/// may contact other members.
 const WRITER_INTERVAL: Duration = Duration::from_secs(5);
-/// Consecutive polls that may fail: a rebuild resumes after a node restart.
+/// How many polls in a row may fail. This allows for a node restart, after which the rebuild resumes.
 const MAX_FAILURES: u32 = 60;
 /// The progress bar's width in characters.
 const BAR_WIDTH: usize = 30;

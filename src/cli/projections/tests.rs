@@ -28,7 +28,7 @@ fn the_table_lines_up_and_names_what_fails() {
         text,
         "PROJECTION      VERSION  STATE    LAG  SECONDS  EVENTS/S  SET ASIDE  REBUILD                       STORE\n\
          account_totals  3        failing  12   0.2      1234      1          50.0 %, 5 events/s, 2 s left  default\n\
-         account_totals has kept rows of earlier code; a rebuild replaces them\n\
+         account_totals still has rows written by earlier code; rebuild it to replace them\n\
          account_totals, shard 0: no space\n\
          account_totals, rebuild: no room\n"
     );

@@ -19,7 +19,7 @@ pub(super) fn find(standby: &NodeFacts, source: &NodeFacts, elapsed: Duration) -
         }
     }
     if source.auth && !standby.auth {
-        found.push("it serves without a token: set `auth.policy_file`".to_owned());
+        found.push("it accepts requests without a token: set `auth.policy_file`".to_owned());
     }
     for (section, wanted, present) in [
         ("sinks", &source.sinks, &standby.sinks),

@@ -39,7 +39,8 @@ enum Command {
     Promote(promote::Promotion),
     /// Make the source at --url forget a standby that is gone for good, so that purges no longer wait for it
     Forget {
-        /// Its `standby.name`; `phalanx standby status` shows the name for a purge's `standby-TIMELINE`
+        /// The standby's `standby.name`; if a purge is waiting for `standby-TIMELINE`,
+        /// `phalanx standby status` shows its name
         name: String,
         #[command(flatten)]
         target: Target,

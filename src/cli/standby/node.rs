@@ -12,16 +12,17 @@ use crate::cli::client::{self, RequestError};
 
 /// Over twice a node's default timeout, since the node makes a change and then reads the status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Short, because no cluster serves while a step of the switch is repeated.
+/// Kept short, because neither cluster may be serving while a step of the switch is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Node<'a> {
     url: &'a str,
-    /// Replaces the process's token, except in [`Self::forget`].
+    /// Overrides the process-wide token for all requests except [`Self::forget`].
     authorization: Option<HeaderValue>,
     /// How long each request is repeated after a transient failure.
     retry_for: Duration,
-    /// Before the first answer, a failed connection suggests a wrong address, not a restart.
+    /// Whether the node has ever responded. Until it has, a failed connection suggests a wrong
+    /// address rather than a restart.
     has_answered: Cell<bool>,
 }
 

@@ -16,7 +16,7 @@ use super::{Target, differences, status};
 use crate::cli::client::{RequestError, authorization_from};
 use crate::cli::{output, refusal};
 
-/// A dry run that takes less than this leaves little to copy after the seal.
+/// If a dry run finishes within this time, the standby will have little left to copy once the source is sealed.
 const QUICK_DRY_RUN: Duration = Duration::from_secs(1);
 const MAX_DRY_RUNS: usize = 5;
 
@@ -29,10 +29,10 @@ pub(super) struct Promotion {
     /// File with the source's bearer token, if it is not the standby's
     #[arg(long, conflicts_with = "source_lost", value_name = "FILE", value_hint = ValueHint::FilePath)]
     source_token_file: Option<PathBuf>,
-    /// The source is gone for good: what its backup lacks is lost, and effects and subscriptions are paused
+    /// The source is gone for good; data that is not in its backup is lost, and effects and subscriptions are paused
     #[arg(long, group = "kind")]
     source_lost: bool,
-    /// Switch although the standby's clock differs, or it lacks the source's authentication, sinks or endpoints
+    /// Switch even if the standby's clock differs, or it lacks the source's authentication, sinks or endpoints
     #[arg(long, conflicts_with = "source_lost")]
     accept_differences: bool,
     /// Give up once a step has been repeated for this long
@@ -176,8 +176,8 @@ impl Promotion {
             return code;
         }
         output::failed(&format_args!(
-            "the source may be sealed, and then neither cluster serves. Repeat this `phalanx standby promote` to \
-             finish the switch, or cancel it with `phalanx cluster unseal --url {}`",
+            "the source may be sealed, in which case neither cluster is serving. Repeat this `phalanx standby \
+             promote` to finish the switch, or cancel it with `phalanx cluster unseal --url {}`",
             source.url()
         ))
     }

@@ -5,7 +5,8 @@ use phalanx_backup::switch::{Registered, StandbyState, SwitchStatus};
 use crate::cli::output::printable;
 use crate::cli::table::table;
 
-/// A standby that has not reported for longer counts as failing, as in the source's metrics.
+/// A standby counts as failing if it has not reported for longer than this. The source's metrics
+/// use the same limit.
 const MAX_SILENCE_S: f64 = 300.0;
 
 /// Whether this cluster is a failing standby, or has a failing standby.

@@ -19,7 +19,7 @@ pub enum Bucket {
     Hour,
     /// A calendar day.
     Day,
-    /// A week from Monday.
+    /// A week that starts on Monday.
     Week,
     /// A calendar month.
     Month,
@@ -54,12 +54,12 @@ impl Grouping {
         self.with("group[select]", format!("sum:{column}"))
     }
 
-    /// Adds the least value of a column.
+    /// Adds the minimum of a column.
     pub fn min(self, column: &str) -> Self {
         self.with("group[select]", format!("min:{column}"))
     }
 
-    /// Adds the greatest value of a column.
+    /// Adds the maximum of a column.
     pub fn max(self, column: &str) -> Self {
         self.with("group[select]", format!("max:{column}"))
     }
@@ -81,7 +81,7 @@ impl Grouping {
 pub struct Groups<B> {
     /// The groups, each computed over all its rows.
     pub groups: Vec<Group<B>>,
-    /// Whether the limit has left groups out.
+    /// Whether groups were omitted because of the limit.
     pub truncated: bool,
     /// The view's lag.
     pub lag: ViewLag,
@@ -116,7 +116,7 @@ pub struct Walk<T> {
     /// The edges reached, sorted by depth and then key.
     #[serde(rename = "rows")]
     pub edges: Vec<Edge<T>>,
-    /// Whether the limit, or the greatest depth of 32, has left edges out.
+    /// Whether edges were omitted because of the limit or the maximum depth of 32.
     pub truncated: bool,
     /// The view's lag.
     pub lag: ViewLag,
@@ -142,7 +142,7 @@ pub struct ViewLag {
     pub events: u64,
     /// The age of the oldest unapplied event.
     pub seconds: f64,
-    /// Aggregates whose newest events the rows lack, because a handler has failed.
+    /// The number of aggregates whose newest events are missing from the view because a handler failed.
     pub dead_letters: u64,
     /// Whether a rebuild will replace the rows, usually because earlier code made them.
     #[serde(default)]

@@ -133,7 +133,7 @@ impl NodeBuilder {
             async move {
                 match running {
                     Some(running) => running.await,
-                    None => Err(CallError::retry("no node has read `[app]`")),
+                    None => Err(CallError::retry("the `[app]` settings are not loaded yet")),
                 }
             }
         })
@@ -153,7 +153,8 @@ impl NodeBuilder {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplicationError {
     #[error(
-        "{0:?} is not a valid route prefix: write one such as \"/shop\", with segments out of A-Z a-z 0-9 . _ ~ -"
+        "{0:?} is not a valid route prefix: use a path such as \"/shop\", whose segments contain only A-Z a-z \
+         0-9 . _ ~ -"
     )]
     Malformed(String),
     #[error("the prefix {0} belongs to the node's own routes; choose another")]
@@ -250,7 +251,7 @@ impl Application {
         }
     }
 
-    /// Reads the settings of each [`NodeBuilder::call_with`]. It must precede the first attempt of a call.
+    /// Loads the settings for each [`NodeBuilder::call_with`] handler. This must run before any call is attempted.
     pub(super) fn configure_calls(&self, app: &AppSettings) -> Result<(), ApplicationError> {
         self.calls.iter().try_for_each(|configure| configure(app))
     }

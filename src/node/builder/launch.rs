@@ -189,7 +189,7 @@ impl NodeBuilder {
         let Some(failure) = failure else {
             return Ok(node);
         };
-        // The route factories needed a running node, so shut it down gracefully.
+        // The node is already running, because the route factories need it, so shut it down gracefully.
         let _secondary = Box::pin(node.stop()).await;
         Err(failure.into())
     }

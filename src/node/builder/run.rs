@@ -25,7 +25,8 @@ const PANIC_STOP_MARGIN: Duration = Duration::from_secs(5);
 enum Stopped {
     /// Everything is answered and on disk.
     Gracefully,
-    /// After a second signal, or when shutdown timed out after a panic.
+    /// The node stopped without finishing its shutdown, after a second signal or a timeout that followed a
+    /// panic.
     Immediately,
     /// The node stopped itself gracefully, to restart and rebuild the index.
     ToRestart,
@@ -63,10 +64,14 @@ impl NodeBuilder {
         match outcome {
             Ok(_) => ExitCode::SUCCESS,
             Err(error) => {
-                tracing::error!(%error, "the node stops");
+                tracing::error!(%error, "the node is stopping");
                 if !tracing::enabled!(tracing::Level::ERROR) {
                     // With `log.level = "off"` nothing else reports the error.
-                    writeln!(io::stderr().lock(), "phalanx: the node stops: {error}").ok();
+                    writeln!(
+                        io::stderr().lock(),
+                        "phalanx: the node is stopping: {error}"
+                    )
+                    .ok();
                 }
                 match error {
                     NodeFailure::Panic(_) => ExitCode::from(EXIT_PANICKED),

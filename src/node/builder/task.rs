@@ -25,8 +25,8 @@ const CANCELLED: &str = "it did not return after `Stop`, and was cancelled";
 #[derive(Debug, Clone)]
 pub struct Stop {
     shutdown: watch::Receiver<bool>,
-    /// The task started in `Mode::Serving`, so any change means the cluster was sealed, even if since
-    /// unsealed.
+    /// The task started in `Mode::Serving`, so any change means that the cluster was sealed, even if it has
+    /// been unsealed since.
     mode: watch::Receiver<Mode>,
 }
 

@@ -18,7 +18,8 @@ use phalanx_base::util::files::free_bytes;
 use rustix::fs::FallocateFlags;
 
 const FILE: &str = "ballast";
-/// Startup space besides the flushed log: manifest, options, diagnostics and read model files.
+/// The disk space that startup needs in addition to flushing the write-ahead log. It covers the manifest,
+/// options, diagnostics and read model files.
 const BASE_BYTES: u64 = 16 << 20;
 const GROW_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -26,7 +27,8 @@ fn held_bytes(data_dir: &Path) -> u64 {
     fs::metadata(data_dir.join(FILE)).map_or(0, |file| file.blocks() * 512)
 }
 
-/// Deletes the ballast if less than its size is free. Call it before the journal is opened.
+/// Deletes the ballast file if it is larger than the remaining free space. Call this before opening the
+/// journal.
 pub(crate) fn release_if_needed(data_dir: &Path) {
     let held = held_bytes(data_dir);
     let Some(free) = free_bytes(data_dir).ok().filter(|free| *free < held) else {
@@ -49,7 +51,7 @@ pub(crate) async fn keep(data_dir: PathBuf, reserve_bytes: u64) {
         let dir = data_dir.clone();
         match blocking::run(move || grow(&dir, reserve_bytes)).await {
             Err(error) if error.kind() != io::ErrorKind::StorageFull => {
-                tracing::warn!(%error, "failed to allocate the ballast; a start on a full disk may fail");
+                tracing::warn!(%error, "failed to allocate the ballast file; the node may not start on a full disk");
                 return;
             }
             Ok(()) | Err(_) => {}
@@ -67,7 +69,8 @@ fn grow(data_dir: &Path, reserve_bytes: u64) -> io::Result<()> {
     // Doubled, because the log keeps growing until the next check.
     let wanted = (BASE_BYTES + 2 * log_bytes).min(reserve_bytes);
     let missing = wanted.saturating_sub(held_bytes(data_dir));
-    // Leave a margin: after a full disk, commands resume only somewhat above the reserve.
+    // Leave a margin. After the disk has filled up, commands resume only once the free space is somewhat
+    // above the reserve.
     if missing == 0 || free_bytes(data_dir)? < missing + reserve_bytes + reserve_bytes / 2 {
         return Ok(());
     }

@@ -51,7 +51,7 @@ pub(crate) async fn keep(data_dir: PathBuf, clock: Arc<ClusterClock>) {
             file.write_all(line.as_bytes())
         };
         if let Err(error) = blocking::run(write).await {
-            tracing::debug!(%error, "failed to record the time");
+            tracing::debug!(%error, "failed to save the cluster's time");
         }
     }
 }

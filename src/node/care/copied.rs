@@ -48,8 +48,9 @@ async fn lift_vote_floors(
             steps.push(async move {
                 let is_done = match groups.get(shard) {
                     Some(group) => group.lift_vote_floor(voters, peers).await,
-                    // Keep waiting for a damaged replica: a restart might miss the damage and start its Raft
-                    // group. Also wait for a discarded replica, whose new group starts with restricted voting.
+                    // The shard has no Raft group. If its replica is damaged, keep waiting, because a restart
+                    // might miss the damage and start the group. If the replica was discarded, keep waiting
+                    // too, because its new group starts with restricted voting.
                     None => {
                         let note = journal.read(move |j| j.read_note(shard)).await;
                         !journal.is_damaged(shard) && matches!(note, Ok(None))
@@ -66,9 +67,9 @@ async fn lift_vote_floors(
             reminded = Instant::now();
             tracing::warn!(
                 shards = ?waiting,
-                "the data directory is a copy, and these replicas wait for the other voters. Start those; \
-                 or, if this node has not run since the copy was made, stop it and delete the file \
-                 `fingerprint`"
+                "the data directory is a copy, and these replicas are waiting for the other voters. Start \
+                 those nodes. Alternatively, if this node has not run since the copy was made, stop it and \
+                 delete the file `fingerprint`"
             );
         }
         rounds.next().await;

@@ -12,7 +12,8 @@ const SWEPT: &str = "phalanx_expired_keys_swept_total";
 
 /// After each step and each full sweep, pause for this multiple of its duration.
 const PAUSE_FACTOR: u32 = 9;
-/// Shorter than the usual interval, for nodes that restart often.
+/// The delay before the first sweep. It is shorter than the usual interval, so that nodes that
+/// restart often still get a sweep.
 const FIRST_PASS_AFTER: Duration = Duration::from_mins(15);
 
 /// Runs until cancelled.

@@ -1,4 +1,4 @@
-//! Honours the leases that the previous process granted when `raft.election_timeout_max_ms` is lowered.
+//! Honours the previous process's leases, even if `raft.election_timeout_max_ms` has been lowered.
 //!
 //! After a restart, a Raft group refuses to vote for one lease duration. The file `lease` holds the
 //! previous process's duration in milliseconds; if that was longer, startup waits out the difference.
@@ -10,7 +10,8 @@ use phalanx_base::util::files::replace_synced;
 
 const FILE: &str = "lease";
 
-/// Waits out any excess of the previous process's lease, then records the configured lease.
+/// If the previous process used a longer lease, waits for the difference. Then records the configured
+/// lease.
 pub(crate) async fn await_earlier_grants(settings: &Settings) {
     let path = settings.node.data_dir.join(FILE);
     let lease_ms = settings.raft.election_timeout_max_ms;
@@ -25,6 +26,6 @@ pub(crate) async fn await_earlier_grants(settings: &Settings) {
     }
     // A node must start on a full disk too.
     if let Err(error) = replace_synced(&path, format!("{lease_ms}\n").as_bytes()) {
-        tracing::warn!(%error, "failed to record the lease; restart again before lowering raft.election_timeout_max_ms");
+        tracing::warn!(%error, "failed to record the lease duration; restart again before lowering raft.election_timeout_max_ms");
     }
 }

@@ -20,7 +20,7 @@ const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const ERROR_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
-/// Shorter waits are part of every purge, and are not logged.
+/// Warn if the purge has been waiting for this long. Shorter waits are normal.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 /// A node counts as busy for this long after a commit, so the purge stays throttled between delayed commands.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
@@ -50,7 +50,8 @@ impl Pacer {
         }
     }
 
-    /// Requests do not extend `busy_until`; otherwise polling the purge's status would throttle the purge.
+    /// Whether the node has other work. Only commits extend `busy_until`: if all requests did, polling the
+    /// purge's status would throttle the purge.
     fn is_busy(&mut self, load: &Load) -> bool {
         let now = Instant::now();
         if std::mem::replace(&mut self.committed, load.committed) != load.committed {
@@ -59,10 +60,10 @@ impl Pacer {
         load.has_requests || now < self.busy_until
     }
 
-    /// Pauses after a step that has gone through `bytes` since `began`.
+    /// Enforces the rate limit after a step that started at `began` and processed `bytes`.
     async fn pause(&mut self, began: Instant, bytes: u64, load: impl Fn() -> Load + Send) {
         let until = began + pace(bytes, self.bytes_per_second);
-        // A step on the simulated disk never yields.
+        // Yield explicitly, because I/O on the simulated disk never does.
         tokio::task::yield_now().await;
         while Instant::now() < until && self.is_busy(&load()) {
             sleep_until(until.min(Instant::now() + LOAD_POLL_INTERVAL)).await;

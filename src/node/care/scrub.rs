@@ -128,7 +128,7 @@ impl Scrubber {
         false
     }
 
-    /// Rereads deferred damage, which starts a repair if the replica has become replaceable.
+    /// Rereads the damaged entries in `deferred`. This triggers a repair if the replica can now be replaced.
     async fn retry_deferred(&mut self) {
         for (shard, mut next) in std::mem::take(&mut self.deferred) {
             if self

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 const PAUSE_FACTOR: u32 = 3;
 /// Shorter pauses are added up, because timers are coarse.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
-/// Caps the pause, since a very slow step was blocked by something else.
+/// Caps the pause. A very slow step was probably blocked, rather than busy.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// A busy stream is refreshed once per round, not per event.
 const ROUND_INTERVAL: Duration = GRANULARITY;
@@ -133,7 +133,7 @@ impl Snapshotter {
         }
     }
 
-    /// Returns where to resume; `None` after the last shard.
+    /// Continues a sweep for one time slice. Returns where to resume, or `None` after the last shard.
     async fn sweep_slice(&mut self, mut sweep: Sweep) -> Option<Sweep> {
         let (began, interval) = (Instant::now(), self.interval.min(SHORT_STREAM_EVENTS));
         while began.elapsed() < SWEEP_SLICE {
@@ -217,8 +217,8 @@ impl Snapshotter {
         }
         let began = Instant::now();
         let outcome = self.journal.read_blocking(step).await;
-        // States from older code's snapshots may be wrong. While any await replay, pause only if requests are in
-        // flight.
+        // Snapshots written by older code may hold wrong states, so replaying those streams is urgent. Until that
+        // is done, pause only if requests are in flight.
         if self.model.in_flight() > 0 || self.model.unverified().is_empty() {
             self.owed_pause += began.elapsed() * PAUSE_FACTOR;
         }

@@ -23,12 +23,13 @@ struct Guard {
     data_dir: PathBuf,
     store: Option<Store>,
     refusal: Mutex<FoundingRefusal>,
-    /// An unused cluster's objects, found by the last check of the backup.
+    /// Objects that a cluster left in the backup store without ever being used, as found by the
+    /// last check.
     leftovers: Mutex<Leftovers>,
 }
 
-/// The bootstrap guard. `None` if the node has been in a cluster, or has no peers, backup or saved
-/// refusal.
+/// Creates the bootstrap guard. Returns `None` if the node has already been in a cluster, or if
+/// there is nothing to check: no peers, no backup and no saved refusal.
 pub(in crate::node) fn guard(
     settings: &Settings,
     journal: &Journal,

@@ -26,11 +26,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A configured peer belongs to another cluster.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "[[cluster.peers]] names node {peer} at {address}, but that node and node {me} each hold a cluster of their own, \
-     and two histories cannot be merged. To keep the data of node {peer}, copy out what you need of node {me} \
-     (phalanx export --data-dir), and let it join from an empty data directory with cluster.bootstrap = false \
-     (phalanx cluster join). To keep the data of node {me}, do that with node {peer}. To run both, correct \
-     [[cluster.peers]]"
+    "[[cluster.peers]] names node {peer} at {address}, but that node and node {me} each hold a cluster of \
+     their own, and two histories cannot be merged. To keep the data of node {peer}, export what you need \
+     from node {me} (phalanx export --data-dir), and let it join from an empty data directory with \
+     cluster.bootstrap = false (phalanx cluster join). To keep the data of node {me}, do the same with node \
+     {peer}. To run both, correct [[cluster.peers]]"
 )]
 pub(crate) struct OtherCluster {
     me: NodeId,
@@ -38,7 +38,7 @@ pub(crate) struct OtherCluster {
     address: String,
 }
 
-/// Whether the directory holds a cluster of one without any record, and the settings name peers.
+/// Whether the data directory holds an empty single-node cluster although the settings now list peers.
 pub(in crate::node) fn may_start_over(settings: &Settings, journal: &Journal) -> bool {
     addresses(settings).len() > 1
         && MembershipCache::has_only_run_alone(&settings.node.data_dir, settings.node.id)
@@ -71,8 +71,9 @@ impl Outsiders {
         if !nodes.is_empty() {
             tracing::warn!(
                 ?nodes,
-                "[[cluster.peers]] names nodes that are not members of the cluster in this data directory, which \
-                 runs without them; start them empty with cluster.bootstrap = false, and run phalanx cluster join"
+                "[[cluster.peers]] names nodes that are not members of the cluster in this data directory, so \
+                 it runs without them. To add them, start them with empty data directories and \
+                 cluster.bootstrap = false, and run phalanx cluster join"
             );
         }
         if !journal.blank_check(settings.cluster.shards)() {

@@ -19,14 +19,15 @@ use phalanx_net::rpc::transport::PeerState;
 
 use crate::node::Node;
 
-/// Rounds a new node waits before reporting ready early. A peer may yet reveal that this node has lost its data.
+/// How many polls a new node waits before it reports readiness early. This gives its peers time to reveal that it
+/// is really an existing member that has lost its data.
 const PEER_ANSWER_ROUNDS: u32 = 10;
 /// How often the status is renewed once the node has started.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// systemd drops a message of more than 4 KiB, and a character takes up to four bytes.
 const MAX_STATUS_CHARS: usize = 900;
 
-/// What a node without a cached membership may have to wait for.
+/// The kind of a new node, meaning one without a cached membership.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Newcomer {
     /// An initial member, waiting for the others to start.
@@ -36,7 +37,7 @@ pub(crate) enum Newcomer {
 }
 
 impl Newcomer {
-    /// `None` for an existing member. Call it before the node starts.
+    /// Classifies this node, or returns `None` for an existing member. Call this before the node starts.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         match MembershipCache::cached_in(&settings.node.data_dir) {
             Some(_) => None,

@@ -28,12 +28,14 @@ pub(crate) async fn wait(settings: &Settings, notifier: &Notifier) {
     if let Some(point) = mounts::unmounted_above(&settings.node.data_dir) {
         tracing::warn!(
             mount_point = %point.display(),
-            "node.data_dir holds data below a mount point of /etc/fstab that is not mounted; using that data"
+            "node.data_dir already holds data, although it is under an /etc/fstab mount point that is not \
+             mounted; using that data"
         );
     }
 }
 
-/// Does not wait if the directory already holds node data: the fstab entry may be obsolete.
+/// Describes the unmounted volume to wait for, if any. Returns `None` if the directory already holds node
+/// data, because the fstab entry may be obsolete.
 fn missing_volume(settings: &Settings) -> Option<String> {
     let data_dir = &settings.node.data_dir;
     let point =

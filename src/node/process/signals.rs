@@ -13,7 +13,7 @@ pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
-    /// `None` in a program that loads its settings itself.
+    /// The settings to reload on SIGHUP, or `None` if the application loads its own.
     settings: Option<Box<SettingsFile>>,
 }
 

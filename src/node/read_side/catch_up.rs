@@ -15,10 +15,10 @@ use tokio::time::Instant;
 
 /// Timeout for asking a leader for its latest position.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The least time for which a shard must lack a leader before its replicas are asked instead.
+/// The minimum time to wait for a shard's leader before asking its replicas instead.
 const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
-/// A longer process pause, as in a suspended VM, counts as a network partition.
+/// If the process is paused for longer than this, as in a suspended VM, it is treated like a network partition.
 const MAX_PROCESS_PAUSE: Duration = Duration::from_secs(10);
 
 /// Makes views unavailable until they catch up, and returns the task that tracks their progress.
@@ -45,9 +45,11 @@ pub(crate) fn begin(
     }
 }
 
-/// Fetches a shard's last position from its leader. A leaderless shard must not block all views, so this falls back
-/// to the replicas, unless this node is in a minority and may be arbitrarily stale. It first allows time for an
-/// election, because restarted replicas do not know the commit position.
+/// Fetches a shard's last position from its leader.
+///
+/// One leaderless shard must not block all views, so this eventually asks the replicas instead. It first allows
+/// time for an election, because restarted replicas do not know the commit position. It never falls back while this
+/// node is cut off from the majority, because the result could be arbitrarily stale.
 async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
     let logged = feed.logged_position(shard);
     let (mut applied, mut since) = (0, Instant::now());
@@ -62,7 +64,8 @@ async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
         } else if feed.committed_position(shard) >= logged {
             return logged;
         }
-        // Progress resets the timeout: after a crash, a shard has no leader until its log is reapplied.
+        // Restart the timeout while the log is being reapplied. After a crash, the shard has no leader until that
+        // is done.
         let applied_now = feed.committed_position(shard).min(logged);
         if applied_now > applied || router.is_cut_off() {
             (applied, since) = (applied_now, Instant::now());

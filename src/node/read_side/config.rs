@@ -24,7 +24,7 @@ pub(crate) struct StoreConfig {
 }
 
 impl StoreConfig {
-    /// The URL may contain a password.
+    /// Returns a store's URL, which may contain a password.
     pub(super) fn url(&self, store: &str) -> &str {
         match store {
             DEFAULT_STORE => &self.settings.projections.store.0,
@@ -85,8 +85,8 @@ impl StoreConfig {
         Ok(ProjectionOptions {
             // Fails only for settings built in code: loading validates the URL.
             address: address.map_err(|reason| StartError::Address { reason })?,
-            // The database records this name as its owner, so two stores cannot share it, even through different
-            // URLs.
+            // The database records this name as its owner. That keeps two stores from sharing one database, even
+            // through different URLs.
             cluster: match store {
                 DEFAULT_STORE => cluster.name.clone(),
                 store => format!("{}/stores.{store}", cluster.name),

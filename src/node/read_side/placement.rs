@@ -19,7 +19,8 @@ use super::config::StoreConfig;
 /// Maps each view to the store that serves it. Without this file, views start in their declared stores.
 const FILE: &str = "views-homes.json";
 
-/// How long a moved view's old store is still updated, for running queries and members that switch later.
+/// How long a view's old store is still updated after a move. Queries in progress, and members that have not
+/// switched yet, still read from it.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -51,7 +52,8 @@ impl Placement {
         self.home(view) != view.store()
     }
 
-    /// The view's declared, serving and recently left stores, which may coincide.
+    /// Returns the store that the view declares, the one that serves it, and the one that it recently moved from.
+    /// They may all be the same.
     pub(super) fn stores(&self, view: &ProjectionDefinition) -> [&str; 3] {
         let left = self.left.get(view.name);
         let left = left.filter(|(_, since)| since.elapsed() < GRACE_PERIOD);

@@ -33,7 +33,7 @@ impl RetryRecorder for Recorder {
             {
                 Answer::Accepted(_) => Ok(true),
                 Answer::Failed(failure) => Err(failure),
-                _ => Err(internal("the record of a retry was refused")),
+                _ => Err(internal("the request to record the retry was refused")),
             }
         })
     }

@@ -125,7 +125,8 @@ impl ReadSide {
                 ),
             ];
         }
-        // A view's lag needs current positions, also while the view is paused or another node writes it.
+        // Computing a view's lag requires current shard positions, even if the view is paused or another
+        // node writes it.
         let node = &deps.config.settings.node;
         let streams = node.has(Role::Query) || node.has(Role::Gateway);
         let follows_all = state.following.as_ref().map(|(all, _)| *all);
@@ -189,7 +190,7 @@ impl ReadSide {
 
     /// Deletes the SQLite files that no store uses. Returns the stores, or `None` if one is not open.
     async fn remove_abandoned_files(&self) -> io::Result<Option<Vec<Views>>> {
-        // Held throughout, so that no deployment opens a file that is being deleted.
+        // Hold the lock throughout, so that a deployment cannot open a file that is being deleted.
         let state = self.state.lock().await;
         if state.is_closed {
             return Ok(None);
@@ -204,7 +205,7 @@ impl ReadSide {
         blocking::run(move || files::remove_sqlite(&data_dir, &kept)).await?;
         for (store, _) in stores.iter().filter(|(_, it)| !it.is_up()) {
             if self.log.is_news(&format!("down {store}")) {
-                tracing::warn!(store, "the purge waits for a view store that is down");
+                tracing::warn!(store, "the purge is waiting for a view store that is down");
             }
         }
         Ok(stores.values().map(|it| it.views().cloned()).collect())
@@ -241,9 +242,10 @@ impl ReadSide {
             if self.log.is_news(&file) {
                 tracing::warn!(
                     file,
-                    "the purge waits for a database of views that no reachable member uses; give its store a \
-                     `url` and a member in `nodes`, or drop its schema `phalanx`, take it out of the settings and \
-                     delete this file, if it exists, from the data directory"
+                    "the purge is waiting for a view database that no reachable member uses. To keep the \
+                     database, give its store a `url` and a member in `nodes`. Otherwise drop its schema \
+                     `phalanx`, remove it from the settings, and delete this file from the data directory if \
+                     it exists"
                 );
             }
             return Ok(false);

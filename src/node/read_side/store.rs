@@ -37,7 +37,7 @@ pub(super) struct Store {
     log: LogThrottle,
 }
 
-/// A change's result; `Some` if it opened the store.
+/// The result of changing a store's views. It is `Some` if the change also opened the store.
 type Changed = Result<Option<Projections>, StartError>;
 
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct Change {
     task: JoinHandle<Changed>,
     /// The views to serve after the change; `None` for `withdraw`.
     next: Option<ProjectionRegistry>,
-    /// When to stop waiting. `None` if the node requires this change.
+    /// When to stop waiting, or `None` if the node cannot continue without this change.
     deadline: Option<Instant>,
 }
 
@@ -130,7 +130,8 @@ impl Store {
         work: impl Future<Output = Changed> + Send + 'static,
     ) {
         let is_required = match self.marker {
-            // Opening a PostgreSQL store does not connect, so only an invalid definition can fail.
+            // Opening a PostgreSQL store does not connect yet, so it is safe to wait for. It fails only
+            // if a definition is invalid.
             Some(_) => self.projections.is_none(),
             None => self.name == DEFAULT_STORE,
         };
@@ -142,8 +143,8 @@ impl Store {
         });
     }
 
-    /// Waits for the pending change until its deadline. Errors are only logged, unless it has no
-    /// deadline.
+    /// Waits for the pending change. If the change has a deadline, this stops waiting then, and only logs
+    /// errors. Otherwise it waits until the change ends, and returns any error.
     async fn finish(&mut self) -> Result<(), StartError> {
         let Some(change) = &mut self.change else {
             return Ok(());

@@ -57,7 +57,8 @@ impl Stores {
             changes.push(store.serve(views_in(name, &self.registry, &self.placement)));
         }
         let served = join_all(changes).await.into_iter().collect();
-        // Do not report a view as complete before this node serves it.
+        // Build the report after updating the stores, so that it never lists a view as caught up before
+        // this node serves it.
         let report = self.report();
         self.placement
             .update(&self.registry, &self.deps.config, &report, members)

@@ -19,8 +19,8 @@ use super::Repair;
 #[derive(Debug)]
 pub(super) struct MovedReplicas {
     keep_for: Duration,
-    /// Each replica's last index, and when that changed. A learner replaying old memberships also looks unused, but
-    /// its log grows.
+    /// Each unused replica's last log index, and when it last changed. A learner that is replaying old memberships
+    /// also looks unused, but can be told apart because its log keeps growing.
     unused: BTreeMap<ShardId, (u64, Instant)>,
     /// Shards whose group was stopped and must start again.
     stopped: BTreeSet<ShardId>,

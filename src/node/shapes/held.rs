@@ -74,7 +74,8 @@ impl Held<dyn Feed> {
             None => self.source.fetch_committed(cursor, max_bytes).await?,
         };
         if self.withhold(&mut records, cursor, before) && records.is_empty() {
-            // Wait here, or the caller would spin: the feed does have records.
+            // Wait for the next module revision. Otherwise the caller would spin, because the feed reports that
+            // records are available.
             let _late = timeout(REVISION_WAIT, self.model.revisions().passed(revision)).await;
         }
         Ok(records)

@@ -81,11 +81,11 @@ pub(super) enum LogError {
     #[error("another node has changed the catalog")]
     Outdated,
     #[error(
-        "event shapes are recorded only after every member has been reached on a release that reads data format 3"
+        "event shapes are recorded only once every member is known to run a release that reads data format 3"
     )]
     FormatGate,
     #[error(
-        "this standby has not copied them yet; it needs a build whose event shapes its source has recorded"
+        "this standby has not copied them yet; its source must have recorded this build's event shapes"
     )]
     NotCopied,
 }

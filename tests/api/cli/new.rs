@@ -165,7 +165,7 @@ fn a_typescript_project_depends_on_a_copy_of_the_sdk_beside_the_program() {
     let created = new("my-shop");
 
     assert!(created.status.success(), "{created:?}");
-    assert!(String::from_utf8_lossy(&created.stdout).contains("`phalanx` on the PATH"));
+    assert!(String::from_utf8_lossy(&created.stdout).contains("`phalanx` to your PATH"));
     let manifest = fs::read(project.join("package.json")).unwrap();
     let manifest: serde_json::Value = serde_json::from_slice(&manifest).unwrap();
     assert_eq!(

@@ -57,7 +57,7 @@ fn a_rejected_deposit_is_refunded() {
     let id = park_transfer(&fixture, "u");
     assert_eq!(
         effects_cli(&fixture, &["reject", &id]).ok(),
-        "it is rejected as given-up\n"
+        "the effect was rejected as given-up\n"
     );
     effects_cli(&fixture, &["reject", "nonsense"]).fails(1, "type:id:sequence:number");
 }

@@ -216,7 +216,7 @@ fn a_restore_with_other_shards_keeps_the_order_of_transactions_or_says_that_it_c
     node.wait_for("/v1/projections/named", "/whole", json!(true));
     let failed = node.get("/v1/projections/named")["dead_letters"].take();
     assert_ne!(failed, 0);
-    let said = "as in a transaction or an import: ";
+    let said = "Events reordered: ";
     let (_, count) = restored.err.split_once(said).expect(&restored.err);
     assert!(
         count.starts_with(&format!("{failed}.")),

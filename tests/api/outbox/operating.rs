@@ -81,7 +81,7 @@ fn all_dead_letters_are_skipped_from_the_command_line() {
     assert!(said.starts_with("failed messages skipped: 6"), "{said}");
     assert_eq!(finish(&mut site), [[2]; 6]);
     let said = cli(&site, &["retry", "s", "--all"]).ok();
-    assert_eq!(said, "no dead letter is waiting\n");
+    assert_eq!(said, "no dead letters are waiting\n");
 }
 
 #[test]

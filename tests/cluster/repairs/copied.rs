@@ -41,7 +41,7 @@ fn with_forgotten_deposit(directory: &Path) -> Cluster {
 /// With nodes 2 and 3 running, nothing is served until node 1 returns with the deposit.
 fn assert_waits_for_node_1(cluster: &mut Cluster) {
     // It logs this after 10 s, which is several election timeouts.
-    cluster.wait_log(ILL, "these replicas wait for the other voters");
+    cluster.wait_log(ILL, "these replicas are waiting for the other voters");
     for node in [2, ILL] {
         let answer = cluster.send_once(node, &client::deposit("a", 1).key("too-early"));
         assert_eq!(answer.status, 503, "{}", answer.text());

@@ -69,7 +69,7 @@ fn ends(node: &mut Node) {
     let status = node.wait_end(SOON);
     let log = node.log();
     assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
-    assert!(log.contains("the node stops"), "{log}");
+    assert!(log.contains("the node is stopping"), "{log}");
     assert!(log.contains(WORDS), "{log}");
 }
 

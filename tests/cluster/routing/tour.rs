@@ -111,7 +111,7 @@ fn a_tour_leaves_alone_whoever_listens_at_its_addresses_and_names_the_address() 
         assert_eq!(output.status.code(), Some(1));
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(said.contains(&taken.to_string()), "{said}");
-        assert!(said.contains("Stop what runs there"), "{said}");
+        assert!(said.contains("Stop the process"), "{said}");
         assert!(output.stdout.is_empty(), "{output:?}");
         listener.set_nonblocking(true).expect("it can be set");
         let asked = listener.accept().err().map(|error| error.kind());

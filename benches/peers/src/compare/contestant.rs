@@ -38,9 +38,9 @@ pub(super) enum Contestant {
 /// Contestants that are compared with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Group {
-    /// One node; a reply follows its own sync.
+    /// One node, which replies after syncing to disk.
     One,
-    /// Three nodes; a reply follows the sync of a majority.
+    /// Three nodes, which reply after a majority has synced to disk.
     Three,
 }
 

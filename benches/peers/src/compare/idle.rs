@@ -25,7 +25,7 @@ pub(super) async fn measure(args: &Args) -> Result<Vec<f64>, CompareError> {
     // Let startup work finish.
     tokio::time::sleep(seconds(args.warmup_seconds)).await;
     let (before, began) = (busy()?, Instant::now());
-    // Measured only once, so it lasts as long as all rounds together.
+    // Idle usage is measured only once, so measure for as long as all the rounds would take.
     tokio::time::sleep(seconds(args.seconds).mul_f64(args.rounds.max(1) as f64)).await;
     let (after, lasted) = (busy()?, began.elapsed());
     running.still_whole().await?;

@@ -123,7 +123,8 @@ pub(super) const DETOURS: [(Workload, Workload); 5] = [
     ),
 ];
 
-/// A contestant's stages, each a setup workload and the workloads measured on its aggregates.
+/// Returns a contestant's stages. Each stage has a workload that creates aggregates, and the
+/// workloads that are then measured on them.
 pub(super) fn stages(args: &Args, contestant: Contestant) -> Vec<(Workload, Vec<Workload>)> {
     let mut stages = Vec::new();
     if !args.transfers {
@@ -154,14 +155,14 @@ pub(super) struct Load<'a> {
     pub(super) warmup_seconds: u32,
     /// Sends only deposits: no withdrawals, and no orders for Phalanx.
     pub(super) only_deposits: bool,
-    /// Requests a second of an open loop; `None` for a closed one.
+    /// Requests per second in an open loop, or `None` for a closed loop.
     pub(super) rate: Option<f64>,
     /// Whether commands have idempotency keys.
     pub(super) keys: bool,
     sagas: Option<Sagas>,
     /// Whether a second generator reads a view meanwhile.
     reader: bool,
-    /// Further options of the generator. They override the others.
+    /// Extra generator options, which override those derived from the other fields.
     options: &'static [&'static str],
     ledger: Option<LedgerLoad>,
     /// Whether the aggregates are created first.
@@ -443,7 +444,7 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
         command.args(["--keys", "client"]);
     }
     if load.prepare {
-        // A JVM takes seconds over its first requests.
+        // A JVM can take several seconds to serve its first requests.
         command.args(["--timeout", "60s"]);
     }
     if let Some(ledger) = load.ledger {
@@ -464,8 +465,9 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
 
 const JIT_STEP_SECONDS: u8 = 10;
 
-/// Rows a second. The rate matters little: with any reader, a node commits its views every
-/// `projections.commit_interval_ms` instead of every `projections.unread_interval_ms`.
+/// Rows that the view reader requests per second. The exact rate hardly matters: any reader makes a
+/// node commit its views every `projections.commit_interval_ms` instead of every
+/// `projections.unread_interval_ms`.
 const READER_RATE: f64 = 100.0;
 
 /// Funds each account so that no saga is rejected.

@@ -72,7 +72,7 @@ impl Process {
         self.child.id()
     }
 
-    /// An error when the process has ended already.
+    /// Fails if the process has already exited.
     pub(super) fn check_alive(&mut self) -> Result<(), CompareError> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
@@ -81,7 +81,7 @@ impl Process {
         }
     }
 
-    /// Waits for the process to exit; an error if it failed.
+    /// Waits for the process to exit, and returns an error if it failed.
     pub(super) async fn done(mut self) -> Result<(), CompareError> {
         loop {
             match self.child.try_wait() {
@@ -147,7 +147,7 @@ impl Drop for Process {
             return;
         }
         let (name, grace) = (&self.name, self.grace);
-        eprintln!("compare: {name} did not stop in {grace:?} and is killed");
+        eprintln!("compare: {name} did not stop within {grace:?}; killing it");
         // This fails harmlessly if the group has just exited.
         kill_process_group(self.group, Signal::KILL).ok();
         if !self.gone_within(GRACE) {

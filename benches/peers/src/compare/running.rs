@@ -86,12 +86,12 @@ impl Running {
         self.is_ready().await.map_err(CompareError::Measure)
     }
 
-    /// An error when one of its processes has ended.
+    /// Fails if any of the contestant's processes has exited.
     pub(super) fn check_alive(&mut self) -> Result<(), CompareError> {
         self.processes.iter_mut().try_for_each(Process::check_alive)
     }
 
-    /// The error says what is missing.
+    /// Checks that the contestant is ready. The error describes what it is still waiting for.
     async fn is_ready(&self) -> Result<(), String> {
         for &address in &self.addresses {
             self.answers(address).await?;

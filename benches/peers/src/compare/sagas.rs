@@ -1,4 +1,4 @@
-//! A closed loop of transfers by saga between the prepared accounts, counted when they have completed.
+//! Runs transfer sagas between the prepared accounts in a closed loop, and counts the completed ones.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

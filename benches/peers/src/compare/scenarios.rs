@@ -14,7 +14,7 @@ use super::running::Running;
 use super::variant::Variant;
 use super::{Args, CompareError, measure};
 
-/// Options that have no effect on a scenario.
+/// Options that cannot be combined with a scenario, because they would have no effect.
 const CONFLICTS: [&str; 6] = [
     "only",
     "transfers",
@@ -50,7 +50,7 @@ pub(super) struct ScenarioOptions {
     /// Measure only the slowest command across `kill -9` of a leader, for `phalanx-3` or the variants.
     #[arg(long, conflicts_with_all = CONFLICTS)]
     failover: bool,
-    /// How often a leader of each variant is killed.
+    /// How many times to kill a leader in each variant.
     #[arg(long, default_value_t = 5, requires = "failover")]
     kills: usize,
 }

@@ -53,7 +53,7 @@ struct Detour {
     p50_of_leader: Option<f64>,
 }
 
-/// A contestant's transfers a second, divided by its own deposits a second.
+/// A contestant's transfer rate relative to its own deposit rate.
 #[derive(Debug, PartialEq, Serialize)]
 struct Transfers {
     contestant: &'static str,
@@ -199,8 +199,8 @@ pub(super) fn median_of(values: impl Iterator<Item = f64>) -> Option<f64> {
 
 fn render(args: &Args, rows: &[Row], detours: &[Detour]) -> String {
     let mut text = format!(
-        "medians of {} rounds, {} s each, {} aggregates; `phalanx/it` compares Phalanx on as many \
-         nodes with the row\n",
+        "medians of {} rounds, {} s each, {} aggregates; `phalanx/it` is Phalanx's result on the same number \
+         of nodes, divided by the row's\n",
         args.rounds, args.seconds, args.aggregates
     );
     for group in Group::ALL {

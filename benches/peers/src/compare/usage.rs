@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::CompareError;
 use super::process::Process;
 
-/// What is read of `proc_pid_stat(5)`.
+/// The fields of `proc_pid_stat(5)` that are used here.
 #[derive(Debug, PartialEq, Eq)]
 struct Stat {
     id: u32,
@@ -50,7 +50,8 @@ pub(super) fn directory_bytes(directory: &Path) -> Result<u64, CompareError> {
     Ok(files.map(|file| file.len()).sum())
 }
 
-/// Matches by parent id, because PostgreSQL's children leave its process group.
+/// Reads the statistics of the servers and their children. Children are found by parent id, because
+/// PostgreSQL's leave its process group.
 fn with_children(servers: &[Process]) -> Result<Vec<Stat>, CompareError> {
     let ids: Vec<u32> = servers.iter().map(Process::id).collect();
     let entries = std::fs::read_dir("/proc").map_err(CompareError::system("read /proc"))?;

@@ -65,7 +65,7 @@ impl Usl {
         self.lambda * n / (1.0 + self.sigma * (n - 1.0) + self.kappa * n * (n - 1.0))
     }
 
-    /// The clients beyond which throughput falls, if it ever does.
+    /// The client count at which throughput peaks, if it has a peak.
     fn peak(&self) -> Option<f64> {
         (self.kappa > 0.0).then(|| ((1.0 - self.sigma) / self.kappa).max(1.0).sqrt())
     }

@@ -42,7 +42,7 @@ pub(super) struct Features {
     pub(super) token: bool,
     /// A backup to a directory.
     pub(super) backup: bool,
-    /// Rows of a view are read beside the load.
+    /// A second generator reads a view while the load runs.
     pub(super) reader: bool,
     /// The views are in PostgreSQL.
     pub(super) postgres: bool,
@@ -93,12 +93,12 @@ struct Variable {
 /// Why a variant cannot be read.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub(super) enum VariantError {
-    #[error("`{0}` is not a contestant with HTTP; see --only for the names")]
+    #[error("`{0}` is not a contestant that serves HTTP; see --only for the names")]
     Contestant(String),
     #[error(
-        "`{0}` is none of section.key=VALUE, VARIABLE=VALUE, binary=PATH, aggregates=COUNT, \
-         query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas, \
-         sagas=awaited, route=any|leader|other, module and module=large"
+        "`{0}` is not a valid change; expected one of section.key=VALUE, VARIABLE=VALUE, binary=PATH, \
+         aggregates=COUNT, query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas, \
+         sagas=awaited, route=any|leader|other, module or module=large"
     )]
     Change(String),
     #[error("`{0}` names a node that the contestant does not have")]
@@ -143,7 +143,7 @@ impl Variant {
         self.variables.push(Variable { name, value, nodes });
     }
 
-    /// Like `set`, unless the variant has its own value.
+    /// Like `set`, but a value that the variant already has takes precedence.
     pub(super) fn set_default(&mut self, key: &str, value: &str, nodes: Vec<usize>) {
         self.set(key, value, nodes);
         self.variables.rotate_right(1);

@@ -53,7 +53,7 @@ pub(super) struct Options {
     /// Draw the variants' throughput against clients into this SVG file.
     #[arg(long, requires = "variants")]
     plot: Option<PathBuf>,
-    /// Load each variant for so many minutes, in turns of `--seconds`, and show each minute. Replaces `--rounds` and
+    /// Run each variant for this many minutes, in turns of `--seconds`, and report each minute. Replaces `--rounds` and
     /// `--warmup-seconds`.
     #[arg(long, requires = "variants", value_parser = clap::value_parser!(u16).range(1..))]
     soak_minutes: Option<u16>,
@@ -92,7 +92,10 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
         }
         let route = variant.route.unwrap_or(options.route.as_str());
         if variant.features.sagas.is_some() && (options.reads || route != "any") {
-            let why = format!("{}: sagas take neither --reads nor --route", variant.name);
+            let why = format!(
+                "{}: sagas cannot be combined with --reads or --route",
+                variant.name
+            );
             return Err(CompareError::Measure(why));
         }
     }
@@ -109,7 +112,7 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
     let mut failures = Vec::new();
     for round in 1..=args.rounds {
         for &clients in &options.clients {
-            // Each round starts with another variant.
+            // Each round starts with a different variant.
             let first = (round - 1) % started.len();
             let (late, early) = started.split_at_mut(first);
             for (variant, running, results) in early.iter_mut().chain(late) {
@@ -161,7 +164,7 @@ async fn turn(
     })
 }
 
-/// Returns the total CPU time so far.
+/// Waits until the servers are idle, and returns their total CPU time so far.
 async fn wait_until_idle(running: &Running) -> Result<Duration, CompareError> {
     let give_up = Instant::now() + IDLE_TIMEOUT;
     let mut before = processor_time(&running.processes)?;

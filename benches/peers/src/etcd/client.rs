@@ -177,7 +177,8 @@ impl Client {
             let known = self.known.get(number);
             let known = known.ok_or(ClientError::Missing(number))?;
             let Some(account) = known.account.changed(delta_cents) else {
-                // A rejection must also pay for a linearizable read.
+                // The cached state may be stale, so a rejection must include the cost of a
+                // linearizable read.
                 return self.read(number).await;
             };
             match self

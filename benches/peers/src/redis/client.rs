@@ -1,4 +1,4 @@
-//! One connection to Redis with one command in flight, and its loop.
+//! A Redis client and its request loop. It uses one connection, with one command in flight.
 
 use std::io;
 use std::net::SocketAddr;

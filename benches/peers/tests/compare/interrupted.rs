@@ -93,7 +93,7 @@ fn interrupt(contestant: &str, moment: Moment, signal: Signal) {
     assert_eq!(status.code(), Some(1), "{}", said());
     let told = poll(SOON, || said().contains("interrupted").then_some(()));
     assert!(told.is_some(), "{}", said());
-    assert!(!said().contains("is killed"), "{}", said());
+    assert!(!said().contains("killing it"), "{}", said());
     // The killed load generator may take a moment to be reaped.
     let gone = poll(SOON, || {
         let left = children

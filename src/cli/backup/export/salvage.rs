@@ -31,7 +31,7 @@ pub(super) fn export(
     for shard in 0..identity.shards {
         let Some(salvage) = journal.salvage(shard) else {
             losses.push(format!(
-                "all of shard {shard}, of which this directory has no replica"
+                "all of shard {shard}, because this directory has no replica of it"
             ));
             continue;
         };

@@ -107,7 +107,7 @@ pub(super) fn restart_ended(
         if let Some((number, status)) = ended.filter(|(number, _)| *number == node.number) {
             let log = cluster.directory().join(format!("node-{number}.log"));
             say(&format!(
-                "\nNode {number} ended ({status}), and starts again in {RESTART_DELAY:?}. Its log is {}",
+                "\nNode {number} ended ({status}), and will restart in {RESTART_DELAY:?}. Its log is {}",
                 log.display()
             ));
             node.ended_at = Some(Instant::now());

@@ -18,7 +18,8 @@ pub(super) const TYPES: [&str; 7] = [
     "workshop_day",
 ];
 
-/// The what-if question that takes the account `ada` from 412.12 to 515.15.
+/// A what-if request that inserts a deposit into the account `ada`, raising its balance from 412.12
+/// to 515.15.
 pub(super) const LATE_PAYMENT: &str =
     r#"[{"after_sequence":2,"type":"MoneyDeposited","data":{"amount_cents":10000}}]"#;
 
@@ -141,7 +142,7 @@ fn seat() -> Story {
     story(&format!("seat/{row}{letter}"), guest, [hold])
 }
 
-/// 400.00 with three months of interest. See [`LATE_PAYMENT`].
+/// Opens the account `ada` with 400.00, and credits three months of interest. See [`LATE_PAYMENT`].
 fn late_payment() -> Story {
     let open = ("OpenAccount", json!({"owner": "Ada", "currency": "EUR"}));
     let interest = std::iter::repeat_n(("CreditInterest", json!({"rate_percent": "1"})), 3);

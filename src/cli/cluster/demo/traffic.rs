@@ -15,16 +15,17 @@ use crate::cli::cluster::REQUEST_TIMEOUT;
 /// Names the caller, so that timelines show who sent a command.
 pub(super) const PRINCIPAL_HEADER: &str = "X-Demo-User";
 
-/// How long a request of the initial data is retried.
+/// How long to retry a request that stores the initial data.
 const SEED_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const CONCURRENT_STORIES: usize = 24;
 /// Each subscription with its publication.
 const SUBSCRIPTIONS: [(&str, &str); 2] = [("billing", "payments"), ("warehouse", "shipping")];
 const PULL_INTERVAL: Duration = Duration::from_secs(2);
-/// A pull returns events of one shard, and there are eight.
+/// One pull per shard, because each pull returns events from only one of the demo's eight shards.
 const MAX_PULLS: usize = 8;
-/// Payments from this amount on are refused once, which lets the user cause a dead letter.
+/// The consumer refuses a payment of at least this amount once, so that the user can cause a dead
+/// letter.
 const REFUSED_FROM_CENTS: i64 = 1_000_000;
 const MAX_REFUSED: usize = 100;
 

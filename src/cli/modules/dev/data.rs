@@ -10,7 +10,7 @@ const IGNORE_FILE: &str = ".phalanx/.gitignore";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DataError {
-    #[error("{DATA_DIR} is not a data directory that `phalanx dev` has made; nothing was deleted")]
+    #[error("{DATA_DIR} is not a data directory created by `phalanx dev`; nothing was deleted")]
     Foreign,
     #[error("failed to prepare {DATA_DIR}: {0}")]
     Io(#[from] io::Error),

@@ -30,7 +30,7 @@ pub(super) struct Reloader {
     types: Option<ClientTypes>,
     watch: Watch,
     last: Built,
-    /// The name and version that this run has last deployed.
+    /// The name and version of the module that this process deployed last.
     active: Option<String>,
 }
 
@@ -86,7 +86,7 @@ impl Reloader {
         }
     }
 
-    /// Returns whether the result changed.
+    /// Records a build's result, and returns whether it differs from the previous one.
     fn record(&mut self, built: Built) -> bool {
         std::mem::replace(&mut self.last, built) != self.last
     }

@@ -16,7 +16,8 @@ const SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 struct Stamp {
     inode: u64,
     bytes: u64,
-    /// The inode's change time, which also moves when a copy keeps an old modification time.
+    /// The inode's ctime. Unlike the mtime, it changes even when a file is overwritten with its
+    /// timestamps preserved.
     changed: (i64, i64),
 }
 
@@ -47,7 +48,8 @@ impl Watch {
         self.stamps = files.into_iter().map(known).collect();
     }
 
-    /// Waits for a complete save, or until the timeout. Returns a time just before that save.
+    /// Waits until a file has been saved completely, or until the timeout. Returns the last time at
+    /// which the files were seen unchanged.
     pub(super) fn wait(&mut self, timeout: Option<Duration>) -> Instant {
         let began = Instant::now();
         let mut unchanged_at = began;

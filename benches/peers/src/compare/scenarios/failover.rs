@@ -39,8 +39,8 @@ pub(super) async fn compare(args: &Args, variants: &[Variant], outcome: &mut Out
     let one = async |variant: &Variant, round: usize| turn(args, variant, round).await;
     let results = interleaved("failover", kills, variants, &mut outcome.failures, one).await;
     let mut text = format!(
-        "\nfailover: the slowest of {RATE} deposits a second across each of {kills} kills of a \
-         leader\n median ms    max ms  of the first  retried\n"
+        "\nfailover: the slowest deposit in each of {kills} leader kills, at {RATE} deposits per second\n \
+         median ms    max ms  of the first  retried\n"
     );
     text.extend(results.iter().filter_map(|one| line(one, results.first()?)));
     let samples = json!({"rate": RATE, "variants": results});

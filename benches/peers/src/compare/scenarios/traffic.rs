@@ -1,4 +1,4 @@
-//! What nodes send to each other, from the kernel's counters of their TCP sockets. No metric of a node counts it.
+//! Measures the traffic between nodes with the kernel's TCP socket counters, because nodes have no metric for it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -150,7 +150,7 @@ fn serve(args: &Args, variant: &Variant, node: usize, config: &Path) -> Command 
     command
 }
 
-/// The settings of one node; the defaults stand for the rest.
+/// Returns one node's settings file. Settings that it omits keep their defaults.
 fn settings(at: usize, path: &Path, client: SocketAddr, members: &[SocketAddr]) -> String {
     let data_dir = data_dir(path, at);
     let mut text = format!("[node]\nid = {}\ndata_dir = {:?}\n", at + 1, data_dir);

@@ -17,7 +17,8 @@ use crate::compare::CompareError;
 use crate::compare::process::{Process, find_program, free_addresses};
 use crate::compare::running::Running;
 
-/// Connections of the peer's pool: one for each client, so that none waits for another's commit.
+/// The connection pool's size. Each client gets a connection, so that none waits for another's
+/// commit.
 const POOL: &str = "64";
 
 /// Settings for the primary and standbys, which all sync before replying.
@@ -234,7 +235,7 @@ async fn wait_until_open(
     name: &str,
 ) -> Result<(), CompareError> {
     let (socket, port) = (place.socket(name), place.primary.port());
-    wait(running, "it takes no connections", async || {
+    wait(running, "it is not accepting connections", async || {
         streaming_standbys(&socket, port).await.is_ok()
     })
     .await
@@ -244,7 +245,7 @@ async fn wait_for_standbys(running: &mut Running, wanted: usize) -> Result<(), C
     let Some((socket, port)) = running.primary.clone() else {
         return Ok(());
     };
-    wait(running, "its standbys do not follow", async || {
+    wait(running, "its standbys are not streaming", async || {
         streaming_standbys(&socket, port).await == Ok(wanted)
     })
     .await
@@ -268,7 +269,7 @@ async fn wait(
     Ok(())
 }
 
-/// How many standbys stream and count for commits, as this server sees it.
+/// Asks the server how many synchronous standbys are streaming from it.
 pub(in crate::compare) async fn streaming_standbys(
     socket: &Path,
     port: u16,

@@ -1,4 +1,4 @@
-//! One Restate server, and the Node.js process that holds the account of `benches/peers/restate`.
+//! Starts one Restate server, and the Node.js account service in `benches/peers/restate`.
 
 use std::net::SocketAddr;
 use std::path::Path;

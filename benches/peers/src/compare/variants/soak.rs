@@ -28,7 +28,7 @@ pub(super) struct Soak<'a> {
 /// Adjusts `args` so that each variant gets `minutes` of load, without warm-up.
 pub(super) fn schedule(args: &Args, minutes: u16) -> Result<Args, CompareError> {
     if !60_u32.is_multiple_of(args.seconds) {
-        let why = "--soak-minutes needs --seconds that divide a minute";
+        let why = "--soak-minutes requires --seconds to be a divisor of 60";
         return Err(CompareError::Measure(why.to_owned()));
     }
     Ok(Args {
