@@ -31,15 +31,15 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 /// Commands that are in flight together.
-const TOGETHER: u64 = 64;
+const CONCURRENCY: u64 = 64;
 /// Aggregates of the activation benchmark.
 const AGGREGATES: u64 = 20_000;
 
 /// Commits whatever it is given, at once.
 #[derive(Debug)]
-struct AtOnce;
+struct InstantReplicator;
 
-impl Replicator for AtOnce {
+impl Replicator for InstantReplicator {
     fn propose(&self, _term: u64, _batch: Batch, done: ProposedCallback) -> BoxFuture<'_, ()> {
         done(Proposed::Committed);
         Box::pin(std::future::ready(()))
@@ -119,9 +119,14 @@ async fn model_without_disk() -> CommandModel {
         batch_bytes: 1 << 20,
         proposals_in_flight: 2,
     };
-    let shard = ShardHandle::start(0, Arc::clone(&services), Arc::new(AtOnce), limits)
-        .await
-        .unwrap();
+    let shard = ShardHandle::start(
+        0,
+        Arc::clone(&services),
+        Arc::new(InstantReplicator),
+        limits,
+    )
+    .await
+    .unwrap();
     shard.lead(1, 0);
     while shard.serving().is_none() {
         tokio::task::yield_now().await;
@@ -169,8 +174,8 @@ fn deciding(criterion: &mut Criterion) {
         .build()
         .unwrap();
     let mut group = criterion.benchmark_group("decide + sequence");
-    group.throughput(Throughput::Elements(TOGETHER));
-    for aggregates in [1, TOGETHER] {
+    group.throughput(Throughput::Elements(CONCURRENCY));
+    for aggregates in [1, CONCURRENCY] {
         let model = runtime.block_on(async {
             let model = model_without_disk().await;
             for number in 0..aggregates {
@@ -179,11 +184,11 @@ fn deciding(criterion: &mut Criterion) {
             model
         });
         group.bench_function(
-            format!("{TOGETHER} commands to {aggregates} aggregates"),
+            format!("{CONCURRENCY} commands to {aggregates} aggregates"),
             |bencher| {
                 bencher.iter(|| {
                     runtime.block_on(join_all(
-                        (0..TOGETHER).map(|n| accepted(&model, n % aggregates, deposit())),
+                        (0..CONCURRENCY).map(|n| accepted(&model, n % aggregates, deposit())),
                     ))
                 });
             },
@@ -233,13 +238,13 @@ fn activating(criterion: &mut Criterion) {
     });
     let mut group = criterion.benchmark_group("activate");
     let mut next = 0;
-    group.throughput(Throughput::Elements(TOGETHER));
+    group.throughput(Throughput::Elements(CONCURRENCY));
     group.bench_function(
-        format!("{TOGETHER} reads of passive aggregates"),
+        format!("{CONCURRENCY} reads of passive aggregates"),
         |bencher| {
             bencher.iter(|| {
                 // Use a large stride, so no aggregate is still in memory from an earlier round.
-                let reads = (0..TOGETHER).map(|_| {
+                let reads = (0..CONCURRENCY).map(|_| {
                     next = (next + 7919) % AGGREGATES;
                     model.read(account(next))
                 });

@@ -53,14 +53,14 @@ const DEPOSITS: u64 = 100_000;
 /// With eight shards this makes transactions of about five hundred events.
 const BATCH_BYTES: usize = 12 << 10;
 
-struct World {
+struct Fixture {
     directory: TempDir,
     journal: Journal,
     ends: Vec<(u64, u64)>,
     sequences: HashMap<u64, u64>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let identity = Identity {
@@ -175,7 +175,7 @@ impl World {
     }
 
     /// Waits until a view shows all that is committed.
-    async fn reach(&self, projections: &Projections, view: &str) {
+    async fn wait_for_view(&self, projections: &Projections, view: &str) {
         let ends = (0..).zip(&self.ends);
         let fresh = Freshness {
             after: ends
@@ -192,37 +192,37 @@ impl World {
 }
 
 /// How long a view takes to catch up from its stored offsets.
-fn carry<P: Projection>(runtime: &Runtime, world: &World) -> Duration {
+fn time_catch_up<P: Projection>(runtime: &Runtime, fixture: &Fixture) -> Duration {
     runtime.block_on(async {
         let started = Instant::now();
-        let projections = world.start::<P>().await;
-        world.reach(&projections, P::NAME).await;
+        let projections = fixture.start::<P>().await;
+        fixture.wait_for_view(&projections, P::NAME).await;
         let took = started.elapsed();
         projections.stop().await;
         took
     })
 }
 
-fn forget(world: &World) {
+fn delete_view_files(fixture: &Fixture) {
     for end in ["", "-wal", "-shm"] {
         let name = format!("views.sqlite{end}");
         // The file may not exist.
-        let _absent = std::fs::remove_file(world.directory.path().join(name));
+        let _absent = std::fs::remove_file(fixture.directory.path().join(name));
     }
 }
 
 fn one<P: Projection>(criterion: &mut Criterion, runtime: &Runtime) {
     let mut rng = StdRng::seed_from_u64(1);
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     let mut group = criterion.benchmark_group("views");
     group.sample_size(10);
-    world.open_all();
+    fixture.open_all();
     group.throughput(Throughput::Elements(ACCOUNTS));
     group.bench_function(BenchmarkId::new("fill", P::NAME), |bencher| {
         bencher.iter_custom(|rounds| {
             let round = |_| {
-                forget(&world);
-                carry::<P>(runtime, &world)
+                delete_view_files(&fixture);
+                time_catch_up::<P>(runtime, &fixture)
             };
             (0..rounds).map(round).sum()
         });
@@ -232,8 +232,8 @@ fn one<P: Projection>(criterion: &mut Criterion, runtime: &Runtime) {
         bencher.iter_custom(|rounds| {
             let mut took = Duration::ZERO;
             for _ in 0..rounds {
-                world.deposit(DEPOSITS, &mut rng);
-                took += carry::<P>(runtime, &world);
+                fixture.deposit(DEPOSITS, &mut rng);
+                took += time_catch_up::<P>(runtime, &fixture);
             }
             took
         });

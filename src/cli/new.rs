@@ -88,7 +88,7 @@ impl Arguments {
     /// Returns the next steps.
     fn create_in_rust(&self) -> Result<String, NewError> {
         let name = &self.name;
-        if let Some(owner) = name.owner_in_rust() {
+        if let Some(owner) = name.clash_in_rust() {
             let name = name.clone();
             return Err(NewError::Reserved { name, owner });
         }

@@ -459,7 +459,7 @@ fn listed(all: &Projections) -> String {
     let row = |projection: &Projection| {
         let rebuild = match (&projection.rebuild, all.other_writer(projection)) {
             (None, _) => "-".to_owned(),
-            (Some(it), None) => rebuild::words(it),
+            (Some(it), None) => rebuild::progress_text(it),
             (Some(it), Some(writer)) => rebuild::lower_bound(it, writer),
         };
         vec![

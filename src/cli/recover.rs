@@ -74,14 +74,14 @@ impl Arguments {
             Err(error) => return output::failed(&error),
         };
         let node = recovery.node;
-        if recovery.is_needless() {
+        if recovery.is_already_sole_voter() {
             let text = format!(
                 "Node {node} is the only voter of every shard already; nothing was changed.\n"
             );
             return output::result(text.as_bytes());
         }
         let backup = compare(&recovery, settings);
-        if let Err(error @ ComparisonError::Succeeded) = &backup {
+        if let Err(error @ ComparisonError::HasSuccessor) = &backup {
             return output::failed(error);
         }
         let printed = output::result(describe(&recovery, &backup).as_bytes());
@@ -126,7 +126,7 @@ enum ComparisonError {
     #[error("the store did not answer within {} s", BACKUP_TIMEOUT.as_secs())]
     Timeout,
     #[error("a standby has taken over from this cluster. Use the standby, or restore its backup")]
-    Succeeded,
+    HasSuccessor,
 }
 
 /// What the backup holds.
@@ -153,7 +153,7 @@ fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {
         let cluster = &settings.cluster;
         let stored = async {
             if phalanx_backup::has_successor(&store, timeline).await? {
-                return Err(ComparisonError::Succeeded);
+                return Err(ComparisonError::HasSuccessor);
             }
             let positions =
                 phalanx_backup::stored_positions(&store, &cluster.name, cluster.shards, timeline)

@@ -32,7 +32,7 @@ pub(crate) fn show(error: &RequestError, subject: Subject<'_>, as_json: bool) ->
             output::result(format!("{problem:#}\n").as_bytes());
             ExitCode::FAILURE
         }
-        Some(problem) => match words(&problem, subject) {
+        Some(problem) => match render_problem(&problem, subject) {
             Some(words) => output::failed(&words),
             None => output::failed(error),
         },
@@ -54,7 +54,7 @@ pub(crate) fn is_retryable(error: &RequestError) -> bool {
 }
 
 /// Renders a problem as text.
-fn words(problem: &Value, subject: Subject<'_>) -> Option<String> {
+fn render_problem(problem: &Value, subject: Subject<'_>) -> Option<String> {
     let code = problem["code"].as_str()?;
     let title = problem["title"].as_str()?;
     let detail = problem["detail"].as_str()?;
@@ -227,7 +227,7 @@ mod tests {
             "trace_id": "0af7",
         });
         assert_eq!(
-            words(&problem, Subject::Node("http://n:1")).unwrap(),
+            render_problem(&problem, Subject::Node("http://n:1")).unwrap(),
             "There is no such member of the cluster (unknown-node)\n  \
              there is no member 9; the members are 1 and 2\n  \
              at /to of the request\n\
@@ -241,12 +241,12 @@ mod tests {
             "title": "Something new", "detail": "it says", "code": "brand-new", "outcome": "unknown",
         });
         assert_eq!(
-            words(&problem, Subject::Node("http://n:1")).unwrap(),
+            render_problem(&problem, Subject::Node("http://n:1")).unwrap(),
             "Something new (brand-new)\n  it says\n  the request may have taken effect anyway\n\
              Next: http://n:1/problems/brand-new says what this means."
         );
         assert_eq!(
-            words(
+            render_problem(
                 &json!({"message": "from a proxy"}),
                 Subject::Node("http://n:1")
             ),
@@ -263,7 +263,7 @@ mod tests {
             "justifications": [{"name": "operator", "description": "Somebody looks."}],
             "views": ["accounts", "account_totals"],
         });
-        let text = words(&problem, Subject::Node("http://n:1")).unwrap();
+        let text = render_problem(&problem, Subject::Node("http://n:1")).unwrap();
         assert!(text.contains("--justification NAME"), "{text}");
         assert!(
             text.contains("\n  operator          Somebody looks."),

@@ -110,7 +110,7 @@ impl Arguments {
         };
         match serde_json::from_slice::<Value>(&answer) {
             Ok(_) if self.json => output::result(&[answer.as_slice(), b"\n"].concat()),
-            Ok(answer) => output::result(self.words(&answer).as_bytes()),
+            Ok(answer) => output::result(self.render(&answer).as_bytes()),
             Err(error) => output::failed(&format_args!(
                 "{} sent an answer that this program cannot read: {error}",
                 self.node.url
@@ -156,7 +156,7 @@ impl Arguments {
         }
     }
 
-    fn words(&self, answer: &Value) -> String {
+    fn render(&self, answer: &Value) -> String {
         let list = |name: &str| answer[name].as_array().cloned().unwrap_or_default();
         match &self.command {
             Command::List => subscriptions(&list("subscriptions")),

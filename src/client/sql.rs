@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use phalanx_projection::{Freshness, SqlQuery, SqlRows, SqlValue};
 use serde::de::DeserializeOwned;
 
-use super::view::unfit;
+use super::view::row_decode_error;
 use super::{Client, Error, Positions};
 
 /// A `SELECT` over views. Awaiting it returns all of its rows.
@@ -74,7 +74,7 @@ impl<'a, T: DeserializeOwned> Sql<'a, T> {
     pub async fn first(self) -> Result<Option<T>, Error> {
         let mut found = self.statement.fetch().await?;
         found.rows.truncate(1);
-        Ok(found.decode::<T>().map_err(unfit)?.pop())
+        Ok(found.decode::<T>().map_err(row_decode_error)?.pop())
     }
 }
 
@@ -86,7 +86,7 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Sql<'a, T> {
         let statement = self.statement;
         Box::pin(async move {
             let found = statement.fetch().await;
-            found.and_then(|rows| rows.decode::<T>().map_err(unfit))
+            found.and_then(|rows| rows.decode::<T>().map_err(row_decode_error))
         })
     }
 }

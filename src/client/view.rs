@@ -241,7 +241,7 @@ impl<'a> ViewQuery<'a> {
             });
         }
         let body = self.fetch(None).await?;
-        serde_json::from_slice(&body).map_err(unfit)
+        serde_json::from_slice(&body).map_err(row_decode_error)
     }
 
     /// Reads the row with this key. Combine it only with `after` and `wait`.
@@ -250,7 +250,9 @@ impl<'a> ViewQuery<'a> {
     /// As [`page`](Self::page).
     pub async fn row<T: DeserializeOwned>(self, key: &str) -> Result<Option<T>, Error> {
         let row = self.fetch_row(key).await?;
-        row.map(serde_json::from_value).transpose().map_err(unfit)
+        row.map(serde_json::from_value)
+            .transpose()
+            .map_err(row_decode_error)
     }
 
     async fn fetch_row(self, key: &str) -> Result<Option<Value>, Error> {
@@ -262,7 +264,8 @@ impl<'a> ViewQuery<'a> {
             Err(error) if error.is(Code::RowNotFound) => return Ok(None),
             body => body?,
         };
-        let mut row: Map<String, Value> = serde_json::from_slice(&body).map_err(unfit)?;
+        let mut row: Map<String, Value> =
+            serde_json::from_slice(&body).map_err(row_decode_error)?;
         row.remove("lag");
         Ok(Some(Value::Object(row)))
     }
@@ -315,6 +318,6 @@ impl<'a> ViewQuery<'a> {
     }
 }
 
-pub(super) fn unfit(error: serde_json::Error) -> Error {
+pub(super) fn row_decode_error(error: serde_json::Error) -> Error {
     Error::internal("a row cannot be deserialized as the requested type", &error)
 }

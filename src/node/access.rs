@@ -33,7 +33,7 @@ impl Access {
             NodeFailure::Auth { address, source }
         })?;
         let certificate = HttpsCertificate::load(&settings.http).map_err(NodeError::from)?;
-        warn_of_gaps(settings);
+        warn_if_insecure(settings);
         Ok(Self {
             certificate: certificate.map(Arc::new),
             authenticator: authenticator.map(Arc::new),
@@ -84,7 +84,7 @@ async fn warn_after_deployments(
     }
 }
 
-fn warn_of_gaps(settings: &Settings) {
+fn warn_if_insecure(settings: &Settings) {
     let Settings {
         http,
         auth,

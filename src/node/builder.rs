@@ -201,7 +201,7 @@ impl NodeBuilder {
     }
 
     /// Disables the samples if a module's type has the same name as a sample type.
-    pub(crate) fn yielding_samples_to<'a>(
+    pub(crate) fn without_conflicting_samples<'a>(
         mut self,
         mut types: impl Iterator<Item = &'a str>,
     ) -> Self {

@@ -23,7 +23,7 @@ pub(crate) fn connections(settings: &Settings) -> usize {
     let Some(limit) = raise_limit() else {
         return wanted;
     };
-    let Some(room) = room(settings, limit).filter(|room| *room < wanted) else {
+    let Some(room) = client_file_budget(settings, limit).filter(|room| *room < wanted) else {
         return wanted;
     };
     tracing::warn!(
@@ -56,7 +56,7 @@ fn raise_limit() -> Option<u64> {
 }
 
 /// The descriptors left for clients; `None` if the journal's open files are unlimited.
-fn room(settings: &Settings, limit: u64) -> Option<usize> {
+fn client_file_budget(settings: &Settings, limit: u64) -> Option<usize> {
     let tables = u64::try_from(settings.journal.max_open_files).ok()?.max(64);
     let members = settings.cluster.peers.len();
     let for_members = if members > 0 {
@@ -78,10 +78,13 @@ mod tests {
     fn clients_get_what_the_journal_and_the_members_leave() {
         let mut settings = Settings::default();
         settings.journal.max_open_files = 512;
-        assert_eq!(room(&settings, 1024), Some(1024 - 512 - 128));
-        assert_eq!(room(&settings, 300), Some(MIN_CLIENT_FILES));
-        assert_eq!(room(&settings, u64::MAX), Some(usize::MAX - 640));
+        assert_eq!(client_file_budget(&settings, 1024), Some(1024 - 512 - 128));
+        assert_eq!(client_file_budget(&settings, 300), Some(MIN_CLIENT_FILES));
+        assert_eq!(
+            client_file_budget(&settings, u64::MAX),
+            Some(usize::MAX - 640)
+        );
         settings.journal.max_open_files = -1;
-        assert_eq!(room(&settings, 1024), None);
+        assert_eq!(client_file_budget(&settings, 1024), None);
     }
 }

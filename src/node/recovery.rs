@@ -48,7 +48,7 @@ pub(crate) enum RecoveryError {
         "node {0} cannot hold replicas: it lacks the role `command`, or was told to leave. Recover another \
          survivor, and pass this data directory with --from"
     )]
-    Unfit(NodeId),
+    CannotHoldReplicas(NodeId),
     #[error(
         "no readable replica of shards {0:?}. Pass the data directories of other survivors with --from, or \
          restore a backup"
@@ -125,7 +125,7 @@ impl Recovery {
             Some(MembershipStatus::Leaving | MembershipStatus::Removed)
         );
         if has_left || !settings.node.has(Role::Command) {
-            return Err(RecoveryError::Unfit(node));
+            return Err(RecoveryError::CannotHoldReplicas(node));
         }
         ballast::release_if_needed(data_dir);
         let options = JournalOptions {
@@ -238,7 +238,7 @@ impl Recovery {
     }
 
     /// Whether this node is the only voter of every shard already.
-    pub(crate) fn is_needless(&self) -> bool {
+    pub(crate) fn is_already_sole_voter(&self) -> bool {
         let is_own = |choice: &Choice| {
             choice.source.is_none() && choice.replica.voters.iter().eq([&self.node])
         };

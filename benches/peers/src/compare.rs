@@ -182,7 +182,7 @@ async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
     }
     let contestants = installed(args, &mut outcome);
     let mut samples = Samples::new();
-    let (idle, failures) = everything(args, &contestants, &mut samples).await;
+    let (idle, failures) = measure_all(args, &contestants, &mut samples).await;
     outcome.failures = failures;
     if args.only.is_empty() && !args.transfers {
         scenarios::measure(args, &Scenario::STANDARD, &mut outcome).await?;
@@ -208,7 +208,7 @@ fn installed(args: &Args, outcome: &mut Outcome) -> Vec<Contestant> {
 }
 
 /// Runs the rounds, then three idle nodes if `phalanx-3` takes part. Returns their CPU usage, and the failures.
-async fn everything(
+async fn measure_all(
     args: &Args,
     contestants: &[Contestant],
     samples: &mut Samples,
@@ -257,7 +257,7 @@ async fn one_turn(
         for workload in workloads {
             let load = Load::of(args, &workload);
             let sample = measure::measure(args, &running, load).await?.sample;
-            running.still_whole().await?;
+            running.check_healthy().await?;
             eprintln!("compare:   {:<36} {}", workload.name, sample.describe());
             let of_contestant = samples.entry(contestant.name()).or_default();
             of_contestant.entry(workload.name).or_default().push(sample);

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 /// The share of commands that are withdrawals, as in the load generator.
 const WITHDRAWALS: f64 = 0.25;
-const TAKEN_CENTS: i64 = 123;
-const ADDED_CENTS: i64 = 345;
+const WITHDRAWAL_CENTS: i64 = 123;
+const DEPOSIT_CENTS: i64 = 345;
 
 /// When to measure and when to end.
 #[derive(Debug, Clone, Copy)]
@@ -63,9 +63,9 @@ impl Choices {
         if is_read {
             Next::Read(account)
         } else if is_withdrawal {
-            Next::Change(account, -TAKEN_CENTS)
+            Next::Change(account, -WITHDRAWAL_CENTS)
         } else {
-            Next::Change(account, ADDED_CENTS)
+            Next::Change(account, DEPOSIT_CENTS)
         }
     }
 
@@ -95,13 +95,13 @@ pub(crate) fn event_type(delta_cents: i64) -> &'static str {
 
 /// A client's latencies and errors within the window.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ClientStats {
     commands: Histogram<u64>,
     reads: Histogram<u64>,
     errors: u64,
 }
 
-impl Seen {
+impl ClientStats {
     pub(crate) fn new() -> Result<Self, CreationError> {
         let histogram = || Histogram::new_with_bounds(1, 60_000_000_000, 3);
         Ok(Self {
@@ -156,7 +156,7 @@ struct Latency {
 
 impl Report {
     /// Sums up `seconds` of measurement.
-    pub(crate) fn new(all: &Seen, seconds: f64) -> Self {
+    pub(crate) fn new(all: &ClientStats, seconds: f64) -> Self {
         let mut unexpected = Vec::new();
         if all.errors > 0 {
             unexpected.push(format!("{} requests returned an error", all.errors));
@@ -172,7 +172,7 @@ impl Report {
     }
 
     /// Adds a reason not to trust the figures.
-    pub(crate) fn but(&mut self, reason: String) {
+    pub(crate) fn add_unexpected(&mut self, reason: String) {
         self.unexpected.push(reason);
     }
 
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_report_is_silent_only_about_success() {
-        let mut seen = Seen::new().unwrap();
+        let mut seen = ClientStats::new().unwrap();
         assert_eq!(Report::new(&seen, 1.0).unexpected, ["no request succeeded"]);
         seen.answer(Next::Read(1), Duration::from_micros(5));
         let report = Report::new(&seen, 2.0);

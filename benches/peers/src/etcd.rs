@@ -15,12 +15,12 @@ use etcd_client::ConnectOptions;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::driver::{Choices, Report, Seen, Window};
-use client::{Client, ClientError, Known};
+use crate::driver::{Choices, ClientStats, Report, Window};
+use client::{AccountCache, Client, ClientError};
 
 /// How long the members may take to agree on a leader.
-const LEADER_WITHIN: Duration = Duration::from_secs(30);
-const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long connecting or a call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -67,7 +67,7 @@ async fn measure(args: &Args) -> Result<Report, Box<dyn std::error::Error>> {
     for _ in 0..args.connections.clamp(1, args.clients.max(1)) {
         channels.push(connect(leader).await?.kv_client());
     }
-    let known = Arc::new(Known::new(usize::try_from(args.aggregates)?));
+    let known = Arc::new(AccountCache::new(usize::try_from(args.aggregates)?));
     let client = |number: usize| {
         let channel = channels.get(number % channels.len())?.clone();
         let choices = Choices::new(args.aggregates, args.reads, number as u64);
@@ -87,13 +87,13 @@ async fn measure(args: &Args) -> Result<Report, Box<dyn std::error::Error>> {
     for client in clients() {
         tasks.spawn(client.run(window));
     }
-    let mut all = Seen::new()?;
+    let mut all = ClientStats::new()?;
     while let Some(seen) = tasks.join_next().await {
         all.merge(seen??)?;
     }
     let mut report = Report::new(&all, args.duration);
     if find_leader(&args.addresses).await? != leader {
-        report.but("the leader changed during the run".to_owned());
+        report.add_unexpected("the leader changed during the run".to_owned());
     }
     Ok(report)
 }
@@ -125,7 +125,7 @@ async fn open_accounts(
 
 /// The member that says it is the leader, once one does.
 async fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Box<dyn std::error::Error>> {
-    let give_up = Instant::now() + LEADER_WITHIN;
+    let give_up = Instant::now() + ELECTION_TIMEOUT;
     loop {
         for &address in addresses {
             if Box::pin(leads(address)).await.is_ok_and(|leads| leads) {
@@ -135,7 +135,7 @@ async fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Box<dyn std
         if Instant::now() >= give_up {
             return Err("no etcd member became leader in time".into());
         }
-        tokio::time::sleep(BETWEEN_LOOKS).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -131,7 +131,7 @@ impl Store for Postgres {
                 drop(client);
                 match row {
                     Some(row) => row,
-                    None => return Err(self.why_not(&id).await?),
+                    None => return Err(self.rejection_reason(&id).await?),
                 }
             }
         };
@@ -181,7 +181,7 @@ impl Ledger for Postgres {
 
 impl Postgres {
     /// Names the rule that kept a statement from changing a row.
-    async fn why_not(&self, id: &str) -> Result<Refusal, Refusal> {
+    async fn rejection_reason(&self, id: &str) -> Result<Refusal, Refusal> {
         Ok(Refusal::Rejected(match self.read(id).await? {
             Some(_) => "insufficient-funds",
             None => "account-not-open",

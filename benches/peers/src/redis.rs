@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use redis::{RedisResult, Script};
 use tokio::task::JoinSet;
 
-use crate::driver::{Choices, Report, Seen, Window};
+use crate::driver::{Choices, ClientStats, Report, Window};
 use client::{Client, connect};
 
 /// Settings of the Redis driver.
@@ -67,7 +67,7 @@ async fn measure(args: &Args) -> Result<Report, Box<dyn std::error::Error>> {
         let client = Client::new(connection, script.clone(), choices);
         tasks.spawn(client.run(window));
     }
-    let mut all = Seen::new()?;
+    let mut all = ClientStats::new()?;
     while let Some(seen) = tasks.join_next().await {
         all.merge(seen??)?;
     }

@@ -37,7 +37,7 @@ pub(in crate::cli) fn load(
             .map_err(unusable)?;
     }
     let names = modules.manifests().flat_map(|it| &it.aggregates);
-    let node = node.yielding_samples_to(names.map(|it| it.name.as_str()));
+    let node = node.without_conflicting_samples(names.map(|it| it.name.as_str()));
     let program = node
         .types_for_reading()
         .map_err(|error| output::unusable(&error))?;

@@ -144,7 +144,7 @@ impl Client {
                 now
             }
             Err(error) => {
-                recorder.broke(&error);
+                recorder.record_failure(&error);
                 Instant::now()
             }
         }
@@ -185,10 +185,12 @@ impl Recorder<'_> {
         }
     }
 
-    fn broke(&self, error: &ExchangeError) {
+    fn record_failure(&self, error: &ExchangeError) {
         self.live.count_other();
         if self.measured {
-            self.stats.lock().broke(error.name(), Instant::now());
+            self.stats
+                .lock()
+                .record_failure(error.name(), Instant::now());
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// The shortest sleep, equal to the kernel's default timer slack.
-const QUANTUM: Duration = Duration::from_micros(50);
+const MIN_SLEEP: Duration = Duration::from_micros(50);
 
 /// Releases open-loop requests to clients as they become due.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Schedule {
     }
 
     /// Releases requests as their time comes; returns at the end. Blocks its thread.
-    pub(super) fn keep_time(&self) {
+    pub(super) fn release_on_schedule(&self) {
         loop {
             let now = Instant::now();
             let due = self.due(now.min(self.end));
@@ -65,7 +65,7 @@ impl Schedule {
                 self.permits.close();
                 return;
             }
-            let wake = self.intended(due).min(self.end).max(now + QUANTUM);
+            let wake = self.intended(due).min(self.end).max(now + MIN_SLEEP);
             std::thread::sleep(wake - now);
         }
     }
@@ -96,7 +96,7 @@ mod tests {
         let start = Instant::now();
         let schedule = Schedule::new(start, start + Duration::from_millis(100), 20_000.0);
         let pacer = Arc::clone(&schedule);
-        let thread = std::thread::spawn(move || pacer.keep_time());
+        let thread = std::thread::spawn(move || pacer.release_on_schedule());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .unwrap();
@@ -117,7 +117,7 @@ mod tests {
     fn what_nobody_took_is_counted() {
         let start = Instant::now();
         let schedule = Schedule::new(start, start + Duration::from_millis(10), 1_000.0);
-        schedule.keep_time();
+        schedule.release_on_schedule();
         assert_eq!(schedule.unsent(), 10);
     }
 }

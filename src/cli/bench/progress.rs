@@ -27,9 +27,9 @@ pub(crate) fn show_setup(plan: &Plan, live: &Live, done: &Receiver<()>) {
 /// Reports rates until the sender is dropped.
 pub(crate) fn show_run(plan: &Plan, live: &Live, done: &Receiver<()>) {
     let start = Instant::now();
-    let mut before = Seen::read(live, start);
+    let mut before = Counts::read(live, start);
     while done.recv_timeout(PRINT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let now = Seen::read(live, Instant::now());
+        let now = Counts::read(live, Instant::now());
         if !plan.args.quiet {
             let elapsed = now.at.duration_since(start);
             // Each line covers the preceding second.
@@ -49,14 +49,14 @@ pub(crate) fn show_run(plan: &Plan, live: &Live, done: &Receiver<()>) {
 }
 
 /// The counts at one moment.
-struct Seen {
+struct Counts {
     at: Instant,
     commands: u64,
     reads: u64,
     others: u64,
 }
 
-impl Seen {
+impl Counts {
     fn read(live: &Live, at: Instant) -> Self {
         Self {
             at,

@@ -199,7 +199,7 @@ impl Report {
             rejections: stats.rejections.clone(),
             errors: named_errors(stats),
             connection_errors: named(&stats.broken),
-            coordinated_omission: statement(interval_ns),
+            coordinated_omission: omission_note(interval_ns),
             expected_interval_us: interval_ns.map(|interval| ratio(interval, 1_000)),
             schedule: (!closed).then(|| Schedule {
                 unsent: measured.unsent,
@@ -273,7 +273,7 @@ fn nodes(args: &Args, stats: &Stats) -> Vec<Node> {
         .collect()
 }
 
-fn statement(interval_ns: Option<u64>) -> String {
+fn omission_note(interval_ns: Option<u64>) -> String {
     match interval_ns {
         Some(interval) => format!(
             "closed loop: `latency` is from send to reply and is not corrected, so requests that a stalled \

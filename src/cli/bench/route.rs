@@ -132,7 +132,7 @@ impl Directory {
     }
 
     /// Picks a URL index for this shard.
-    fn place(&self, shard: u32, random: &mut Random) -> usize {
+    fn pick_target(&self, shard: u32, random: &mut Random) -> usize {
         let candidates = usize::try_from(shard)
             .ok()
             .and_then(|shard| self.candidates.get(shard));
@@ -179,7 +179,7 @@ impl TargetPicker {
         }
     }
 
-    pub(super) fn place(
+    pub(super) fn pick_target(
         &mut self,
         directory: Option<&Directory>,
         number: u64,
@@ -189,11 +189,11 @@ impl TargetPicker {
             return self.own;
         };
         if let Some(shard) = directory.boundary_shard {
-            return directory.place(shard, random);
+            return directory.pick_target(shard, random);
         }
         let digits = self.name.len() - NUMBER_DIGITS..;
         put_decimal(self.name.get_mut(digits), number);
-        directory.place(shard_of(&self.name, directory.shards()), random)
+        directory.pick_target(shard_of(&self.name, directory.shards()), random)
     }
 }
 
@@ -246,8 +246,8 @@ mod tests {
         for shard in 0..4_u32 {
             let leader = leaders[shard as usize];
             for _ in 0..50 {
-                assert_eq!(NODES[right.place(shard, &mut random)], leader);
-                let other = NODES[wrong.place(shard, &mut random)];
+                assert_eq!(NODES[right.pick_target(shard, &mut random)], leader);
+                let other = NODES[wrong.pick_target(shard, &mut random)];
                 assert_ne!(other, leader);
                 seen.insert((leader, other));
             }
@@ -257,7 +257,8 @@ mod tests {
 
     #[test]
     fn only_the_leader_route_follows_hints_and_avoids_a_failed_node() {
-        let places = |it: &Directory| [0, 1].map(|shard| it.place(shard, &mut Random::new(1, 1)));
+        let places =
+            |it: &Directory| [0, 1].map(|shard| it.pick_target(shard, &mut Random::new(1, 1)));
         let hint = b"Phalanx-Route: node=n11t0, leader=n12t0, shard=1, shards=2\r\n";
         let directory = Directory::new(Route::Leader, &NODES, vec![11, 11]).unwrap();
         directory.learn(hint);
@@ -298,13 +299,13 @@ mod tests {
         let args = Args::try_parse_from(args).unwrap();
         let mut picker = TargetPicker::new(&args, 1);
         let mut random = Random::new(1, 1);
-        assert_eq!(picker.place(None, 7, &mut random), 1);
+        assert_eq!(picker.pick_target(None, 7, &mut random), 1);
         let leaders: Vec<u64> = (0..16).collect();
         let directory = Directory::new(Route::Leader, &leaders, leaders.clone()).unwrap();
         for number in [0, 1, 42, 9_999, 49_999_999] {
             let id = format!("x-{number:08}");
             let shard = StreamName::new("account", &id).unwrap().shard(16);
-            let place = picker.place(Some(&directory), number, &mut random);
+            let place = picker.pick_target(Some(&directory), number, &mut random);
             assert_eq!(place, shard as usize, "{id}");
         }
     }
@@ -317,7 +318,7 @@ mod tests {
         let directory = Directory::new(Route::Leader, &leaders, leaders.clone()).unwrap();
         let shard = StreamName::new("order", "x!other").unwrap().shard(16);
         for number in 0..20 {
-            let place = picker.place(Some(&directory), number, &mut random);
+            let place = picker.pick_target(Some(&directory), number, &mut random);
             assert_eq!(place, shard as usize);
         }
     }

@@ -24,7 +24,7 @@ use super::setup::{Setup, await_view};
 use super::stats::{Live, Stats};
 
 /// Time for all threads to start before the schedule does.
-const HEAD_START: Duration = Duration::from_millis(20);
+const START_DELAY: Duration = Duration::from_millis(20);
 
 /// Why a run could not be made.
 #[derive(Debug, Error)]
@@ -78,7 +78,7 @@ pub(crate) fn measure_plan(plan: Plan) -> Result<Report, BenchError> {
         in_runtime(await_view(&plan))?;
     }
     let directory = Directory::ask(&plan.args)?.map(Arc::new);
-    let start = Instant::now() + HEAD_START;
+    let start = Instant::now() + START_DELAY;
     let window = Window {
         start,
         measure_from: start + plan.args.warmup,
@@ -89,7 +89,7 @@ pub(crate) fn measure_plan(plan: Plan) -> Result<Report, BenchError> {
         .map(|rate| Schedule::new(start, window.end, rate));
     let pacer = schedule
         .clone()
-        .map(|schedule| spawn(move || schedule.keep_time()))
+        .map(|schedule| spawn(move || schedule.release_on_schedule()))
         .transpose()?;
 
     let (plan_of_threads, live_of_threads) = (Arc::clone(&plan), Arc::clone(&live));

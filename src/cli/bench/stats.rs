@@ -151,14 +151,14 @@ impl Stats {
     }
 
     /// Records a request that was sent and got no reply.
-    pub(super) fn broke(&mut self, name: &'static str, now: Instant) {
+    pub(super) fn record_failure(&mut self, name: &'static str, now: Instant) {
         self.last_reply = Some(now);
         *self.broken.entry(name).or_default() += 1;
     }
 
     /// Records a request that could not be sent.
     pub(super) fn did_not_connect(&mut self, name: &'static str, now: Instant) {
-        self.broke(name, now);
+        self.record_failure(name, now);
         self.not_sent += 1;
     }
 
@@ -274,7 +274,7 @@ mod tests {
             stats.sent(target, true);
         }
         stats.reply(Kind::Command, 503, b"", Duration::ZERO, now);
-        stats.broke("timeout", now);
+        stats.record_failure("timeout", now);
         stats.did_not_connect("connect-failed", now);
         stats.give_up(now);
         let mut all = Stats::new(2).unwrap();

@@ -75,7 +75,9 @@ impl Workload {
             Some(pairs) => pairs.next(&self.plan.choice, random),
             None => (self.plan.choice.next(random), 0),
         };
-        let target = self.picker.place(self.directory.as_deref(), number, random);
+        let target = self
+            .picker
+            .pick_target(self.directory.as_deref(), number, random);
         let requests = self.requests.get_mut(target)?;
         if random.chance(self.plan.args.reads) || requests.commands.is_empty() {
             return Some(Next {

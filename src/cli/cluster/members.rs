@@ -91,7 +91,7 @@ impl Join {
         let body = json!({ "id": self.id, "address": self.address }).to_string();
         let response = post(&self.connection.url, "/v1/nodes", &body, CHANGE_TIMEOUT);
         let reached = Cell::new((Instant::now(), 0));
-        let joined = || self.has_joined(&reached);
+        let joined = || self.join_progress(&reached);
         let code = (self.connection).end(self.id, response, joined, "has joined the cluster");
         if code == ExitCode::SUCCESS {
             for advice in self.advice().unwrap_or_default() {
@@ -112,13 +112,13 @@ impl Join {
     ///
     /// `reached` records the last time that the new node was connected in both directions or gained a replica,
     /// and how many replicas it had at that time.
-    fn has_joined(&self, reached: &Cell<(Instant, u32)>) -> Result<Option<String>, WaitError> {
+    fn join_progress(&self, reached: &Cell<(Instant, u32)>) -> Result<Option<String>, WaitError> {
         let id = self.id;
         let (cluster, member) = self
             .connection
             .fetch_member(id)?
             .ok_or(WaitError::Gone { id })?;
-        let words = still_changing(&cluster, &member);
+        let words = change_progress(&cluster, &member);
         let (since, had) = reached.get();
         let has = member.leads + member.follows;
         let is_connected = matches!(member.state, MemberState::This | MemberState::Connected);
@@ -140,7 +140,7 @@ impl Leave {
             // Repeating the request is idempotent, and gets an authoritative answer through any node.
             let change: MemberChange = self.connection.read(&ask()?)?;
             let seen = self.connection.fetch_member(self.id)?;
-            let words = seen.and_then(|(cluster, member)| still_changing(&cluster, &member));
+            let words = seen.and_then(|(cluster, member)| change_progress(&cluster, &member));
             let left = change.standing == MembershipStatus::Removed;
             Ok((!left).then(|| words.unwrap_or_else(|| format!("node {}: leaving", self.id))))
         };
@@ -228,7 +228,7 @@ fn wait(poll: impl Fn() -> Result<Option<String>, WaitError>) -> Result<(), Wait
 }
 
 /// A change's progress; `None` when it is complete.
-fn still_changing(cluster: &ClusterView, member: &MemberView) -> Option<String> {
+fn change_progress(cluster: &ClusterView, member: &MemberView) -> Option<String> {
     if !matches!(member.role, MemberRole::Joining | MemberRole::Leaving) {
         return None;
     }
@@ -263,7 +263,7 @@ mod tests {
                  "role":"{role}","leads":1,"follows":2}}]}}"#
             );
             let cluster: ClusterView = serde_json::from_str(&text).unwrap();
-            still_changing(&cluster, &cluster.members[0])
+            change_progress(&cluster, &cluster.members[0])
         };
         assert_eq!(
             change("joining").as_deref(),

@@ -156,7 +156,7 @@ impl Progress {
 
     /// Whether the purge is waiting for a member or the backup. If so, they may just be
     /// unreachable, and the progress may be understated.
-    fn may_lack_answers(&self) -> bool {
+    fn awaits_member_or_backup(&self) -> bool {
         let mut names = self.waiting_for.iter();
         names.any(|name| name == "backup" || name.starts_with("node-"))
     }
@@ -165,7 +165,7 @@ impl Progress {
     fn describe(&self, idle: &str) -> String {
         let purge = match self.waiting_for.is_empty() {
             true => idle.to_owned(),
-            false if self.may_lack_answers() => format!(
+            false if self.awaits_member_or_backup() => format!(
                 "{}\nmore shards may already be purged, but they cannot be confirmed while a member or the \
                  backup is unreachable",
                 self.running()

@@ -83,7 +83,7 @@ impl Name {
     }
 
     /// What this name would clash with in a Rust project, if anything.
-    pub(super) fn owner_in_rust(&self) -> Option<&'static str> {
+    pub(super) fn clash_in_rust(&self) -> Option<&'static str> {
         let crate_name = self.snake_case();
         RESERVED
             .iter()

@@ -120,7 +120,7 @@ impl Arguments {
 }
 
 /// A rebuild's progress as text.
-pub(crate) fn words(rebuild: &Rebuild) -> String {
+pub(crate) fn progress_text(rebuild: &Rebuild) -> String {
     let left = match rebuild.seconds_left {
         Some(seconds) => format!(", {} left", time(seconds)),
         None => String::new(),
@@ -171,7 +171,7 @@ pub(super) fn line(
     let name = &projection.name;
     let mut words = match other_writer {
         Some(writer) => lower_bound(rebuild, writer),
-        None => words(rebuild),
+        None => progress_text(rebuild),
     };
     if projection.state == "paused" {
         words.push_str(", paused until `phalanx projections resume`");
@@ -215,9 +215,9 @@ mod tests {
             seconds_left: None,
             failure: None,
         };
-        assert_eq!(words(&rebuild), "12.3 %, 0 events/s");
+        assert_eq!(progress_text(&rebuild), "12.3 %, 0 events/s");
         rebuild.events_per_second = 100.4;
         rebuild.seconds_left = Some(8.77);
-        assert_eq!(words(&rebuild), "12.3 %, 100 events/s, 8 s left");
+        assert_eq!(progress_text(&rebuild), "12.3 %, 100 events/s, 8 s left");
     }
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Error, ViewQuery, unfit};
+use super::{Error, ViewQuery, row_decode_error};
 
 /// A span of local time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl ViewQuery<'_> {
         for (parameter, value) in grouping.0 {
             query = query.set(parameter, &value);
         }
-        serde_json::from_slice(&query.fetch(None).await?).map_err(unfit)
+        serde_json::from_slice(&query.fetch(None).await?).map_err(row_decode_error)
     }
 
     /// Traverses matching rows as edges from column `edge[0]` to `edge[1]`, for 1 to 32 hops. `edge[0]` must be the
@@ -178,6 +178,6 @@ impl ViewQuery<'_> {
             .set("walk[edge]", &edge.join(","))
             .set("walk[from]", &from)
             .set("walk[depth]", &depth);
-        serde_json::from_slice(&query.fetch(None).await?).map_err(unfit)
+        serde_json::from_slice(&query.fetch(None).await?).map_err(row_decode_error)
     }
 }

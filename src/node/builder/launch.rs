@@ -42,7 +42,7 @@ use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
 use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim, restart};
 use crate::node::core::{Core, CoreDeps};
-use crate::node::members::other_clusters::{self, Outsiders};
+use crate::node::members::other_clusters::{self, NonMemberProbe};
 use crate::node::members::{Members, founding};
 use crate::node::process::clock::MachineClock;
 use crate::node::read_side::ReadSideDeps;
@@ -96,7 +96,7 @@ impl NodeBuilder {
         let joining = Box::pin(Launch::join(
             &settings, &extra, types, journal, clock, store,
         ));
-        let (members, outsiders, mut launch) = joining.await?;
+        let (members, probe, mut launch) = joining.await?;
         launch
             .core
             .model
@@ -115,16 +115,16 @@ impl NodeBuilder {
         let outbox = outbox::start(&settings, &mut launch.core, journal, publications, sinks);
         let services = launch.core.services();
         let backup = launch.start_backup(backup_store);
-        launch.keep(modules.start(
+        launch.add_tasks(modules.start(
             Arc::clone(&read_side) as Arc<dyn ViewRunner>,
             Arc::clone(&feed),
         ));
         launch.start_unique_values();
         launch.start_erasure(&backup, &read_side, Arc::clone(&modules));
         let switch = launch.start_switch(&backup, &read_side);
-        launch.keep(members.listen(services));
-        let refusals = launch.start_checks(outsiders);
-        launch.start_upkeep(prometheus.clone());
+        launch.add_tasks(members.listen(services));
+        let refusals = launch.start_checks(probe);
+        launch.start_maintenance(prometheus.clone());
 
         let mut app = launch.http_app(prometheus, feed, &projections);
         let model = launch.core.model.clone();
@@ -134,7 +134,7 @@ impl NodeBuilder {
             Catalog::new(&types, &views, routes.clone())
         };
         let doctor = launch.doctor(settings_warnings, catalog.clone());
-        launch.keep(access.start(&mut app.callers, catalog, launch.core.model.revisions()));
+        launch.add_tasks(access.start(&mut app.callers, catalog, launch.core.model.revisions()));
         let mut limits = HttpLimits::from(&settings.http);
         limits.max_connections = open_files::connections(&settings);
         let mut app = phalanx_http::App::new(app, limits).with_backup(Arc::clone(&backup));
@@ -161,7 +161,7 @@ impl NodeBuilder {
         let (stop_http, stopping) = watch::channel(false);
         let serving = phalanx_http::serve_app(listener, app, mounts, stopped(stopping));
         let http = tasks.spawn("http", serving);
-        announce(&settings, http_address);
+        log_listening(&settings, http_address);
 
         let node = Node {
             model: launch.core.model,
@@ -217,7 +217,7 @@ impl<'a> Launch<'a> {
         journal: Journal,
         clock: Arc<ClusterClock>,
         backup_store: Option<&Store>,
-    ) -> Result<(Members, Outsiders, Self), NodeFailure> {
+    ) -> Result<(Members, NonMemberProbe, Self), NodeFailure> {
         let member_cache = Arc::new(members::member_cache(settings, &journal)?);
         let is_alone = members::is_alone(settings, &member_cache);
         let Prepared {
@@ -231,8 +231,8 @@ impl<'a> Launch<'a> {
             lease::await_earlier_grants(settings).await;
         }
         let members = members::connect(settings, &journal, &member_cache, &timeline)?;
-        let outsiders = Outsiders::ask(settings, &journal, &member_cache, members.transport());
-        let outsiders = outsiders.await?;
+        let probe = NonMemberProbe::ask(settings, &journal, &member_cache, members.transport());
+        let probe = probe.await?;
         read_side::check_copy(settings, &journal).await?;
         // Skip the check for an existing backup on a standby: its `backup.url` may hold its source's history.
         let backup_store = backup_store.filter(|_| !may_be_standby);
@@ -259,16 +259,16 @@ impl<'a> Launch<'a> {
             journal,
             clock,
         };
-        Ok((members, outsiders, launch))
+        Ok((members, probe, launch))
     }
 
     /// The node aborts these tasks when it stops.
-    fn keep(&mut self, tasks: impl IntoIterator<Item = JoinHandle<()>>) {
+    fn add_tasks(&mut self, tasks: impl IntoIterator<Item = JoinHandle<()>>) {
         self.core.background.extend(tasks);
     }
 
     fn spawn(&mut self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.keep([Tasks::current().spawn(name, task)]);
+        self.add_tasks([Tasks::current().spawn(name, task)]);
     }
 
     async fn open_modules(
@@ -340,7 +340,7 @@ impl<'a> Launch<'a> {
             self.journal.shared_format_version(),
             self.extra.erasure.bytes_per_second,
         );
-        self.keep(shippers);
+        self.add_tasks(shippers);
         backup
     }
 
@@ -360,7 +360,7 @@ impl<'a> Launch<'a> {
             source_store: self.source_store.take(),
         };
         let (switch, tasks) = Switch::start(self.settings, self.extra, deps);
-        self.keep(tasks);
+        self.add_tasks(tasks);
         switch
     }
 
@@ -368,7 +368,7 @@ impl<'a> Launch<'a> {
         let (journal, timeline) = (self.journal.clone(), self.timeline.clone());
         let tasks =
             phalanx_cluster::unique::start(&self.core.router, &self.core.model, journal, timeline);
-        self.keep(tasks);
+        self.add_tasks(tasks);
     }
 
     fn start_erasure(
@@ -389,16 +389,16 @@ impl<'a> Launch<'a> {
             backup: Some(Arc::clone(backup)),
             views: Some(Arc::clone(read_side) as _),
         };
-        self.keep(phalanx_erasure::start(&self.extra.erasure, deps));
+        self.add_tasks(phalanx_erasure::start(&self.extra.erasure, deps));
     }
 
     /// Starts the checks that can fail after startup, and returns a receiver for their failures.
-    fn start_checks(&mut self, outsiders: Outsiders) -> mpsc::UnboundedReceiver<NodeFailure> {
+    fn start_checks(&mut self, probe: NonMemberProbe) -> mpsc::UnboundedReceiver<NodeFailure> {
         let (refused, refusals) = mpsc::unbounded_channel();
         if self.core.router.has_peers() {
             let (refused, model) = (refused.clone(), self.core.model.clone());
             self.spawn("other-clusters", async move {
-                let other = outsiders.watch().await;
+                let other = probe.watch().await;
                 tracing::error!(%other, "this node cannot serve aggregates");
                 model.stop_admitting();
                 let _unheard = refused.send(other.into());
@@ -419,7 +419,7 @@ impl<'a> Launch<'a> {
         refusals
     }
 
-    fn start_upkeep(&mut self, prometheus: PrometheusHandle) {
+    fn start_maintenance(&mut self, prometheus: PrometheusHandle) {
         let (settings, journal) = (self.settings, self.journal.clone());
         self.spawn("metrics", metrics::upkeep(prometheus));
         self.spawn("scrub", Scrubber::new(settings, journal.clone()).run());
@@ -484,7 +484,7 @@ fn current_views(model: &CommandModel, own: &ProjectionRegistry) -> ProjectionRe
     deployed.as_ref().map_or(own, |it| &it.projections).clone()
 }
 
-fn announce(settings: &Settings, http_address: SocketAddr) {
+fn log_listening(settings: &Settings, http_address: SocketAddr) {
     let scheme = if settings.http.tls.is_on() {
         "https"
     } else {

@@ -47,13 +47,13 @@ pub(in crate::node) fn may_start_over(settings: &Settings, journal: &Journal) ->
 
 /// Probes the configured peers that are not members.
 #[derive(Debug)]
-pub(in crate::node) struct Outsiders {
+pub(in crate::node) struct NonMemberProbe {
     configured: BTreeMap<NodeId, String>,
     members: Arc<MembershipCache>,
     transport: Transport,
 }
 
-impl Outsiders {
+impl NonMemberProbe {
     /// Probes the peers once. From then on, this node tells probing peers whether it holds data.
     pub(in crate::node) async fn ask(
         settings: &Settings,
@@ -61,13 +61,13 @@ impl Outsiders {
         members: &Arc<MembershipCache>,
         transport: Transport,
     ) -> Result<Self, OtherCluster> {
-        let mut outsiders = Self {
+        let mut probe = Self {
             configured: addresses(settings),
             members: Arc::clone(members),
             transport,
         };
-        outsiders.ask_all().await?;
-        let nodes: Vec<NodeId> = outsiders.list().into_keys().collect();
+        probe.ask_all().await?;
+        let nodes: Vec<NodeId> = probe.list().into_keys().collect();
         if !nodes.is_empty() {
             tracing::warn!(
                 ?nodes,
@@ -77,9 +77,9 @@ impl Outsiders {
             );
         }
         if !journal.blank_check(settings.cluster.shards)() {
-            outsiders.transport.note_history();
+            probe.transport.note_history();
         }
-        Ok(outsiders)
+        Ok(probe)
     }
 
     /// Keeps probing, and returns when this node must stop serving.
@@ -94,12 +94,12 @@ impl Outsiders {
 
     fn list(&self) -> BTreeMap<NodeId, String> {
         let members = &self.members;
-        let mut outsiders = self.configured.clone();
+        let mut non_members = self.configured.clone();
         let is_member = members.standing(members.me()) == Some(MembershipStatus::Member);
-        outsiders.retain(|id, _| {
+        non_members.retain(|id, _| {
             is_member && members.standing(*id).is_none() && !members.lost().contains(id)
         });
-        outsiders
+        non_members
     }
 
     async fn ask_all(&mut self) -> Result<(), OtherCluster> {

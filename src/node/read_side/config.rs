@@ -37,7 +37,7 @@ impl StoreConfig {
     }
 
     /// Whether this node hosts the view store.
-    pub(super) fn keeps(&self, store: &str) -> bool {
+    pub(super) fn hosts(&self, store: &str) -> bool {
         let Settings {
             node, projections, ..
         } = &self.settings;

@@ -71,11 +71,12 @@ impl Placement {
         members: Option<&[StoreReport]>,
     ) {
         let can_switch = |view: &ProjectionDefinition| {
-            if config.keeps(self.home(view)) {
+            if config.hosts(self.home(view)) {
                 // Wait for the other members too: they may still query this node's old store.
-                members.is_some_and(|members| has_arrived(view, members.iter().chain([own])))
+                members
+                    .is_some_and(|members| is_ready_in_new_store(view, members.iter().chain([own])))
             } else {
-                !config.keeps(view.store()) || has_arrived(view, [own])
+                !config.hosts(view.store()) || is_ready_in_new_store(view, [own])
             }
         };
         // Views moving to the same store switch together, so links and joins keep working.
@@ -115,7 +116,7 @@ impl Placement {
 }
 
 /// Whether all reports agree on the view's store, some node hosts it, and the view has caught up on every host.
-fn has_arrived<'r>(
+fn is_ready_in_new_store<'r>(
     view: &ProjectionDefinition,
     reports: impl IntoIterator<Item = &'r StoreReport>,
 ) -> bool {

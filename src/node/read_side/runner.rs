@@ -220,7 +220,7 @@ impl ReadSide {
         markers.extend(config.named.keys().filter_map(|it| config.marker(it)));
         // A member on 0.3.0 purges the default store without reporting it.
         if let Some(marker) = config.marker(DEFAULT_STORE)
-            && !config.keeps(DEFAULT_STORE)
+            && !config.hosts(DEFAULT_STORE)
             && self.deps.router.accepts_format(4).await
         {
             markers.push(marker);

@@ -92,7 +92,7 @@ impl Store {
         matches!(state, Some(StoreRole::Writing | StoreRole::Following))
     }
 
-    pub(super) fn is_whole(&self, view: &str) -> bool {
+    pub(super) fn has_caught_up(&self, view: &str) -> bool {
         let coverage = self.views().and_then(|it| it.coverage(view));
         self.is_settled && self.is_up() && coverage == Some(Coverage::Whole)
     }

@@ -91,7 +91,7 @@ impl Stores {
             .retain(|name, it| wanted.contains(name.as_str()) || !it.is_closed());
         let mut elsewhere = BTreeMap::new();
         for name in wanted {
-            if !config.keeps(name) {
+            if !config.hosts(name) {
                 let nodes = config.named.get(name).map(|it| it.nodes.clone());
                 elsewhere.insert(name.to_owned(), nodes.unwrap_or_default());
                 continue;
@@ -106,7 +106,7 @@ impl Stores {
     async fn mark_others(&mut self) {
         let config = &self.deps.config;
         for store in config.named.keys() {
-            let is_due = !config.keeps(store) && !self.marked.contains(store);
+            let is_due = !config.hosts(store) && !self.marked.contains(store);
             let has_views = self.registry.iter().any(|it| it.store() == store.as_str());
             if is_due && has_views && config.mark(store).await {
                 self.marked.insert(store.clone());
@@ -121,7 +121,7 @@ impl Stores {
                 is_whole: self
                     .by_name
                     .get(view.store())
-                    .map(|it| it.is_whole(view.name)),
+                    .map(|it| it.has_caught_up(view.name)),
             };
             (view.name.to_owned(), report)
         });

@@ -28,7 +28,7 @@ pub(super) async fn measure(args: &Args) -> Result<Vec<f64>, CompareError> {
     // Idle usage is measured only once, so measure for as long as all the rounds would take.
     tokio::time::sleep(seconds(args.seconds).mul_f64(args.rounds.max(1) as f64)).await;
     let (after, lasted) = (busy()?, began.elapsed());
-    running.still_whole().await?;
+    running.check_healthy().await?;
     let used = std::iter::zip(before, after).map(|(before, after)| after.saturating_sub(before));
     Ok(used
         .map(|used| 100.0 * used.div_duration_f64(lasted))

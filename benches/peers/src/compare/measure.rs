@@ -80,7 +80,7 @@ pub(super) const HOT_TRANSFERS: Workload = Workload {
 };
 
 /// Pairs of a baseline workload and the same workload forwarded through other Phalanx nodes.
-pub(super) const DETOURS: [(Workload, Workload); 5] = [
+pub(super) const FORWARDED_WORKLOADS: [(Workload, Workload); 5] = [
     (
         WRITES,
         Workload {
@@ -133,7 +133,7 @@ pub(super) fn stages(args: &Args, contestant: Contestant) -> Vec<(Workload, Vec<
             all.push(MANY_CLIENTS);
         }
         if Contestant::FORWARDING.contains(&contestant) {
-            all.extend(DETOURS.map(|(_, detour)| detour));
+            all.extend(FORWARDED_WORKLOADS.map(|(_, detour)| detour));
         }
         stages.push((WRITES, all));
     }

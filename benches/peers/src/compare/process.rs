@@ -19,7 +19,7 @@ use super::CompareError;
 /// How long a process may take to exit gracefully.
 const GRACE: Duration = Duration::from_secs(40);
 /// The interval for polling a process.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Below the ephemeral range. Otherwise a client that connects before the server listens could be
 /// assigned the server's port.
@@ -85,7 +85,7 @@ impl Process {
     pub(super) async fn done(mut self) -> Result<(), CompareError> {
         loop {
             match self.child.try_wait() {
-                Ok(None) => tokio::time::sleep(LOOK).await,
+                Ok(None) => tokio::time::sleep(POLL_INTERVAL).await,
                 Ok(Some(status)) if status.success() => return Ok(()),
                 Ok(Some(status)) => return Err(self.error(format!("it ended with {status}"))),
                 Err(error) => return Err(self.error(error.to_string())),
@@ -108,7 +108,7 @@ impl Process {
     }
 
     /// Sends the stop signal, without waiting.
-    pub(super) fn ask_to_end(&mut self) {
+    pub(super) fn request_stop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None))
             && let Err(error) = kill_process_group(self.group, self.stop_signal)
         {
@@ -124,7 +124,7 @@ impl Process {
     }
 
     /// Waits until the process and its group are gone; false when they are still there.
-    fn gone_within(&mut self, patience: Duration) -> bool {
+    fn wait_for_exit(&mut self, patience: Duration) -> bool {
         let give_up = Instant::now() + patience;
         loop {
             // `try_wait` reaps the process.
@@ -135,22 +135,22 @@ impl Process {
             if Instant::now() >= give_up {
                 return false;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.ask_to_end();
-        if self.gone_within(self.grace) {
+        self.request_stop();
+        if self.wait_for_exit(self.grace) {
             return;
         }
         let (name, grace) = (&self.name, self.grace);
         eprintln!("compare: {name} did not stop within {grace:?}; killing it");
         // This fails harmlessly if the group has just exited.
         kill_process_group(self.group, Signal::KILL).ok();
-        if !self.gone_within(GRACE) {
+        if !self.wait_for_exit(GRACE) {
             eprintln!("compare: {} cannot be killed", self.name);
         }
     }
@@ -214,7 +214,7 @@ mod tests {
         let output = process.output.clone();
         while !std::fs::read_to_string(&output).unwrap().contains("ready") {
             process.check_alive().unwrap();
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         (process, directory)
     }

@@ -13,9 +13,9 @@ use super::CompareError;
 use super::client::{Client, Request};
 use super::contestant::Contestant;
 use super::process::Process;
-use super::start::{START_WITHIN, streaming_standbys};
+use super::start::{START_TIMEOUT, streaming_standbys};
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A started contestant. Fields are dropped in this order: servers before their directory.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         // Signal all first, so that no node waits for a peer that has not been signalled.
         for process in &mut self.processes {
-            process.ask_to_end();
+            process.request_stop();
         }
     }
 }
@@ -64,7 +64,7 @@ impl Running {
 
     /// Waits until every node answers and is ready.
     pub(super) async fn ready(&mut self) -> Result<(), CompareError> {
-        let give_up = Instant::now() + START_WITHIN;
+        let give_up = Instant::now() + START_TIMEOUT;
         loop {
             self.check_alive()?;
             let Err(reason) = self.is_ready().await else {
@@ -72,16 +72,16 @@ impl Running {
             };
             if Instant::now() >= give_up {
                 return Err(match self.processes.last() {
-                    Some(process) => process.error(format!("after {START_WITHIN:?} {reason}")),
+                    Some(process) => process.error(format!("after {START_TIMEOUT:?} {reason}")),
                     None => CompareError::Measure(reason),
                 });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Fails if the contestant has lost a node, which would invalidate the measurement.
-    pub(super) async fn still_whole(&mut self) -> Result<(), CompareError> {
+    pub(super) async fn check_healthy(&mut self) -> Result<(), CompareError> {
         self.check_alive()?;
         self.is_ready().await.map_err(CompareError::Measure)
     }

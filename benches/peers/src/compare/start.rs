@@ -31,7 +31,7 @@ pub(super) use postgres::{program as postgres_program, streaming_standbys};
 pub(super) use restate::is_installed as restate_is_installed;
 
 /// How long a contestant may take until it is ready.
-pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Variant {
     /// Starts the variant in an empty directory.

@@ -7,7 +7,8 @@ use serde::Serialize;
 use super::contestant::{Contestant, Group};
 use super::idle::SHARDS;
 use super::measure::{
-    DETOURS, HOT_TRANSFERS, LEDGER, LEDGER_DEPOSITS, MANY_CLIENTS, Sample, TRANSFERS, WORKLOADS,
+    FORWARDED_WORKLOADS, HOT_TRANSFERS, LEDGER, LEDGER_DEPOSITS, MANY_CLIENTS, Sample, TRANSFERS,
+    WORKLOADS,
 };
 use super::scenarios::Outcome;
 use super::{Args, CompareError, Samples};
@@ -163,7 +164,7 @@ fn detours_of(samples: &Samples, contestant: Contestant) -> Vec<Detour> {
             p50_of_leader: leader.map(|leader| median.p50_us / leader.p50_us),
         })
     };
-    DETOURS.into_iter().filter_map(detour).collect()
+    FORWARDED_WORKLOADS.into_iter().filter_map(detour).collect()
 }
 
 fn transfers(samples: &Samples) -> Vec<Transfers> {
@@ -338,7 +339,7 @@ mod tests {
         let mut samples = Samples::new();
         for (name, rate) in [("phalanx-3", 40.0), ("phalanx-3-one-shard", 60.0)] {
             let all = samples.entry(name).or_default();
-            for (direct, detour) in DETOURS {
+            for (direct, detour) in FORWARDED_WORKLOADS {
                 all.insert(direct.name, vec![sample(rate)]);
                 all.insert(detour.name, vec![sample(30.0)]);
             }

@@ -154,7 +154,7 @@ async fn turn(
     let measured = measure::measure(args, running, load(args, variant, clients)).await?;
     let resident_bytes = resident_bytes(&running.processes)?;
     let used = wait_until_idle(running).await?.saturating_sub(before);
-    running.still_whole().await?;
+    running.check_healthy().await?;
     Ok(Turn {
         round,
         clients,

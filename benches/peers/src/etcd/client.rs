@@ -15,7 +15,7 @@ use thiserror::Error;
 use tokio::time::Instant;
 
 use crate::account::record;
-use crate::driver::{Choices, Next, Seen, Window, event_type};
+use crate::driver::{Choices, ClientStats, Next, Window, event_type};
 
 /// Attempts per command. Each conflict means that another client succeeded.
 const ATTEMPTS: usize = 100;
@@ -85,9 +85,9 @@ struct Version {
 
 /// The clients' shared account cache.
 #[derive(Debug)]
-pub(super) struct Known(Mutex<Vec<Option<Version>>>);
+pub(super) struct AccountCache(Mutex<Vec<Option<Version>>>);
 
-impl Known {
+impl AccountCache {
     pub(super) fn new(accounts: usize) -> Self {
         Self(Mutex::new(vec![None; accounts]))
     }
@@ -130,12 +130,12 @@ enum Changed {
 
 pub(super) struct Client {
     channel: KvClient,
-    known: Arc<Known>,
+    known: Arc<AccountCache>,
     choices: Choices,
 }
 
 impl Client {
-    pub(super) fn new(channel: KvClient, known: Arc<Known>, choices: Choices) -> Self {
+    pub(super) fn new(channel: KvClient, known: Arc<AccountCache>, choices: Choices) -> Self {
         Self {
             channel,
             known,
@@ -144,8 +144,8 @@ impl Client {
     }
 
     /// Sends the next request when the last one is answered, until the window ends.
-    pub(super) async fn run(mut self, window: Window) -> Result<Seen, ClientError> {
-        let mut seen = Seen::new()?;
+    pub(super) async fn run(mut self, window: Window) -> Result<ClientStats, ClientError> {
+        let mut seen = ClientStats::new()?;
         let mut now = Instant::now();
         while now < window.end {
             let begun = now;
@@ -244,7 +244,10 @@ impl Client {
 }
 
 /// Caches every account that is stored, a page at a time.
-pub(super) async fn learn_all(channel: &mut KvClient, known: &Known) -> Result<u64, ClientError> {
+pub(super) async fn learn_all(
+    channel: &mut KvClient,
+    known: &AccountCache,
+) -> Result<u64, ClientError> {
     // The first key after the prefix's range.
     let (mut from, end) = (b"account/".to_vec(), "account0");
     let mut learned = 0;
@@ -287,7 +290,7 @@ mod tests {
 
     #[test]
     fn only_newer_knowledge_replaces_older() {
-        let known = Known::new(2);
+        let known = AccountCache::new(2);
         known.learn(1, Account::opened(), 5);
         known.learn(1, Account::opened().changed(7).unwrap(), 4);
         assert_eq!(known.get(1).unwrap().account, Account::opened());

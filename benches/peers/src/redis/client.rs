@@ -10,7 +10,7 @@ use redis::{AsyncConnectionConfig, Cmd, IntoConnectionInfo as _, RedisResult};
 use tokio::time::Instant;
 
 use crate::account::record;
-use crate::driver::{Choices, Next, Seen, Window, event_type};
+use crate::driver::{Choices, ClientStats, Next, Window, event_type};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,8 +45,8 @@ impl Client {
     }
 
     /// Sends the next command when the last one is answered, until the window ends.
-    pub(crate) async fn run(mut self, window: Window) -> io::Result<Seen> {
-        let mut seen = Seen::new().map_err(io::Error::other)?;
+    pub(crate) async fn run(mut self, window: Window) -> io::Result<ClientStats> {
+        let mut seen = ClientStats::new().map_err(io::Error::other)?;
         let mut now = Instant::now();
         while now < window.end {
             let begun = now;

@@ -108,7 +108,7 @@ async fn turn(args: &Args, variant: &Variant) -> Result<Turn, CompareError> {
     caught_up(running.client(0), folded + events).await?;
     let seconds = began.elapsed().as_secs_f64();
     let used = processor_time(&running.processes)?.saturating_sub(before);
-    running.still_whole().await?;
+    running.check_healthy().await?;
     Ok(Turn {
         events_per_second: events as f64 / seconds,
         processor_us: 1e6 * used.as_secs_f64() / events as f64,

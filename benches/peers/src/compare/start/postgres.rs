@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use rustix::process::Signal;
 
-use super::{START_WITHIN, this_program};
+use super::{START_TIMEOUT, this_program};
 use crate::compare::CompareError;
 use crate::compare::process::{Process, find_program, free_addresses};
 use crate::compare::running::Running;
@@ -34,7 +34,7 @@ const SETTINGS: [&str; 8] = [
 ];
 
 /// PostgreSQL's directories, system user and address.
-struct Place<'a> {
+struct Installation<'a> {
     /// The contestant's directory.
     path: &'a Path,
     /// The subdirectory for databases and sockets, owned by PostgreSQL's user.
@@ -51,9 +51,9 @@ pub(super) async fn start(
     standbys: usize,
     running: &mut Running,
 ) -> Result<(), CompareError> {
-    let place = start_servers(path, standbys, running).await?;
+    let installation = start_servers(path, standbys, running).await?;
     let [address] = free_addresses()?;
-    let process = start_peer(&place, address)?;
+    let process = start_peer(&installation, address)?;
     running.processes.push(process);
     running.addresses.push(address);
     Ok(())
@@ -65,14 +65,14 @@ pub(super) async fn start_fastify(
     path: &Path,
     running: &mut Running,
 ) -> Result<(), CompareError> {
-    let place = start_servers(path, 0, running).await?;
+    let installation = start_servers(path, 0, running).await?;
     let [address] = free_addresses()?;
     let mut node = Command::new("node");
     node.arg(project.join("account.js"))
         .args([&address.port().to_string(), POOL])
         .env("NODE_ENV", "production")
-        .env("PGHOST", place.socket("primary"))
-        .env("PGPORT", place.primary.port().to_string())
+        .env("PGHOST", installation.socket("primary"))
+        .env("PGPORT", installation.primary.port().to_string())
         .envs([("PGUSER", "postgres"), ("PGDATABASE", "postgres")]);
     let process = Process::start("fastify", &mut node, path, Signal::TERM)?;
     running.processes.push(process);
@@ -93,33 +93,33 @@ async fn start_servers<'a>(
     path: &'a Path,
     standbys: usize,
     running: &mut Running,
-) -> Result<Place<'a>, CompareError> {
+) -> Result<Installation<'a>, CompareError> {
     let [primary] = free_addresses()?;
-    let place = Place {
+    let installation = Installation {
         path,
         home: path.join("pg"),
         account: account(path)?,
         primary,
     };
     let names: Vec<String> = (1..=standbys).map(|n| format!("standby{n}")).collect();
-    initialize(&place).await?;
-    let process = start_primary(&place, &names)?;
+    initialize(&installation).await?;
+    let process = start_primary(&installation, &names)?;
     running.processes.push(process);
-    wait_until_open(running, &place, "primary").await?;
+    wait_until_open(running, &installation, "primary").await?;
     for name in &names {
-        copy(&place, name).await?;
-        let process = start_standby(&place, name)?;
+        copy(&installation, name).await?;
+        let process = start_standby(&installation, name)?;
         running.processes.push(process);
-        wait_until_open(running, &place, name).await?;
+        wait_until_open(running, &installation, name).await?;
     }
     if standbys > 0 {
-        running.primary = Some((place.socket("primary"), primary.port()));
+        running.primary = Some((installation.socket("primary"), primary.port()));
         wait_for_standbys(running, standbys).await?;
     }
-    Ok(place)
+    Ok(installation)
 }
 
-impl Place<'_> {
+impl Installation<'_> {
     fn program(&self, name: &str) -> Command {
         let mut command = Command::new(program(name).unwrap_or_else(|| name.into()));
         if let Some((uid, gid)) = self.account {
@@ -156,9 +156,9 @@ impl Place<'_> {
     }
 }
 
-async fn initialize(place: &Place<'_>) -> Result<(), CompareError> {
-    let mut command = place.program("initdb");
-    command.arg("-D").arg(place.data("primary")).args([
+async fn initialize(installation: &Installation<'_>) -> Result<(), CompareError> {
+    let mut command = installation.program("initdb");
+    command.arg("-D").arg(installation.data("primary")).args([
         "-A",
         "trust",
         "-U",
@@ -167,60 +167,74 @@ async fn initialize(place: &Place<'_>) -> Result<(), CompareError> {
         "UTF8",
         "--no-sync",
     ]);
-    let process = Process::start("initdb", &mut command, place.path, Signal::INT)?;
+    let process = Process::start("initdb", &mut command, installation.path, Signal::INT)?;
     process.done().await
 }
 
-fn start_primary(place: &Place<'_>, standbys: &[String]) -> Result<Process, CompareError> {
-    let mut command = place.server("primary")?;
+fn start_primary(
+    installation: &Installation<'_>,
+    standbys: &[String],
+) -> Result<Process, CompareError> {
+    let mut command = installation.server("primary")?;
     command.args(["-c", "listen_addresses=127.0.0.1"]);
     if !standbys.is_empty() {
         let names = format!("synchronous_standby_names=ANY 1 ({})", standbys.join(", "));
         command.args(["-c", &names]);
     }
     // SIGINT is PostgreSQL's fast shutdown: it does not wait for clients.
-    Process::start("postgres", &mut command, place.path, Signal::INT)
+    Process::start("postgres", &mut command, installation.path, Signal::INT)
 }
 
 /// Copies the primary's data for a standby.
-async fn copy(place: &Place<'_>, name: &str) -> Result<(), CompareError> {
-    let mut command = place.program("pg_basebackup");
+async fn copy(installation: &Installation<'_>, name: &str) -> Result<(), CompareError> {
+    let mut command = installation.program("pg_basebackup");
     command
         .arg("-d")
-        .arg(replication(place, name))
+        .arg(replication(installation, name))
         .arg("-D")
-        .arg(place.data(name))
+        .arg(installation.data(name))
         .args(["--checkpoint=fast", "--wal-method=stream", "--no-sync"]);
     let label = format!("basebackup-{name}");
-    let process = Process::start(&label, &mut command, place.path, Signal::INT)?;
+    let process = Process::start(&label, &mut command, installation.path, Signal::INT)?;
     process.done().await?;
     // This file starts the server as a standby.
-    let signal = place.data(name).join("standby.signal");
+    let signal = installation.data(name).join("standby.signal");
     std::fs::write(signal, "").map_err(CompareError::system("mark a standby"))
 }
 
-fn start_standby(place: &Place<'_>, name: &str) -> Result<Process, CompareError> {
-    let mut command = place.server(name)?;
-    let source = format!("primary_conninfo={}", replication(place, name));
+fn start_standby(installation: &Installation<'_>, name: &str) -> Result<Process, CompareError> {
+    let mut command = installation.server(name)?;
+    let source = format!("primary_conninfo={}", replication(installation, name));
     command
         .args(["-c", "listen_addresses="])
         .args(["-c", &source]);
-    Process::start(name, &mut command, place.path, Signal::INT)
+    Process::start(name, &mut command, installation.path, Signal::INT)
 }
 
 /// A standby's connection string, which identifies it as `name`.
-fn replication(place: &Place<'_>, name: &str) -> String {
-    let (host, port) = (place.primary.ip(), place.primary.port());
+fn replication(installation: &Installation<'_>, name: &str) -> String {
+    let (host, port) = (installation.primary.ip(), installation.primary.port());
     format!("host={host} port={port} user=postgres application_name={name} sslmode=disable")
 }
 
-fn start_peer(place: &Place<'_>, address: SocketAddr) -> Result<Process, CompareError> {
+fn start_peer(
+    installation: &Installation<'_>,
+    address: SocketAddr,
+) -> Result<Process, CompareError> {
     let mut command = this_program()?;
     command
         .args(["postgres", "--listen", &address.to_string()])
         .args(["--pool", POOL, "--database"])
-        .arg(database(&place.socket("primary"), place.primary.port()));
-    Process::start("postgres-peer", &mut command, place.path, Signal::TERM)
+        .arg(database(
+            &installation.socket("primary"),
+            installation.primary.port(),
+        ));
+    Process::start(
+        "postgres-peer",
+        &mut command,
+        installation.path,
+        Signal::TERM,
+    )
 }
 
 fn database(socket: &Path, port: u16) -> String {
@@ -231,10 +245,10 @@ fn database(socket: &Path, port: u16) -> String {
 /// Waits until a server accepts queries; its socket opens earlier.
 async fn wait_until_open(
     running: &mut Running,
-    place: &Place<'_>,
+    installation: &Installation<'_>,
     name: &str,
 ) -> Result<(), CompareError> {
-    let (socket, port) = (place.socket(name), place.primary.port());
+    let (socket, port) = (installation.socket(name), installation.primary.port());
     wait(running, "it is not accepting connections", async || {
         streaming_standbys(&socket, port).await.is_ok()
     })
@@ -256,7 +270,7 @@ async fn wait(
     otherwise: &str,
     check: impl AsyncFn() -> bool,
 ) -> Result<(), CompareError> {
-    let give_up = Instant::now() + START_WITHIN;
+    let give_up = Instant::now() + START_TIMEOUT;
     while !check().await {
         for process in &mut running.processes {
             process.check_alive()?;

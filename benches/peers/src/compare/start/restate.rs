@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde::de::IgnoredAny;
 
-use super::START_WITHIN;
+use super::START_TIMEOUT;
 use crate::compare::client::{Client, Request};
 use crate::compare::process::{Process, free_addresses};
 use crate::compare::running::Running;
@@ -63,7 +63,7 @@ async fn until_success(
     address: SocketAddr,
     request: Request<'_>,
 ) -> Result<(), CompareError> {
-    let give_up = Instant::now() + START_WITHIN;
+    let give_up = Instant::now() + START_TIMEOUT;
     loop {
         running.check_alive()?;
         match Client::new(address, None).json::<IgnoredAny>(request).await {
