@@ -15,7 +15,7 @@ use phalanx_cluster::routing::{Router, command_request};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Part of the stored format.
+/// The number of entries per segment. It is part of the stored format, so it must never change.
 const SEGMENT_ENTRIES: u64 = 10_000;
 const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 

@@ -36,8 +36,8 @@ impl Caller {
 }
 
 impl Authenticator {
-    /// A caller with this authority under the current policy, for permission checks only: it has no valid credential.
-    /// `None` if its claims now expand to too many values.
+    /// Builds a caller from stored roles and claims, under the current policy. The caller has no valid credential, so
+    /// use it only for permission checks. Returns `None` if its claims now expand to too many values.
     pub fn caller_with(&self, principal: &str, authority: &Authority) -> Option<Arc<Caller>> {
         let snapshot = self.snapshot();
         let caller = Caller::new(

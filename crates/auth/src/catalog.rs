@@ -103,7 +103,8 @@ impl Catalog {
         }
     }
 
-    /// One line for each permission that matches nothing or lacks a condition, merged with `warnings` by line number.
+    /// Adds a warning for each permission that matches nothing or lacks a condition. Returns all warnings, sorted by
+    /// their line in the policy file.
     pub(super) fn warnings(
         &self,
         file: &Path,

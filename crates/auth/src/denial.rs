@@ -26,7 +26,7 @@ pub enum Denial {
     UnknownKey,
     #[error("the token is signed with a key that cannot be used: {0}")]
     UnusableKey(KeyDefect),
-    #[error("the token's signature is wrong")]
+    #[error("the token's signature is invalid")]
     Signature,
     #[error("the token lacks the claim `{0}`")]
     MissingClaim(String),

@@ -71,8 +71,8 @@ pub enum KeysError {
         expected: &'static str,
     },
     #[error(
-        "the discovery document belongs to another issuer, {0:?}; if tokens have that `iss`, make \
-         it the `url`, and put the address of the keys into `jwks_url`"
+        "the discovery document belongs to another issuer, {0:?}; if tokens have that `iss`, set `url` to it, and \
+         set `jwks_url` to the URL of the key set"
     )]
     OtherIssuer(String),
     #[error("the discovery document's jwks_uri {0:?} is not an https:// URL; set `jwks_url`")]

@@ -37,7 +37,7 @@ pub(super) struct Verified {
 pub(super) async fn verify(token: &str, issuers: &[Issuer]) -> Result<Verified, Denial> {
     let claims: Value = insecure_decode_claims(token).map_err(|_| Denial::UnknownToken)?;
     let name = required(&claims, "iss")?.as_str();
-    let name = name.ok_or_else(|| invalid("iss", "a text"))?;
+    let name = name.ok_or_else(|| invalid("iss", "a string"))?;
     let mut denial = Denial::Issuer;
     // An issuer may be configured several times, for different audiences.
     for issuer in issuers.iter().filter(|issuer| issuer.is_named(name)) {
@@ -162,7 +162,8 @@ fn principal(claims: &Value, settings: &IssuerSettings) -> Result<String, Denial
     };
     let principal = format!("{}{subject}", settings.principal_prefix);
     if subject.is_empty() || !is_fit_for_principal(&principal) {
-        let expected = "a text of 1 to 255 bytes (including the prefix) without control characters";
+        let expected =
+            "a string of 1 to 255 bytes (including the prefix) without control characters";
         return Err(invalid(name, expected));
     }
     // Refuse unverified addresses, which anyone can register. Some providers send the flag as a
@@ -193,7 +194,7 @@ fn roles(claimed: Option<&Value>, settings: &IssuerSettings) -> Vec<String> {
         .collect()
 }
 
-/// A name, an object with the names as keys, or a list of names.
+/// Extracts the role names from a claim, which may be a string, a list, or an object with the names as keys.
 fn role_names(value: &Value) -> Vec<&str> {
     match value {
         Value::String(name) => vec![name.as_str()],

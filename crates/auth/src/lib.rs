@@ -107,7 +107,7 @@ pub struct Authenticator {
 /// An operator's summary of the active policy.
 #[derive(Debug)]
 pub struct PolicyReview {
-    /// The file's hash, for comparing members.
+    /// The policy file's hash, used to check that all members have the same policy.
     pub digest: [u8; 32],
     pub warnings: Vec<String>,
     pub overlaps: Vec<String>,
@@ -166,7 +166,7 @@ impl Snapshot {
     fn remember(&self, digest: Digest, caller: &Arc<Caller>) {
         let mut jwts = self.jwts.write();
         if jwts.len() >= MAX_CACHED_JWTS {
-            // Hashes are random, so this evicts a random half.
+            // Hashes are random, so this evicts a random half of the cache.
             jwts.retain(|known, _| (known[0] ^ digest[0]) & 1 == 1);
         }
         jwts.insert(digest, Arc::clone(caller));
@@ -312,7 +312,8 @@ impl Authenticator {
         warnings
     }
 
-    /// The warnings for a reader without access to the file. Omits token details, which would reveal guessable tokens.
+    /// Summarizes the policy for someone who cannot read its file. Warnings about API tokens are not spelled out,
+    /// because they would reveal which tokens are easy to guess.
     pub fn review(&self, catalog: &Catalog) -> PolicyReview {
         let snapshot = self.snapshot();
         let policy = &snapshot.policy;

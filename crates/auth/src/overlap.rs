@@ -53,8 +53,8 @@ impl<'a> Selector<'a> {
     }
 }
 
-/// Replaces each view claim with its view's name, so they compare equal: one view's claims are access levels over
-/// the same values.
+/// Replaces each view claim in the pattern with the name of its view. Claims from the same view then compare equal,
+/// because they are just different levels of access to the same values.
 fn with_view_names(policy: &Policy, pattern: &Pattern) -> String {
     policy
         .claims

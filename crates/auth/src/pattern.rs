@@ -52,24 +52,26 @@ enum Symbol<'a> {
 /// Why a pattern is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PatternError {
-    #[error("a placeholder is {{subject}} or {{claim:NAME}}")]
+    #[error("a placeholder must be {{subject}} or {{claim:NAME}}")]
     Placeholder,
     #[error("`*` may only appear at the end of a part")]
     Star,
     #[error(
-        "a placeholder needs a separator before `*` or another placeholder, as in {{claim:tenant}}:*, or \
-         `acme` would cover `acme2`"
+        "a placeholder needs a separator before `*` or another placeholder, as in {{claim:tenant}}:*; otherwise \
+         `acme` would also match `acme2`"
     )]
     Separator,
-    #[error("a type, command, transaction, view or inbox is a whole name, `*` or one placeholder")]
+    #[error(
+        "a type, command, transaction, view or inbox must be a full name, `*` or a single placeholder"
+    )]
     Name,
     #[error(
-        "an id has 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and at most one `!`, with text on both \
-         sides"
+        "an id must have 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and at most one `!`, with text on \
+         both sides"
     )]
     Id,
     #[error(
-        "a value must not be empty or `*` alone, and must have no control characters and no spaces around it"
+        "a value must not be empty or `*` alone, contain control characters, or start or end with a space"
     )]
     Value,
 }
@@ -85,11 +87,12 @@ pub struct TooManyValues {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BindError {
     #[error(
-        "the token has no claim `{0}` that is a text of 1 to 255 bytes, a whole number, a boolean or a list \
-         of those"
+        "the token has no claim `{0}` that is a string of 1 to 255 bytes, an integer, a boolean or a list of those"
     )]
     MissingClaim(String),
-    #[error("the value of {placeholder} contains `{separator}`, which follows it in the pattern")]
+    #[error(
+        "the value of {placeholder} contains `{separator}`, which the pattern uses as the separator after it"
+    )]
     Separator {
         placeholder: String,
         separator: char,
@@ -165,7 +168,7 @@ impl Piece {
 }
 
 impl Pattern {
-    /// `*`.
+    /// The pattern `*`, which matches everything.
     pub(super) const ANY: Self = Self {
         pieces: Vec::new(),
         is_prefix: true,

@@ -98,7 +98,7 @@ pub(super) enum Grant<P = Pattern> {
     Everything,
     /// Allows a command whose body meets all conditions.
     Command([P; 3], Vec<Condition<P>>),
-    /// Conditional like `Command`. Covers every command that the transaction sends.
+    /// Allows a transaction whose body meets all conditions, including every command that the transaction sends.
     Transaction(P, Vec<Condition<P>>),
     Read([P; 2]),
     History([P; 2]),

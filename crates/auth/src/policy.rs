@@ -125,7 +125,7 @@ pub struct Policy {
     pub(super) tokens: Vec<Token>,
     /// Warnings about tokens, by line.
     pub(super) warnings: Vec<(usize, String)>,
-    /// The file's hash, for comparing members.
+    /// The policy file's hash, used to check that all members have the same policy.
     pub(super) digest: Digest,
 }
 
@@ -208,7 +208,7 @@ pub fn read(file: &Path) -> Result<String, PolicyError> {
     })
 }
 
-const CLAIM_FORM: &str = "each claim from a view is a section `[claims.NAME]`";
+const CLAIM_FORM: &str = "each claim from a view must be a `[claims.NAME]` section";
 
 type Span = Option<Range<usize>>;
 
@@ -251,10 +251,10 @@ impl Reader<'_> {
                 Some(roles) => roles
                     .iter()
                     .for_each(|(name, role)| self.role(name, role, may_schedule)),
-                None => self.refuse(roles.span(), "each role is a section `[roles.NAME]`"),
+                None => self.refuse(roles.span(), "each role must be a `[roles.NAME]` section"),
             }
         }
-        let expected = "each token is a block headed `[[tokens]]`";
+        let expected = "each token must be a `[[tokens]]` block";
         let mut hashes = HashSet::new();
         match root.get("tokens") {
             None => {}
@@ -290,7 +290,7 @@ impl Reader<'_> {
             .as_array()
             .and_then(|values| values.iter().map(text).collect());
         texts.unwrap_or_else(|| {
-            let mistake = format!("`{key}` must be a list of quoted texts in brackets");
+            let mistake = format!("`{key}` must be a list of quoted strings in brackets");
             self.refuse(item.span(), mistake);
             Vec::new()
         })
@@ -303,7 +303,7 @@ impl Reader<'_> {
 
     fn role(&mut self, name: &str, item: &Item, may_schedule: bool) {
         let Some(table) = item.as_table_like() else {
-            return self.refuse(item.span(), "each role is a section `[roles.NAME]`");
+            return self.refuse(item.span(), "each role must be a `[roles.NAME]` section");
         };
         self.known_keys(
             table,
@@ -343,7 +343,7 @@ impl Reader<'_> {
                 let span = table.get(key).unwrap_or(item).span();
                 self.refuse(
                     span,
-                    format!("the claim {name:?} needs `{key}`, a quoted name"),
+                    format!("the claim {name:?} needs `{key}`, set to a name in quotes"),
                 );
             }
             text.to_owned()
@@ -359,7 +359,7 @@ impl Reader<'_> {
     }
 
     fn limit(&mut self, table: &dyn TableLike, key: &str) -> Option<u32> {
-        let mistake = format!("`{key}` must be from 1 to 1000000, or left out");
+        let mistake = format!("`{key}` must be from 1 to 1000000, or omitted");
         self.value(table.get(key), &mistake, |limit| {
             let limit = u32::try_from(limit.as_integer()?).ok()?;
             (1..=1_000_000).contains(&limit).then_some(limit)
@@ -406,8 +406,8 @@ impl Reader<'_> {
         }
         let claims = self.value(
             table.get("claims"),
-            "`claims` must be a table such as { tenant = \"acme\" }, whose values are texts, whole numbers, \
-             booleans or lists of those; quote a name that has a dot",
+            "`claims` must be a table such as { tenant = \"acme\" }, whose values are strings, integers, booleans or \
+             lists of those; quote any name that contains a dot",
             read_claims,
         );
         if let (Some(name), Some(sha256)) = (name, hash) {

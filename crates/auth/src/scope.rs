@@ -19,7 +19,7 @@ impl Match {
         }
     }
 
-    /// The sort key: the smallest matching text, and whether the match is exact. A match sorts directly before those it
+    /// Sorts by text, with prefixes before exact matches. A prefix thus comes directly before the matches that it
     /// covers.
     fn sort_key(&self) -> (&str, bool) {
         match self {
@@ -61,7 +61,7 @@ impl Scope {
         self.0.is_empty()
     }
 
-    /// `None` requires the scope to contain everything.
+    /// Whether the scope contains `text`. If `text` is `None`, checks whether the scope contains everything.
     pub(super) fn covers(&self, text: Option<&str>) -> bool {
         text.map_or_else(|| self.is_all(), |text| self.contains(text))
     }

@@ -89,8 +89,8 @@ pub struct Holder<'a> {
 }
 
 impl Holder<'_> {
-    /// The capacity that must stay free when the caller takes one more than `held`. On an idle node, an `is_personal`
-    /// caller gets a third, and any other caller four fifths.
+    /// How much capacity must stay free for others when a caller that holds `held` units takes another. On an idle
+    /// node, this limits an `is_personal` caller to a third of the capacity, and any other caller to four fifths.
     fn reserve(self, held: usize) -> usize {
         match self.is_personal {
             true => held.saturating_mul(2),
@@ -102,9 +102,9 @@ impl Holder<'_> {
 /// Why a caller gets no more of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Exhausted {
-    #[error("the caller's roles allow {0} open streams on this node (max_streams)")]
+    #[error("the caller's roles allow at most {0} open streams on this node (max_streams)")]
     MaxStreams(u32),
-    #[error("the caller has {held} {} on this node; the rest is kept for other callers", .resource.name())]
+    #[error("the caller has {held} {} on this node; the remaining capacity is reserved for other callers", .resource.name())]
     Share { resource: Resource, held: usize },
     #[error("this node has too many {}", .0.name())]
     Full(Resource),
@@ -192,7 +192,7 @@ struct DecayingCount {
 }
 
 impl DecayingCount {
-    /// Below this, a principal is forgotten.
+    /// A principal is no longer tracked once its count has decayed below this.
     const NEGLIGIBLE: f64 = 0.1;
 
     fn at(self, now_ns: u64) -> f64 {

@@ -33,7 +33,8 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    /// The manifest, or a substitute for a lost one if the timeline has exactly the shard folders of `layout`.
+    /// Returns the manifest. If it is lost, builds a substitute from `layout`, provided that the timeline's shard
+    /// folders match that layout's shard count.
     pub(super) async fn manifest_or_assumed(
         self,
         store: &Store,
@@ -74,8 +75,8 @@ pub(super) async fn timelines(
         let manifest = match Manifest::read(store, timeline).await {
             Err(BackupError::Missing { .. }) if size(store, timeline).await? == 0 => continue,
             Err(error) if error.is_damage() => Err(error.with_way_out(
-                "put it back, or use `restore --allow-loss` with the backup's count in cluster.shards; a \
-                 running cluster writes a missing manifest again"
+                "put it back, or use `restore --allow-loss` with cluster.shards set to the backup's shard count; a \
+                 running cluster recreates a missing manifest"
                     .to_owned(),
             )),
             Err(error @ BackupError::Newer { .. }) => Err(error),
@@ -185,7 +186,7 @@ async fn describe(store: &Store, listed: &Listed) -> Result<String, BackupError>
     };
     let written = match last_write(store, manifest).await? {
         Some(time) => format!("last written at {time:.0}"),
-        None => "nothing readable written".to_owned(),
+        None => "no readable records".to_owned(),
     };
     let origin = manifest.origin();
     Ok(format!(

@@ -42,7 +42,7 @@ use super::reader::{ReadAhead, ShardReader};
 use super::store::Store;
 
 const CONCURRENT_LISTINGS: usize = 16;
-/// Groups or single records between progress reports.
+/// Progress is reported after this many transactions or single records.
 const PROGRESS_RECORDS: u64 = 4096;
 
 /// Progress of reading a backup.
@@ -52,7 +52,8 @@ pub struct Progress {
     pub events: u64,
 }
 
-/// Yields a cut's records in log order per shard, dependencies first, and otherwise by time.
+/// Yields a causally consistent subset of a backup's records. Each shard's records come in log order. Across shards,
+/// dependencies come first, and the remaining order is by time.
 #[derive(Debug)]
 pub struct Cut {
     pub(super) manifest: Manifest,
@@ -77,7 +78,7 @@ pub struct Cut {
     events: u64,
 }
 
-/// The times and positions that all shards of a cut share.
+/// The time and position limits that apply to all shards being read.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     /// The target time; `i64::MAX` for other kinds of target.
@@ -107,7 +108,7 @@ enum Decision {
     Keep,
     /// The record is dated after the target.
     AfterTarget,
-    /// The record depends on one left out.
+    /// The record depends on another record that was left out.
     Follows(Root),
     /// The record is an undone erasure's tombstone.
     Undo,
@@ -157,8 +158,8 @@ impl Cut {
 
     /// Resumes after the positions in `from`. Module code up to `revision` is already copied.
     ///
-    /// With `until`, shards end there or at damage, and records with missing dependencies are left out. Without it, they
-    /// wait for the backup to grow.
+    /// If `until` is set, each shard ends at that position or at its first damaged object, and records with missing
+    /// dependencies are left out. Otherwise, shards wait for the backup to grow.
     pub(super) async fn resume(
         store: &Store,
         manifest: Manifest,
@@ -237,12 +238,13 @@ impl Cut {
         self.allows_loss = true;
     }
 
-    /// Leaves out each stream's tombstone, unless the stream has a purged record.
+    /// Undoes the erasure of these streams by leaving out their tombstones. A stream with a purged record stays erased.
     pub(super) fn undo_erasures(&mut self, streams: HashSet<StreamName>) {
         self.undone = streams;
     }
 
-    /// The erased aggregates, whenever and in whichever timeline they were erased. The cut still yields their records.
+    /// Returns all erased aggregates, including those erased after the target or in another timeline. `next` does not
+    /// filter out their records.
     pub async fn erasures(&self, store: &Store) -> Result<Erasures, BackupError> {
         let mut erasures = Erasures::read(store, self.manifest.timeline).await?;
         if !self.allows_loss {
@@ -299,14 +301,14 @@ impl Cut {
         }
     }
 
-    /// The events that the finished cut omits although they may be within the target.
+    /// The events that were left out although they may be within the target. Call this after reading all records.
     pub fn left_out(&self) -> Vec<LeftOut> {
         let lost = self.sources.iter().filter_map(Source::lost);
         lost.chain(self.ledger.report()).collect()
     }
 
-    /// Rereads the shard of `stream` for matching records, even after the target. Stops silently at damage, which `next`
-    /// reports.
+    /// Rereads the shard that holds `stream`, and returns the matching records, including those after the target. Stops
+    /// silently at a damaged object, since `next` reports it.
     pub async fn records_beside(
         &self,
         store: &Store,
@@ -326,12 +328,12 @@ impl Cut {
         Ok(records)
     }
 
-    /// The highest known position of any shard, even beyond the cut.
+    /// The highest known position of any shard, including records that are not restored.
     pub(super) fn highest(&self) -> u64 {
         self.sources.iter().map(Source::highest).max().unwrap_or(0)
     }
 
-    /// The number of events yielded, excluding bookkeeping.
+    /// The number of events returned so far, excluding bookkeeping.
     pub(super) fn events(&self) -> u64 {
         self.events
     }
@@ -354,7 +356,7 @@ impl Cut {
         ends.all(|(source, end)| !source.is_finished() || source.position() >= *end)
     }
 
-    /// Advice to the operator on the damage found.
+    /// Tells the operator how to recover from the damage that was found.
     pub(super) fn way_out(&self) -> String {
         let mut targets = Vec::new();
         let time = self.latest_time_us().map(Timestamp::from_microsecond);
@@ -373,7 +375,7 @@ impl Cut {
             )
             .ok();
         }
-        text + "; `restore --allow-loss` keeps all that does not depend on the damage"
+        text + "; `restore --allow-loss` keeps everything that does not depend on the damage"
     }
 
     fn latest_point(&self) -> Option<&Point> {
@@ -401,7 +403,8 @@ impl Cut {
         Ok(())
     }
 
-    /// Fails with a shard's damage. First reads the other shards far enough to validate the suggested target.
+    /// Returns the shard's damage as an error that suggests an earlier restore target. First reads the other shards far
+    /// enough to confirm that this target is restorable.
     async fn fail_with_damage(&mut self, damaged: ShardId) -> Result<(), BackupError> {
         for shard in 0..self.sources.len() {
             let source = self.sources.iter().filter(|it| it.damage().is_some());
@@ -421,7 +424,8 @@ impl Cut {
         }
     }
 
-    /// Decides the oldest decidable record. `Wait` means a dependency cycle, which no real log contains.
+    /// Decides whether to keep the oldest record that is not waiting for its cause. Returns `Wait` only on a dependency
+    /// cycle, which no real log contains.
     fn decide_oldest(&mut self) -> Result<Option<(ShardId, Decision)>, BackupError> {
         let mut waiting = Vec::new();
         let mut decided = None;
@@ -497,14 +501,15 @@ impl Cut {
         needed.filter(|needed| *needed > self.revision)?;
         let home = modules::head_stream().shard(self.manifest.shards);
         let number = self.sources.get(home as usize)?.position() + 1;
-        // Within its own shard, code precedes the records that need it.
+        // The shard that stores module code never waits for it: there, code precedes the records that need it.
         (self.first_omitted_code).or((shard != home).then_some(Position {
             shard: home,
             number,
         }))
     }
 
-    /// Causes from before a resharding count as present: they point into a leading gap or a nonexistent shard.
+    /// Decides whether to keep a record, based on what happened to its cause. A cause from before a resharding counts
+    /// as present, because its position lies in a leading gap or in a shard that no longer exists.
     fn decide_by_cause(&self, cause: Position) -> Decision {
         let Some(source) = self.sources.get(cause.shard as usize) else {
             return Decision::Keep;

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! shipper -> notes -> purge       replaces the objects that hold their data
-//!                  -> restore     keeps them erased, also at an earlier point
+//!                  -> restore     keeps them erased, even when restoring an earlier point
 //! ```
 //!
-//! Invariants: a note is in the store before the segment that holds its record. A replaced object keeps its name,
-//! its positions and its place in the chain of checksums.
+//! Notes are small objects that index tombstones and purge records.
+//!
+//! Invariants: a note is written before the segment that it indexes. A replaced object keeps its name, its positions
+//! and its place in the chain of checksums.
 
 mod hooks;
 mod notes;

@@ -11,17 +11,19 @@ use phalanx_net::http_client::{HttpClientError, describe};
 
 use super::store::CredentialsError;
 
-/// Objects are named by their full URL.
+/// Why a backup operation failed. Objects are named by their full URL.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("the URL of the backup {0}")]
     Url(#[from] BackupUrlError),
     #[error("{} cannot be the backup's directory: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
-    #[error("{} is not mounted, but /etc/fstab lists it, and the backup's directory is on it", point.display())]
+    #[error("{} is not mounted, but /etc/fstab lists it, and the backup's directory is on it; mount it, or remove it \
+        from /etc/fstab", point.display())]
     Unmounted { point: PathBuf },
     #[error(
-        "{} has vanished, with the backup in it; mount it or put it back, or create it empty for a new copy",
+        "{} has vanished, with the backup in it; mount it or put it back, or create an empty directory there to \
+         start a new backup",
         path.display()
     )]
     Vanished { path: PathBuf },
@@ -40,26 +42,26 @@ pub enum BackupError {
     Damaged { object: String, reason: String },
     #[error("{damage}; {way_out}")]
     Unrestorable { damage: Box<Self>, way_out: String },
-    #[error("{object} has format {found}; a newer release wrote it")]
+    #[error("{object} has format {found}; a newer release wrote it, so upgrade to read it")]
     Newer { object: String, found: u32 },
-    #[error("{object} was written by another node meanwhile")]
+    #[error("{object} was written concurrently by another node")]
     Conflict { object: String },
     #[error(
-        "{object} belongs to another cluster or history, so nothing is added; give this cluster a \
-         backup.url of its own"
+        "{object} belongs to another cluster or history, so this node will not write to that backup; give this \
+         cluster its own backup.url"
     )]
     Foreign { object: String },
     #[error(
-        "{url} is not one shared place: node {reader} does not see what node {writer} has written there. Mount \
-         one file system there on all members, or give them one bucket at one endpoint. Delete each stray copy \
-         before a mount hides it: no purge reaches it"
+        "{url} is not one shared place: node {reader} does not see what node {writer} has written there. Mount the \
+         same file system there on all members, or give them the same bucket and endpoint. Delete each stray copy \
+         before a mount hides it, because purges cannot reach such copies"
     )]
     Unshared {
         url: String,
         writer: u64,
         reader: u64,
     },
-    #[error("failed to ask the leader of shard {shard}: {reason}")]
+    #[error("failed to query the leader of shard {shard}: {reason}")]
     Leader { shard: u32, reason: String },
     #[error("there is no backup in {url}")]
     Empty { url: String },
@@ -72,11 +74,11 @@ pub enum BackupError {
         timelines.join("\n  ")
     )]
     Ambiguous { timelines: Vec<String> },
-    #[error("the chosen backup has nothing as old as {time}")]
+    #[error("the chosen backup does not go back as far as {time}")]
     TooEarly { time: Timestamp },
     #[error(
-        "the first copy of this shard was never completed ({head}); restore an earlier time or timeline, \
-         or accept the part that is there with `restore --allow-loss`"
+        "the first copy of this shard was never completed ({head}); restore an earlier time or timeline, or accept \
+         the partial copy with `restore --allow-loss`"
     )]
     Incomplete { head: String },
     #[error(transparent)]

@@ -32,7 +32,8 @@ pub enum Survey {
 pub struct Leftovers(Vec<String>);
 
 impl Leftovers {
-    /// Every intermediate state is a valid, shorter backup, so other founders may survey or delete concurrently.
+    /// Deletes the objects in reverse order. Each step leaves a valid, shorter backup, so other bootstrapping nodes can
+    /// safely inspect or delete it at the same time.
     pub async fn delete(self, store: &Store) -> Result<(), BackupError> {
         for name in self.0.iter().rev() {
             if !store.delete(name).await? {
@@ -43,7 +44,7 @@ impl Leftovers {
     }
 }
 
-/// Looks for a history. An error means that there may be one.
+/// Checks whether the store holds the backup of a cluster that has been used. After an error, assume that it might.
 pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     let timelines = Manifest::list(store).await?;
     for timeline in timelines.iter().filter(|timeline| **timeline > 0) {
@@ -97,8 +98,8 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     Ok(Survey::Unused(Leftovers(names)))
 }
 
-/// Whether the backup has a standby, which would follow a new cluster by mistake, or a successor, which would seal
-/// it.
+/// Whether the backup has a registered standby or a successor. A new cluster must not reuse such a backup: the standby
+/// would follow it by mistake, and a recorded successor would make it seal itself.
 async fn is_followed(source: &SourceFolder) -> Result<bool, BackupError> {
     Ok(!source.standbys().await?.is_empty() || source.current_seal().await?.successor.is_some())
 }

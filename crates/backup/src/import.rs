@@ -30,9 +30,10 @@ use self::order::FileOrder;
 use self::seen::{Digest, Numbered, Seen};
 use super::new_directory::{DirectoryError, NewDirectory};
 
-/// An aggregate's timestamps never decrease, so a future one would taint all later events.
+/// How far in the future an event may be dated. An aggregate's timestamps never decrease, so a future timestamp would
+/// affect all of its later events.
 const MAX_TIME_AHEAD: SignedDuration = SignedDuration::from_hours(1);
-/// A shorter import reports no progress.
+/// An import starts to report progress after this many events.
 const PROGRESS_FROM_EVENTS: u64 = 4096;
 
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +78,7 @@ pub enum EventError {
     )]
     Subject { stream: StreamName, subject: String },
     #[error(
-        "an earlier event has the same `source` and the `id` `{0}`, but other content; give each event its own id"
+        "an earlier event has the same `source` and the `id` `{0}`, but different content; give each event its own id"
     )]
     ReusedId(String),
     #[error("this program has no aggregate type `{0}`")]
@@ -89,7 +90,7 @@ pub enum EventError {
     #[error("`{0}` must be a whole number")]
     Number(&'static str),
     #[error(
-        "event {found} of {stream} follows its event {last}; an aggregate's sequence numbers must increase"
+        "event {found} of {stream} comes after event {last}; an aggregate's sequence numbers must increase"
     )]
     Order {
         stream: StreamName,
@@ -97,7 +98,7 @@ pub enum EventError {
         last: u64,
     },
     #[error(
-        "`dataschema` names version {found} of `{event}`, and this program has version {current}"
+        "`dataschema` names version {found} of `{event}`, but this program has version {current}"
     )]
     Version {
         event: String,
@@ -123,7 +124,7 @@ pub struct Imported {
     pub nudged: u64,
     /// Events that follow a newer one in their shard. Views with shared rows get them out of time order.
     pub unsorted: u64,
-    /// Events without a time, given the import's time.
+    /// Events that had no time, so the import time was used.
     pub undated: u64,
     /// Undated events that precede an older event in the file. Views with shared rows may see them reordered.
     pub overtaken: u64,
@@ -246,7 +247,7 @@ pub async fn import(
 }
 
 impl Importer<'_> {
-    /// `None` for a repeat of an earlier event.
+    /// Converts an event to a record. Returns `None` if it duplicates an earlier event.
     fn record(
         &mut self,
         event: &CloudEvent<'_>,

@@ -93,8 +93,8 @@ impl Manifest {
     }
 }
 
-/// Writes the timeline's manifest, or checks the existing one. A standby's timeline is dated `promoted_us`, because
-/// its gap record is much older.
+/// Writes the timeline's manifest, or checks the existing one. A promoted standby uses `promoted_us` as the timeline's
+/// start time, because the gap record that normally supplies this time was written long before.
 pub(super) async fn claim(
     folder: &ShardFolder,
     feed: &dyn Feed,
@@ -110,7 +110,7 @@ pub(super) async fn claim(
             let gap = timeline::record_at(feed, folder.shard, timeline - 1).await?;
             let time = (gap.as_ref())
                 .and_then(|gap| Timestamp::from_microsecond(gap.time_us.max(promoted_us)).ok());
-            // A recovery leaves no gap in the shards that lost nothing.
+            // Fall back to the current time: a recovery writes no gap record in shards that lost nothing.
             let time = Some(time.unwrap_or_else(Timestamp::now));
             if gap.as_ref().is_some_and(timeline::ends_import) {
                 manifest.imported = time;

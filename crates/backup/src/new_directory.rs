@@ -37,13 +37,13 @@ const LOCK: &str = "lock";
 const FORMAT: &str = "format";
 /// Bytes of records in one log entry, unless one record or group is larger.
 const ENTRY_BYTES: usize = 128 << 10;
-/// Entries that may wait for the disk and the index.
+/// The maximum number of log entries that may be waiting to be written or indexed.
 const MAX_PENDING_ENTRIES: usize = 32;
 
 /// Why creating a data directory failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    #[error("{} is not empty: it holds `{found}`; name an empty directory in node.data_dir", path.display())]
+    #[error("{} is not empty: it holds `{found}`; set node.data_dir to an empty directory", path.display())]
     NotEmpty { path: PathBuf, found: String },
     #[error("{} is in use by another process", path.display())]
     InUse { path: PathBuf },
@@ -53,7 +53,8 @@ pub enum DirectoryError {
     )]
     NotFounder,
     #[error(
-        "{} is not mounted, but /etc/fstab lists it, and it would hide node.data_dir; mount it, or remove that line",
+        "{} is not mounted, but /etc/fstab lists it, and mounting it later would hide node.data_dir; mount it, or \
+         remove it from /etc/fstab",
         point.display()
     )]
     Unmounted { point: PathBuf },
@@ -332,7 +333,7 @@ impl Drop for Staging {
             self.lock.unlock().ok();
             return;
         }
-        // Best effort: nodes refuse leftovers, and the next attempt removes them.
+        // Errors can be ignored. A node refuses to start on leftover files, and the next attempt removes them.
         fs::remove_dir_all(self.path()).ok();
         fs::remove_file(self.data_dir.join(LOCK)).ok();
         if !self.existed {

@@ -3,7 +3,7 @@
 //! ```text
 //! timeline-T/manifest                  whose backup it is; only its format ever changes
 //! timeline-T/shard-S/FIRST.segment     records from position FIRST on; only a purge replaces it
-//! timeline-T/shard-S/FIRST-LAST.pack   the records of the segments that it replaces; the same
+//! timeline-T/shard-S/FIRST-LAST.pack   the records of the segments that it replaces; only a purge rewrites it
 //! timeline-T/shard-S/head              the newest segment, so that a lost one is noticed; may lag
 //! timeline-T/.probe-NODE               a random value in plain text, which the other members must see
 //! timeline-T/points/NAME               a position of every shard; written once
@@ -13,8 +13,8 @@
 //! timeline-T/replaced/shard-S/...      the versions that purges have left in a bucket with versioning
 //!
 //! segment:  | magic | timeline u64 | shard u32 | previous segment's checksum u64 | records | checksum u64 |
-//! pack:     the same, and before the records the checksum of the last segment that it replaces, u64
-//! purged:   a segment with another magic, and before the records its original checksum, u64
+//! pack:     like a segment, with the checksum (u64) of the last merged segment before the records
+//! purged:   like a segment, with a different magic and its original checksum (u64) before the records
 //! wrapped:  | magic | plain length u64 | frame length u64 | one of these as a zstd frame | zeros | checksum u64 |
 //! others:   a line of JSON, and a line with its checksum
 //! ```

@@ -14,7 +14,8 @@ const READ_AHEAD_OBJECTS: usize = 128;
 const READ_AHEAD_BYTES: u64 = 32 << 20;
 /// The compression ratio assumed until an object is read.
 const USUAL_EXPANSION: u64 = 4;
-/// How many segments to search backwards for a position: the nearest may be a deposed leader's short leftover.
+/// How many segments to search backwards for a position. The nearest one may be a short segment left by a deposed
+/// leader, which ends before that position.
 const SEARCHED_SEGMENTS: usize = 4;
 
 /// Prefetch limits. At least one object is always fetched.
@@ -56,7 +57,7 @@ pub(super) struct ShardReader {
     listed: VecDeque<Object>,
     /// The first listing's length.
     total: usize,
-    /// Fetches for a prefix of `listed`, in order.
+    /// The fetches in progress for the first objects of `listed`, in the same order.
     fetching: VecDeque<Fetch>,
     read_ahead: ReadAhead,
     /// The current object's compression ratio, assumed for later objects too.
@@ -149,7 +150,7 @@ impl ShardReader {
             let segment = match self.folder.read(object).await {
                 // It was merged, and `load` finds its pack.
                 Err(BackupError::Missing { .. }) => break,
-                // Nothing indicates that its records are still needed.
+                // Ignore the damage, since there is no sign of any records after the current position.
                 Err(error) if error.is_damage() && self.highest() < next => break,
                 read => read?,
             };

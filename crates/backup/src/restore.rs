@@ -61,13 +61,13 @@ pub enum RestoreError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(
-        "the backup has {stored} shards and cluster.shards is {configured}; set it to {stored}, or change \
-         the count with --shards {configured}"
+        "the backup has {stored} shards, but cluster.shards is {configured}; set it to {stored}, or change the count \
+         with --shards {configured}"
     )]
     Shards { stored: u32, configured: u32 },
     #[error(
-        "the backup has the boundaries {stored} and cluster.boundaries is {configured}; set it to the \
-         backup's, or change them with --shards {shards}"
+        "the backup has the boundaries {stored}, but cluster.boundaries is {configured}; set it to match the backup, \
+         or change the boundaries with --shards {shards}"
     )]
     Boundaries {
         stored: String,
@@ -106,8 +106,9 @@ pub struct Restored {
     pub left_out: Vec<LeftOut>,
     /// Transactions without a common partition or boundary, which the new layout has turned into single commands.
     pub split_transactions: u64,
-    /// Records that resharding moved before a predecessor with the same timestamp (as in a transaction or import),
-    /// as seen by views with shared rows. Timestamps cannot be adjusted: published message ids depend on them.
+    /// The number of records that views with shared rows will see out of order after resharding. This affects records
+    /// with equal timestamps, as in a transaction or an import. The timestamps cannot be adjusted, because published
+    /// message ids depend on them.
     pub reordered: u64,
     pub erasures: ErasureReport,
 }
@@ -280,7 +281,7 @@ struct NewLog {
     /// The last sequence number of each stream of retries.
     retries: BTreeMap<StreamName, u64>,
     members: Option<StreamName>,
-    /// Shards with an omitted record before a copied one.
+    /// The shards whose log has a hole, because a record was omitted and a later one was copied.
     incomplete: BTreeSet<ShardId>,
     split_transactions: u64,
 }
@@ -302,8 +303,8 @@ impl NewLog {
         })
     }
 
-    /// Copies a record at its original position. The old membership and phases move to streams that nobody reads,
-    /// so the new cluster knows no old nodes, can reuse their ids, and never starts sealed.
+    /// Copies a record at its original position. Membership and shard phase records are moved to streams that nobody
+    /// reads. That way, the new cluster knows no old nodes, can reuse their ids, and never starts sealed.
     async fn copy(&mut self, shard: ShardId, mut record: Record) -> Result<(), RestoreError> {
         let last = self.directory.last_position(shard);
         if record.first_position > last + 1 {
@@ -351,7 +352,7 @@ impl NewLog {
                 self.split_transactions += 1;
                 return Ok(());
             }
-            // A purge record is dropped, so the new cluster purges its streams again.
+            // A purge record has no updates and is thus dropped. The new cluster purges its streams again.
             Placement::Updates(updates) => {
                 return Box::pin(self.split_updates(record.time_us, updates)).await;
             }
@@ -370,7 +371,7 @@ impl NewLog {
     async fn keep_erased(&mut self, erased: &ErasedAggregates) -> Result<(), RestoreError> {
         let now_us = self.now.as_microsecond();
         for record in erased.records(now_us) {
-            // The calls of a tombstone may come from a timeline with other boundaries.
+            // The tombstone may come from a timeline with different boundaries, so its calls may need to be relocated.
             let record = self.follow_aggregate(record?)?;
             let shard = record.stream.shard_in(&self.layout);
             let moved = rewrite::moved(&record, self.directory.last_position(shard) + 1);

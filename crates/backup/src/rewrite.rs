@@ -18,14 +18,14 @@ use phalanx_outbox::restore::STREAM_TYPE as OUTBOX_TYPE;
 /// Where a record belongs in a new layout.
 #[derive(Debug)]
 pub(super) enum Placement {
-    /// Moves to this shard. Receipts and transaction headers need a new stream, since their stream names are unique
-    /// only per shard.
+    /// The record moves to this shard. Receipts and transaction headers need a new stream, since their stream names are
+    /// unique only per shard.
     Shard(ShardId),
     /// Describes the old cluster or shard, and cannot be copied unchanged.
     Local,
     /// The header of a transaction that the layout does not allow.
     SplitHeader,
-    /// Bookkeeping for several aggregates: effect updates, or a purge record (an empty list).
+    /// A bookkeeping record with effect updates for several aggregates. For a purge record, the list is empty.
     Updates(Vec<Update>),
 }
 

@@ -120,8 +120,8 @@ impl Backup {
         &self.timeline
     }
 
-    /// `None` while the backup is off. Checked each time: only on joining does a node learn that its cluster is a
-    /// restore drill.
+    /// Returns `None` while the backup is off. This is checked on every call, because a node does not learn that its
+    /// cluster is a restore drill until it has joined.
     fn worker(&self) -> Option<&Worker> {
         self.worker.as_ref().filter(|_| !self.timeline.is_drill())
     }
@@ -225,8 +225,8 @@ impl Backup {
         }
     }
 
-    /// Whether a probe confirms that this node's URL means the same store on all members. The purge up to `position`
-    /// would miss any other store.
+    /// Checks with a probe that `backup.url` refers to the same store on all members. If a member had a separate store,
+    /// the purge up to `position` would miss it.
     pub async fn is_shared(&self, shard: ShardId, position: u64, members: &[NodeId]) -> bool {
         match (self.worker_for(shard), self.slots.get(shard as usize)) {
             (Some(worker), Some(slot)) => purging::is_shared(worker, slot, position, members).await,
@@ -312,7 +312,7 @@ impl Backup {
         if is_elsewhere {
             let mut status = slot.status_at(query.stored).await;
             status.error = Some(format!(
-                "node {} leads the shard and has another backup.url, or none; give all members the same",
+                "node {} leads the shard and has another backup.url, or none; give all members the same backup.url",
                 status.leader
             ));
             return Report {

@@ -24,7 +24,7 @@ use super::objects::{self, Encoding, Head, ShardFolder};
 /// Bytes of segments written.
 pub(crate) const BYTES_TOTAL: &str = "phalanx_backup_bytes_total";
 
-/// A segment ends with the log entry that reaches this size, so never inside a transaction.
+/// The target size of a segment. Segments end only between log entries, so they never split a transaction.
 const SEGMENT_BYTES: usize = 2 << 20;
 
 /// Appends segments to a shard's backup.

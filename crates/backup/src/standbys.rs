@@ -147,7 +147,7 @@ impl SourceFolder {
             return Ok(None);
         };
         let report = match self.read::<Report>(&self.of_standby(name, REPORT)).await {
-            // The next report replaces it.
+            // Ignore a damaged report, since the next one replaces it.
             Err(BackupError::Damaged { .. }) => None,
             read => read?,
         };
@@ -244,8 +244,9 @@ impl SourceFolder {
         Ok(current)
     }
 
-    /// Records `candidate`, or else an unseal, for `seal`. Missing earlier decisions (lost, or in a former folder)
-    /// become unseals.
+    /// Records the outcome of `seal`: `candidate` becomes the successor, or the seal is undone if there is no
+    /// candidate. Earlier seals whose outcome is missing, because it was lost or is in a former folder, are recorded as
+    /// undone.
     async fn decide(
         &self,
         seal: u64,

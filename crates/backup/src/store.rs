@@ -43,8 +43,8 @@ const WRITE_CHECK_TEXT: &str = "Phalanx tests If-None-Match with this object. It
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "it ignores `If-None-Match: *`, so one node could overwrite another's segment, and nothing is written. \
-     Upgrade the server, let a proxy pass that header on, or set another backup.url"
+    "it ignores `If-None-Match: *`, so one node could overwrite another's segment. No backup is written until this \
+     is fixed. Upgrade the server, make sure that any proxy forwards that header, or set another backup.url"
 )]
 struct Unconditional;
 
@@ -205,7 +205,7 @@ impl Store {
         Ok(written.version.filter(|id| id != NULL_VERSION))
     }
 
-    /// An object's current version id, unless a later write would overwrite that version.
+    /// Returns an object's current version id, or `None` if the store would not keep that version after an overwrite.
     pub(super) async fn version(&self, name: &str) -> Result<Option<String>, BackupError> {
         let version = self.head(name, None).await?.and_then(|meta| meta.version);
         Ok(version.filter(|id| id != NULL_VERSION))
@@ -215,8 +215,8 @@ impl Store {
         Ok(self.head(name, Some(id)).await?.is_some())
     }
 
-    /// Removes killed writers' temporary files, which listings omit, for objects matching `is_wanted`. Does nothing on
-    /// S3.
+    /// Removes the temporary files that killed writers left behind for objects matching `is_wanted`. Listings do not
+    /// show these files. Does nothing on S3.
     pub(super) async fn remove_partial_writes(
         &self,
         folder: &str,
@@ -318,8 +318,9 @@ impl Store {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// The wanted top-level folders, even deleted ones, that retain any object version. A refused listing counts as
-    /// empty if the bucket is unversioned, judging by the recently written object `recent`.
+    /// Lists the top-level folders that match `is_wanted` and still hold any object version, including deleted folders.
+    /// If the store refuses to list versions but the bucket is unversioned, returns an empty list. `recent` names a
+    /// recently written object, which shows whether versioning is on.
     pub(super) async fn folders_with_versions(
         &self,
         recent: &str,

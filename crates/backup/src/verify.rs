@@ -115,7 +115,8 @@ async fn verify_timeline(
     })
 }
 
-/// Checks the timeline's notes and purges. `unnoted` starts as all streams with tombstones.
+/// Checks that every tombstone is indexed, and that no purged data remains. Pass all streams that have a tombstone as
+/// `unnoted`.
 async fn check_erasures(
     store: &Store,
     manifest: &Manifest,
@@ -137,8 +138,9 @@ async fn check_erasures(
     if let Some(stream) = unnoted.first() {
         let shard = store.locate(&folder(stream.shard_in(&manifest.layout())).name());
         problems.push(format!(
-            "the folder `erased` lacks {} tombstones, so a restore to an earlier point brings their aggregates \
-             back. For {stream}, move {shard} away while the cluster runs, and its leader copies it again",
+            "the folder `erased` lacks {} tombstones, so a restore to an earlier point brings their aggregates back. \
+             To repair this for {stream}, move {shard} away while the cluster runs, so that the leader copies the \
+             shard again",
             unnoted.len()
         ));
     }

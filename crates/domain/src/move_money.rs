@@ -61,7 +61,7 @@ impl Transaction for MoveMoney {
         };
         tx.send::<Account>(&self.from, AccountCommand::Withdraw { amount_cents })?;
         tx.send::<Account>(&self.to, deposit)?;
-        // Checked last, so a missing account gives `account-not-open`.
+        // Check the currencies last, so that a missing account is rejected with `account-not-open`.
         if tx.state::<Account>(&self.from)?.currency != tx.state::<Account>(&self.to)?.currency {
             return Err(MoveRejection::CurrencyMismatch.into());
         }

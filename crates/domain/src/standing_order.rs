@@ -16,7 +16,7 @@ use super::{Transfer, TransferCommand};
 #[cfg(test)]
 mod tests;
 
-/// Ten years.
+/// The longest interval between payments: ten years.
 const MAX_EVERY_S: i64 = 315_360_000;
 /// Leaves room in an id for a dot and the payment's number.
 const MAX_ID_BYTES: usize = 180;

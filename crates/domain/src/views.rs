@@ -26,14 +26,16 @@ pub use transfers::Transfers;
 
 use phalanx_actors::projection::{EventMeta, HandlerError, Row, Rows};
 
-/// The row of the event's aggregate, which an earlier event must have made.
+/// The row of the event's aggregate, which an earlier event must have created.
 fn own_row(
     rows: &mut Rows<'_>,
     table: &'static str,
     meta: &EventMeta<'_>,
 ) -> Result<Row, HandlerError> {
     let row = rows.get(table, meta.aggregate_id)?;
-    row.ok_or_else(|| HandlerError::refused("no row: the first event is missing"))
+    row.ok_or_else(|| {
+        HandlerError::refused("the aggregate has no row, because its first event is missing")
+    })
 }
 
 /// The event's sequence number as a column value.

@@ -5,7 +5,7 @@ use phalanx_actors::request::Failure;
 use phalanx_cluster::effects::client::unreadable;
 use phalanx_journal::{EffectRange, ErasedStream, Journal};
 
-/// Small enough that a page's names fit into one peer message.
+/// The page size, small enough that a page's names fit into one peer message.
 const PAGE_STREAMS: usize = 1024;
 
 /// Iterates over streams awaiting a purge, in name order.

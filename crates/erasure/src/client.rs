@@ -67,7 +67,8 @@ pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure
 pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
     let deadline = Instant::now() + within;
     router.require_format(3, "this").await?;
-    // Split the time: a hung member costs one timeout per `CONCURRENT_SHARDS` shards.
+    // Shards are queried `CONCURRENT_SHARDS` at a time, and a hung member can make each group time out. So divide the
+    // available time among the groups.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);
     let timeout = ANSWER_TIMEOUT.min(left(deadline) / 2 / groups);
     let shards = gather(router, |reply| Call::Progress(timeout, reply), deadline).await?;

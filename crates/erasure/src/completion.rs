@@ -1,7 +1,7 @@
 //! Checks whether any member or the backup may still hold a shard's purged data.
 //!
 //! Invariant: a member that has no log yet counts as purged only if it is outside the shard's Raft group after all
-//! have replied. Otherwise, entries from before the purge may be in flight to it.
+//! members have replied. Otherwise, entries from before the purge may be in flight to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

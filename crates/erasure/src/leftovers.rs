@@ -19,7 +19,7 @@ use self::pages::{HeldClaim, LogSummary, MAX_NAMED};
 use super::client::left;
 use super::protocol::Call;
 
-/// A search paused for longer restarts, because its results may be stale.
+/// A search that has been paused for longer than this starts over, because its results may be stale.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// The result of a search. Each set may be incomplete, but is empty only if nothing matches.
@@ -53,7 +53,8 @@ struct Pass {
 }
 
 impl LeftoverSearch {
-    /// Searches for half of `within`, reserving the rest for the last call. `None` if unfinished.
+    /// Continues the search, and returns `None` if it is not finished yet. Pauses after half of `within`, so that the
+    /// last call to a leader has time to complete.
     ///
     /// # Errors
     /// When a shard has no leader, or its leader runs release 0.3.0 or earlier.

@@ -19,7 +19,7 @@ use super::service::Service;
 pub(super) struct Listing<'a> {
     service: &'a Service,
     leadership: &'a Leadership,
-    /// Other shards' purge records that cover these streams' scheduled commands.
+    /// The positions of the purge records in other shards that cover commands scheduled for these streams.
     dependencies: Vec<Position>,
     streams: Vec<StreamName>,
     /// The number of streams written so far.

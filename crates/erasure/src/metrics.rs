@@ -27,7 +27,7 @@ impl NodeGauges {
     pub fn new(shards: u32) -> Self {
         describe_gauge!(
             AWAITING,
-            "Erased aggregates that no purge record lists, in the shards that this node leads."
+            "Erased aggregates that are waiting for a purge, in the shards that this node leads."
         );
         describe_gauge!(
             RUNNING,

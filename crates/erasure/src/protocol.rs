@@ -24,10 +24,11 @@ pub enum Call {
         timeout: Duration,
         reply: Reply<Vec<Obstacle>>,
     },
-    /// Carries the timeout for each member.
+    /// Returns the shard's purge progress. The duration is the timeout for each member.
     Progress(Duration, Reply<ShardProgress>),
-    /// Erases and purges these targets' format 2 schedules. `age` is how long the caller has known of its purge.
-    /// Returns the covering purge record's position, if such schedules may exist.
+    /// Erases and purges the schedules for `targets` that are stored in data format 2. `age` is how long the caller has
+    /// known about its own purge. If the shard may have such schedules, returns the position of the purge record that
+    /// covers them.
     PurgeSchedules {
         targets: Vec<StreamName>,
         age: Duration,
@@ -38,7 +39,7 @@ pub enum Call {
     Claims(Option<StreamName>, Reply<ClaimPage>),
     OfErased(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
     StillHeld(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
-    /// From protocol 10 on.
+    /// Returns the given claims whose owners are erased. Requires protocol 10.
     Orphaned(Vec<HeldClaim>, Reply<Vec<OrphanedClaim>>),
 }
 
@@ -53,7 +54,7 @@ pub enum Located {
     NotErased,
     /// Not yet in a purge record, for these reasons.
     Unlisted(Vec<Obstacle>),
-    /// The aggregate's purge record, plus other shards' records for its schedules.
+    /// The position of the aggregate's purge record, and of the purge records for its schedules in other shards.
     Listed(Vec<Position>),
 }
 
@@ -69,7 +70,7 @@ pub struct ShardProgress {
 /// A leader's query for a member's purge state.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Question {
-    /// Covers the purge records up to this position.
+    /// The query concerns all purge records up to this position.
     pub(super) position: u64,
     /// The backup that the leader purges.
     pub(super) backup_url: Option<String>,
@@ -90,11 +91,11 @@ pub(super) enum MemberState {
     Purged,
     /// The member has neither the data nor the shard's log.
     NoReplica,
-    /// The member has a backup that the leader does not purge.
+    /// The member's `backup.url` differs from the leader's, so the leader's purge does not reach that backup.
     OtherBackup,
 }
 
-/// A query for the views that a member must rebuild. Releases up to 0.4.0 lack its service, and refuse it.
+/// A query for the views that a member must rebuild. Releases 0.4.0 and earlier do not support it, and return an error.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum RebuildsCall {
     List(Reply<Vec<String>>),

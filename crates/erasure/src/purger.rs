@@ -70,7 +70,7 @@ struct Run {
 #[derive(Debug, Clone, Copy)]
 enum Oldest {
     Unknown,
-    /// None found among this many streams awaiting a purge.
+    /// The last search found no such erasure. Holds the number of streams that were awaiting a purge at the time.
     NoneAmong(u64),
     /// The erasure time, in Unix microseconds.
     At(i64),
@@ -137,7 +137,8 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
 }
 
 impl Purger<'_> {
-    /// Need not load the request: a running purge always has awaiting streams or a purge record.
+    /// Whether there is no work. This does not need to reload the purge request, because a running purge always has
+    /// either streams awaiting it or a purge record.
     fn is_idle(&self) -> bool {
         let journal = &self.service.journal;
         journal.purge_progress(self.shard).awaiting == 0
@@ -153,7 +154,7 @@ impl Purger<'_> {
             false => Ok(()),
         };
         if awaiting > 0 && self.has_interval_passed(awaiting).await? {
-            // All shards at once, so that views are rebuilt once.
+            // Purge all shards together, so that views are rebuilt only once.
             client::purge_now(&self.service.router, COMMAND_TIMEOUT).await?;
         }
         advanced

@@ -40,7 +40,7 @@ pub async fn views_to_rebuild(
     views
 }
 
-/// Answers for this member, whatever the shard.
+/// Serves `RebuildsCall` for this member. The shard that the call names is ignored.
 #[derive(Debug)]
 pub(super) struct Rebuilds(pub(super) Arc<dyn ViewStores>);
 

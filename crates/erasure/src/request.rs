@@ -27,9 +27,9 @@ pub struct PurgeRequest;
 pub struct RequestState {
     /// The position of the newest erasure that is part of the purge.
     pub(super) through: u64,
-    /// Since when a purge has been running, in microseconds since the Unix epoch.
+    /// When the running purge began, in microseconds since the Unix epoch.
     pub(super) since_us: Option<i64>,
-    /// Whether schedules of format 2 were ever erased here. Their targets may lie in other shards.
+    /// Whether this shard has ever erased schedules stored in data format 2. Their targets may be in other shards.
     pub(super) has_foreign_schedules: bool,
 }
 
@@ -53,7 +53,7 @@ pub enum RequestCommand {
         through: u64,
         has_foreign_schedules: bool,
     },
-    /// Ends it, unless it has been extended beyond `through`.
+    /// Ends the running purge, unless it has been extended beyond `through`.
     End { through: u64 },
 }
 
@@ -131,7 +131,7 @@ pub(super) async fn load(service: &Service, shard: ShardId) -> Result<RequestSta
     Ok(Box::pin(loading).await.map_err(unreadable)?.0.state)
 }
 
-/// Both commands are safe to repeat, also for a deposed leader.
+/// Sends a command to the shard's `PurgeRequest`. Both commands are safe to repeat, even from a deposed leader.
 pub(super) async fn send(
     service: &Service,
     shard: ShardId,
@@ -142,7 +142,7 @@ pub(super) async fn send(
     match answer.await? {
         Answer::Accepted(_) => Ok(()),
         Answer::Failed(failure) => Err(failure),
-        _ => Err(internal("the request for a purge was refused")),
+        _ => Err(internal("the purge request was refused")),
     }
 }
 

@@ -1,8 +1,8 @@
-//! Erases the schedules of erased aggregates, which hold the bodies of commands and their outcomes.
+//! Erases the schedules of erased aggregates, because schedules hold the bodies of commands and their outcomes.
 //!
-//! A format 3 schedule is found by id prefix, normally in its target's shard. Format 2 schedules and boundaries break
-//! that placement, so every leader is called. Leaders with such schedules return their purge record, on which the
-//! target's record depends.
+//! In data format 3, a schedule is found by its id prefix, normally in its target's shard. With data format 2 or with
+//! boundaries it can be in another shard, so every leader is called. A leader that has such schedules returns the
+//! position of its purge record, which becomes a dependency of the target's purge record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an unused scan stays cached.
 pub(super) const SCAN_LIFETIME: Duration = Duration::from_secs(60);
 
-/// A shard's schedules of format 2. One scan serves the leaders of all shards during a purge.
+/// A scan for a shard's schedules that are stored in data format 2. During a purge, it is cached to answer the calls of
+/// all other shards' leaders.
 #[derive(Debug)]
 pub(super) struct Scan {
     began: Instant,
@@ -81,8 +82,8 @@ impl Scan {
     }
 }
 
-/// Erases the purged aggregates' schedules, and returns other shards' purge records for them. `since` is when this
-/// leader learned of the purge.
+/// Erases the schedules of the aggregates being purged. Returns the positions of the purge records that cover those
+/// schedules in other shards. `since` is when this leader learned of the purge.
 pub(super) async fn erase_all(
     service: &Service,
     leadership: &Leadership,
@@ -131,8 +132,8 @@ pub(super) async fn purge_foreign(
     let (shard, requested) = (leadership.shard(), Instant::now().checked_sub(age));
     let mut schedules = {
         let mut kept = service.scan(shard)?.lock().await;
-        // Drop a scan older than the purge: a node unaware of the format upgrade may have created more format 2
-        // schedules.
+        // Discard a cached scan that predates the purge. A node that was unaware of the format upgrade may have created
+        // more format 2 schedules since then.
         kept.take_if(|scan| Some(scan.began) < requested);
         let scan = kept.get_or_insert_with(Scan::new);
         service.has_scans.notify_one();
@@ -237,6 +238,8 @@ async fn erase(service: &Service, schedule: &StreamName) -> Result<(), Failure> 
     let command = CommandEnvelope::erase(CommandRequest::new("", ""));
     match Box::pin(service.router.submit(schedule, &command, COMMAND_TIMEOUT)).await? {
         Answer::Accepted(_) => Ok(()),
-        _ => Err(internal(format!("{schedule} has refused its erasure"))),
+        _ => Err(internal(format!(
+            "the schedule {schedule} refused to be erased"
+        ))),
     }
 }

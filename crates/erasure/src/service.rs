@@ -217,7 +217,8 @@ impl Service {
         }))
     }
 
-    /// Checks purge records last, so a stream added to one meanwhile is not missed.
+    /// Returns a shard's purge progress. Purge records are checked last, so that a stream is not missed if it is added
+    /// to one during this call.
     async fn progress(&self, shard: ShardId, timeout: Duration) -> Result<ShardProgress, Failure> {
         let request = request::load(self, shard).await?;
         let mut progress = ShardProgress::default();
@@ -243,7 +244,7 @@ impl Service {
     }
 }
 
-/// 1 for an aggregate; 0 for a schedule, which counts with its target.
+/// Returns 1 for an aggregate, and 0 for a schedule, which counts as part of its target aggregate.
 fn aggregate_count(erased: &ErasedStream) -> u64 {
     u64::from(erased.stream.aggregate_type() != SCHEDULE_TYPE)
 }

@@ -102,7 +102,7 @@ impl ServiceCall for Request {
 pub(super) enum Change {
     Create(Definition),
     Delete,
-    /// Holds the reason.
+    /// Pauses the subscription, with this reason.
     Pause(String),
     Resume,
     Seek(Vec<(ShardId, Start)>),

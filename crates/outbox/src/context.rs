@@ -18,7 +18,7 @@ use super::error::{OutboxError, Refusal};
 use super::model::REGISTRY_SHARD;
 use super::sink::Sinks;
 
-/// Long enough to include an election.
+/// The timeout for calls to a shard's leader. It is long enough to outlast an election.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
@@ -78,10 +78,10 @@ async fn flatten_refusal<T>(call: Asking<Result<T, Refusal>>) -> Result<T, Outbo
     Ok(call.await??)
 }
 
-/// The shard's leader calls this before writing a purge record. After `Ok`, no new outbox record quotes an
-/// already erased aggregate's messages.
+/// The shard's leader calls this before writing a purge record. Once it succeeds, the outbox writes no more records
+/// that quote messages of the aggregates erased so far.
 pub async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
-    // An outbox that starts later does the same when it loads the shard.
+    // If the outbox is not running yet, it will remove the erased data itself when it loads the shard.
     if !router.serves_leader_calls(Request::SERVICE) {
         return Ok(());
     }

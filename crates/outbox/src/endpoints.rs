@@ -50,7 +50,7 @@ pub struct EndpointError {
 }
 
 impl EndpointError {
-    /// A mandatory settings key, for locating this endpoint's definition.
+    /// A settings key that every endpoint has. It is used to find where this endpoint is configured.
     pub fn key(&self) -> String {
         format!("endpoints.{}.url", self.name)
     }

@@ -30,19 +30,21 @@ pub enum Refusal {
     UnknownSubscription,
     #[error("there is no such publication; this node has: {}", listed(.0))]
     UnknownPublication(Vec<String>),
-    #[error("there is no such sink; the settings of this node have: {}", listed(.0))]
+    #[error("there is no such sink; this node's settings define: {}", listed(.0))]
     UnknownSink(Vec<String>),
     #[error("the subscription has no such dead letter")]
     UnknownLetter,
-    #[error("the subscription exists with another publication or sink; delete it first")]
+    #[error(
+        "the subscription already exists with a different publication or sink; delete it first"
+    )]
     Exists,
-    #[error("a cluster has at most {0} subscriptions")]
+    #[error("a cluster can have at most {0} subscriptions")]
     TooMany(usize),
-    #[error("the subscription delivers to a sink; only one without a sink can be pulled")]
+    #[error("the subscription delivers to a sink; only subscriptions without a sink can be pulled")]
     NotPulled,
-    #[error("the dead letter is being retried; skip it if it is parked again")]
+    #[error("the dead letter is being retried; you can skip it only if that retry fails")]
     Retrying,
-    #[error("the lease of this token has ended; what was not acknowledged is delivered again")]
+    #[error("this token's lease has ended; unacknowledged messages will be delivered again")]
     StaleToken,
     #[error("the log has no position {0}:{1}")]
     UnknownPosition(u32, u64),

@@ -74,7 +74,7 @@ pub struct Outbox {
     context: Arc<Context>,
     breakers: Breakers,
     led: LedShards,
-    /// Subscriptions that have gauges. Those that leave this node are set to zero.
+    /// The subscriptions that have gauges. When this node stops delivering a subscription, its gauges are set to zero.
     measured: Mutex<BTreeSet<String>>,
 }
 

@@ -22,7 +22,7 @@ use serde_json::value::RawValue;
 use super::model::Place;
 
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
-/// A pulled batch must fit the smallest `transport.max_message_bytes`.
+/// The size limit of one message, chosen so that a pulled batch fits the smallest `transport.max_message_bytes`.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
 /// Aggregate states that one subscription caches, over all shards.
 const MAX_CACHED_STATES: usize = 131_072;
@@ -290,7 +290,8 @@ impl Mapper {
             Ok(body) if body.len() <= MAX_MESSAGE_BYTES => (body.into(), None),
             Ok(body) => {
                 let bytes = body.len();
-                let reason = format!("it has {bytes} bytes, and the limit is {MAX_MESSAGE_BYTES}");
+                let reason =
+                    format!("the message is {bytes} bytes, but the limit is {MAX_MESSAGE_BYTES}");
                 (Bytes::new(), Some(reason))
             }
             Err(error) => (Bytes::new(), Some(error.to_string())),
@@ -348,9 +349,11 @@ fn step_of(record: &Record) -> Result<Option<StepId>, CodecError> {
     RecordView::open(&record.bytes)?.step_id()
 }
 
-/// A hash, because Standard Webhooks allows no dots in ids and aggregate ids may have them. The time
-/// keeps ids distinct when a restored cluster reuses a sequence number, and a step id keeps them equal when
-/// it repeats an effect. Receivers store these ids, so the input must never change.
+/// Computes a message's id. It is a hash, because Standard Webhooks forbids dots in ids, and aggregate ids may contain
+/// them. Receivers store these ids, so the hash input must never change.
+///
+/// Hashing the time keeps ids distinct when a restored cluster reuses a sequence number. Events caused by an effect
+/// hash its step id instead, so that they keep their ids when a restored cluster repeats the effect.
 fn message_id(publication: &str, record: &Record, step: Option<StepId>, place: Place) -> String {
     let (stream, (sequence, part)) = (&record.stream, place);
     let input = match step.map(u128::from_le_bytes) {

@@ -34,7 +34,7 @@ impl DeliveryMetrics {
         describe_counter!(DELIVERED, "Messages that were acknowledged");
         describe_counter!(FAILED, "Failed attempts to deliver a message");
         describe_counter!(ERASED, "Events of erased aggregates that were dropped");
-        describe_gauge!(LAG_EVENTS, "Events that are not acknowledged or not read");
+        describe_gauge!(LAG_EVENTS, "Unacknowledged messages plus unread events");
         describe_gauge!(LAG_SECONDS, "Age of the oldest unacknowledged message");
         describe_gauge!(PARKED, "Aggregates that are parked");
         describe_gauge!(BREAKER_OPEN, "Whether the circuit breaker is open");

@@ -66,7 +66,7 @@ pub(super) struct Start {
 }
 
 impl Start {
-    /// The start that a restore sets.
+    /// The starting point of a restored subscription.
     pub(super) fn restored(after: u64) -> Self {
         Self { id: 0, after }
     }
@@ -75,7 +75,8 @@ impl Start {
 /// The events after a checkpoint that were delivered before resharding.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delivered {
-    /// An aggregate's group is its shard hash modulo this: usually its shard before resharding.
+    /// The number of groups. An aggregate's group is its shard hash modulo this number, which usually equals the shard
+    /// that it was in before resharding.
     pub(super) groups: u64,
     /// The last delivered position of each group.
     pub(super) until: BTreeMap<u64, u64>,
@@ -116,7 +117,7 @@ pub(super) struct Assignment {
 }
 
 impl Assignment {
-    /// Whether a checkpoint and dead letters of `earlier` still apply.
+    /// Whether the checkpoint and dead letters stored for the `earlier` assignment still apply to this one.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         self.id == earlier.id && self.start == earlier.start
     }
@@ -176,7 +177,7 @@ pub struct Parked {
     pub(super) position: u64,
     /// The first undelivered message.
     pub(super) resume_at: Place,
-    /// Where a skip resumes.
+    /// Where delivery resumes if an operator skips the failed message.
     pub(super) skip_to: Place,
 }
 

@@ -22,9 +22,10 @@ use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
 
 /// How long a status request or pull waits before skipping a shard.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Limits each long poll, because a leader keeps waiting after the pull is served elsewhere.
+/// The longest that a pull waits on one shard's leader at a time. It is short, because that leader keeps waiting even
+/// after another shard has served the pull.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Calls in flight when all dead letters are retried.
+/// The maximum number of concurrent calls when retrying all dead letters.
 const CONCURRENT_RETRIES: usize = 16;
 
 /// Where delivery begins.
@@ -124,7 +125,7 @@ impl Drop for Pulled {
         let AckToken(shard, lease) = self.token;
         runtime.spawn(async move {
             let release = |reply| Request::Release { name, lease, reply };
-            // If this fails, the lease expires.
+            // Errors can be ignored, because the lease will expire anyway.
             drop(context.call(shard, release, SHARD_TIMEOUT).await);
         });
     }
@@ -153,7 +154,7 @@ impl Operations {
         self.context.model.shards()
     }
 
-    /// Returns `false` if the subscription already exists with this publication and sink.
+    /// Creates a subscription. Returns `false` if it already exists with the same publication and sink.
     pub async fn create(
         &self,
         name: &str,
@@ -268,7 +269,7 @@ impl Operations {
         Ok(shards.concat())
     }
 
-    /// Starts to deliver a parked aggregate again, with or without the message that failed.
+    /// Retries a dead letter. With `skips`, drops the failed message and delivers the aggregate's later ones.
     pub async fn retry(&self, name: &str, id: &str, skips: bool) -> Result<Parked, OutboxError> {
         let shard = id.split('-').next().and_then(|shard| shard.parse().ok());
         let shard: Option<ShardId> = shard.filter(|shard| *shard < self.shards());
@@ -286,7 +287,8 @@ impl Operations {
     /// Retries or skips the dead letters that are parked now, and returns them. After a failure, some
     /// may have been started.
     pub async fn retry_all(&self, name: &str, skips: bool) -> Result<Vec<Parked>, OutboxError> {
-        // By id, so that a repeated call cannot skip a message that was parked meanwhile.
+        // Retry each dead letter by its id, so that a repeated call cannot skip a message that was parked in the
+        // meantime.
         let mut letters = self.dead_letters(name).await?;
         letters.retain(|letter| !letter.is_retrying);
         let mut started = Vec::new();
@@ -422,7 +424,7 @@ impl Operations {
                     && !self.context.journal.accepts_format_3() =>
             {
                 Err(OutboxError::not_ready(
-                    "extending a lease needs every member of the cluster to be upgraded",
+                    "leases cannot be extended until every member of the cluster is upgraded",
                 ))
             }
             extended => extended.map(Duration::from_millis),

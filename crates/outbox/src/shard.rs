@@ -70,7 +70,7 @@ pub(super) struct LedShard {
     context: Arc<Context>,
     pub(super) shard: ShardId,
     store: Arc<tokio::sync::Mutex<Store>>,
-    /// Only in the registry shard.
+    /// The subscription definitions. `None` except in the registry shard.
     registry: Option<Registry>,
     workers: Mutex<BTreeMap<String, WorkerHandle>>,
     writes: mpsc::Sender<Write>,
@@ -154,7 +154,7 @@ impl LedShard {
         breakers: &Breakers,
         tasks: &mut WorkerTasks,
     ) -> Result<(), OutboxError> {
-        // Held throughout, so that no worker is stopped in the middle of a write.
+        // Hold the lock throughout, so that no worker is stopped in the middle of a write.
         let mut store = self.store.lock().await;
         let assigned = store.content.get::<u64>(ASSIGNED_REVISION);
         if assigned.map_err(OutboxError::internal)? >= Some(revision) {
@@ -320,8 +320,8 @@ impl LedShard {
         cut.await.map_err(OutboxError::internal)
     }
 
-    /// The last committed position. Replies are released slightly before the feed shows their
-    /// events.
+    /// The last committed position. The feed alone is not enough, because clients can get their replies slightly before
+    /// it shows their events.
     fn head(&self) -> u64 {
         let released = self.context.model.released_position(self.shard);
         released.max(self.context.feed.committed_position(self.shard))

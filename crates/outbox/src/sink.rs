@@ -45,14 +45,14 @@ pub(super) struct SinkLimits {
 /// The outcome of sending one aggregate's messages.
 #[derive(Debug, Clone)]
 pub(super) struct Delivery {
-    /// The length of the accepted prefix.
+    /// How many messages were accepted, counting from the first.
     pub(super) acknowledged: usize,
     /// Why the next message failed.
     pub(super) error: Option<DeliveryError>,
 }
 
 impl Delivery {
-    /// For an all-or-nothing result.
+    /// The outcome of a request in which the messages were either all accepted or all failed.
     pub(super) fn of(messages: usize, result: Result<(), DeliveryError>) -> Self {
         Self {
             acknowledged: if result.is_ok() { messages } else { 0 },
@@ -115,7 +115,7 @@ pub struct SinkError {
 }
 
 impl SinkError {
-    /// A mandatory settings key, for locating this sink's definition.
+    /// A settings key that every sink has. It is used to find where this sink is configured.
     pub fn key(&self) -> String {
         format!("sinks.{}.kind", self.sink)
     }
@@ -129,7 +129,9 @@ pub(crate) enum SetupError {
     Url(#[from] http::uri::InvalidUri),
     #[error(transparent)]
     Tls(#[from] HttpClientError),
-    #[error("`kind` is missing, or this binary lacks the cargo feature of that name")]
+    #[error(
+        "`kind` is missing, or this binary was built without the cargo feature for that kind of sink"
+    )]
     Kind,
 }
 

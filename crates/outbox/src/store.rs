@@ -18,9 +18,9 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Records after which the store moves to its next generation.
+/// The store moves to its next generation after this many records.
 const GENERATION_RECORDS: u64 = 1000;
-/// Records that are read at once.
+/// How many records are read at a time.
 pub(super) const READ_RECORDS: usize = 256;
 
 /// New values by key; `None` removes one.
@@ -37,7 +37,7 @@ pub enum LogCommand {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub enum LogEvent {
-    /// With `replaces`, the changes are the whole content.
+    /// If `replaces` is set, `changes` replaces the store's whole content.
     Written { replaces: bool, changes: Changes },
 }
 
@@ -69,7 +69,7 @@ impl Aggregate for OutboxLog {
 pub enum StoreError {
     #[error(transparent)]
     Journal(#[from] JournalError),
-    #[error("failed to decode a record of subscriptions: {0}")]
+    #[error("failed to decode a record of the subscription store: {0}")]
     Record(#[from] CodecError),
     #[error("failed to decode the stored `{key}`: {source}")]
     Value {
@@ -242,7 +242,7 @@ impl Store {
             Answer::Accepted(_) => {}
             Answer::Failed(failure) => return Err(failure),
             _ => {
-                let detail = "the store of subscriptions refused a write";
+                let detail = "the subscription store refused a write";
                 return Err(Failure::new(FailureKind::Internal, detail));
             }
         }

@@ -250,7 +250,7 @@ fn a_bad_line_is_named_by_its_number_and_nothing_is_left() {
     for (bad, words) in [
         ("17".to_owned(), "it is not a JSON object"),
         ("{\"specversion\":".to_owned(), "it is not a CloudEvent"),
-        (opened("a-1"), "event 1 of account/a-1 follows its event 1"),
+        (opened("a-1"), "event 1 of account/a-1 comes after event 1"),
         (opened("a b"), "the id in `source`"),
         (
             line("a-1", "Deposited", json!({})),

@@ -50,7 +50,7 @@ fn the_newest_state_a_time_and_a_point_are_restored_with_keys_and_views() {
 
     let setup = site.plain("refused");
     restore(&setup, &site.url, &["--point", "sevn"]).fails(1, "it has last, seven");
-    restore(&setup, &site.url, &["--to", "2001-01-01T00:00:00Z"]).fails(1, "nothing as old as");
+    restore(&setup, &site.url, &["--to", "2001-01-01T00:00:00Z"]).fails(1, "go back as far as");
     restore(&setup, &site.url, &["--to", "2026-11-21"]).fails(2, "an offset");
     restore(&setup, &format!("{}-typo", site.url), &[]).fails(1, "there is no backup in");
     restore(&setup.clone().set("CLUSTER__SHARDS", 5), &site.url, &[]).fails(1, "--shards 5");

@@ -136,7 +136,7 @@ fn a_damaged_manifest_fails_and_a_missing_one_is_written_again() {
     let manifest = site.store.join("timeline-0/manifest");
     flip_a_bit(&manifest);
     assert_no_point(&site, &node);
-    wait_failing(&node, "delete it, and a leader writes it again");
+    wait_failing(&node, "delete it so that a leader writes it again");
 
     fs::remove_file(&manifest).unwrap();
     flip_a_bit(&folder.join("head"));

@@ -186,7 +186,7 @@ fn a_creds_file_logs_in_and_is_read_again() {
     let mut check = Command::new(harness::node::binary());
     let refusal = tools::try_run(check.arg("check-config").arg(config)).unwrap_err();
     assert!(
-        refusal.to_string().contains("in `credentials_file`"),
+        refusal.to_string().contains("set `credentials_file`"),
         "{refusal}"
     );
 }

@@ -32,9 +32,10 @@ pub struct Reading {
 #[derive(Debug, Clone)]
 pub enum ClaimState {
     Unread,
-    /// May lack a value granted just before the request, so it cannot justify a refusal.
+    /// The values may lack one that was granted just before the request. They are fresh enough to allow the request,
+    /// but not to refuse it.
     Recent(Arc<Reading>),
-    /// Final for this request, so it can justify a refusal.
+    /// The values are final for this request, so they may also be used to refuse it.
     Confirmed(Arc<Reading>),
     /// The lookup failed, for this reason.
     Unavailable(Arc<str>),
@@ -45,7 +46,7 @@ pub enum ClaimState {
 pub struct ViewClaim {
     pub source: Arc<ClaimSource>,
     pub state: ClaimState,
-    /// The grants that use this claim, bound as if it had every value.
+    /// The grants that use this claim, with the claim treated as a wildcard.
     widest: Arc<[Grant<Scope>]>,
 }
 
@@ -70,7 +71,7 @@ impl ViewClaim {
     pub fn could_allow(&self, need: Need<'_>) -> bool {
         self.widest.iter().any(|grant| match (grant, need) {
             (_, Need::Command(..) | Need::Transaction(_)) => grant.conditions(need).is_some(),
-            // Routes with these needs also accept these grants.
+            // The routes that ask for these `Need`s are also open to callers with these narrower or related grants.
             (Grant::Read(_) | Grant::Erase(_), Need::AnyCommand)
             | (Grant::Events(_), Need::Events(None)) => true,
             (Grant::Rows(names, _), Need::View(name))

@@ -26,7 +26,7 @@ pub(super) struct KeyCache {
 }
 
 impl KeyCache {
-    /// The file name hashes the keys' source, so a former source's keys are never used.
+    /// The file name is a hash of the issuer and its `jwks_url`, so the cached keys are ignored if either changes.
     pub(super) fn new(data_dir: &Path, settings: &IssuerSettings) -> Self {
         let source = format!("{}\n{}", settings.name(), settings.jwks_url.trim());
         let name = format!("{}.json", hex(&digest(source.as_bytes())));

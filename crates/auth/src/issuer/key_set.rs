@@ -26,7 +26,7 @@ pub enum KeyDefect {
     Type,
     #[error("its `alg` is not a supported signature algorithm for its type")]
     Algorithm,
-    #[error("its modulus does not have 2048 to 8192 bits")]
+    #[error("its modulus is not 2048 to 8192 bits long")]
     Size,
     #[error("its `{0}` is missing or malformed")]
     Member(&'static str),
@@ -51,7 +51,7 @@ impl PartialEq for Key {
 /// An unusable key set entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Skipped {
-    /// 1-based.
+    /// The entry's position in the key set, starting at 1.
     position: usize,
     pub(super) id: Option<String>,
     pub(super) defect: KeyDefect,
@@ -176,7 +176,7 @@ fn text<'v>(jwk: &'v Value, name: &'static str) -> Result<Option<&'v str>, KeyDe
     }
 }
 
-/// Base64 in either alphabet, with or without padding and line breaks.
+/// Decodes a field as standard or URL-safe Base64. Padding and line breaks are optional.
 fn octets(jwk: &Value, name: &'static str) -> Result<Vec<u8>, KeyDefect> {
     let written = text(jwk, name)?.ok_or(KeyDefect::Member(name))?;
     let unbroken: String = written.split_ascii_whitespace().collect();

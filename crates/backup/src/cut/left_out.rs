@@ -1,4 +1,4 @@
-//! Tracks the records that a cut leaves out, to omit their dependents too and report counts.
+//! Tracks the records that a restore leaves out, so that their dependents are omitted too, and all are reported.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Write as _};
@@ -35,7 +35,7 @@ pub(crate) enum Reason {
     EndUnknown { shard: ShardId, last: u64 },
     /// The events depend on a record beyond this shard's end.
     CauseNotInBackup { shard: ShardId },
-    /// The events are dated after the target, but were logged before it.
+    /// The events were logged before the target time, but a clock that ran ahead gave them later timestamps.
     DatedAhead,
     /// The events depend on a record dated after the target.
     CauseAfterTarget,
@@ -92,8 +92,8 @@ impl LeftOut {
             events: None,
             aggregates: Vec::new(),
             detail: format!(
-                "perhaps the end of shard {shard}: it is intact up to position {last}, but {damage}, and \
-                 only the head shows whether later segments were lost"
+                "perhaps the end of shard {shard}: it is intact up to position {last}, but {damage}. Without that \
+                 object, there is no way to tell whether later segments were lost"
             ),
         }
     }
@@ -141,7 +141,8 @@ pub(super) struct Ledger {
 struct ShardLedger {
     /// Omitted ranges, ascending.
     positions: Vec<(RangeInclusive<u64>, Root)>,
-    /// Events well after the target. They were misdated if a record within the target follows.
+    /// Events dated well after the target time. If a record from before that time follows them in the log, their
+    /// timestamps were wrong.
     later: Tally,
     /// Set by a plausibly dated record after the target; cleared by a record within the target.
     is_past_target: bool,
@@ -213,7 +214,7 @@ impl Ledger {
             Root::AfterTime => Reason::CauseAfterTarget,
             Root::Lost(shard) => Reason::CauseNotInBackup { shard },
             Root::Undone => Reason::CauseUndone,
-            // No loss: the cause is after the named point, so this record is too.
+            // Do not report this as a loss: the cause comes after the named point, so this record does too.
             Root::AfterPoint => return,
         };
         self.tallies.entry(reason).or_default().add(record);

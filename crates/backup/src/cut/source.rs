@@ -1,7 +1,7 @@
-//! Reads one shard for the cut, up to its end or first damage, and collects evidence of lost records.
+//! Reads one shard of a backup up to its end or its first damaged object, and collects evidence of lost records.
 //!
-//! Invariant: a transaction is never split. If the backup ends inside one, the shard ends before it; a standby waits
-//! for the remainder.
+//! Invariant: a transaction is never split. If the backup ends inside one, a restore stops before that transaction, and
+//! a standby waits for the rest of it.
 
 use std::collections::VecDeque;
 
@@ -30,7 +30,8 @@ pub(super) struct Source {
     reader: Option<ShardReader>,
     /// The last position, if the target is a point.
     end: Option<u64>,
-    /// The assumed end of the backup. Unlike with `end`, later records count as lost.
+    /// The position at which the backup is assumed to end. Records after `limit` count as lost, whereas records after
+    /// `end` are just outside the target.
     limit: Option<u64>,
     /// The time of each point, with this shard's position in it.
     points: Vec<(i64, u64)>,
@@ -46,7 +47,7 @@ pub(super) struct Source {
     damage: Option<BackupError>,
     /// Timestamps of recently consumed records.
     recent_us: VecDeque<i64>,
-    /// The earliest time that is known to come after `position`.
+    /// The earliest known timestamp after `position`. It is an upper bound on the true time of the records read so far.
     later_us: i64,
     merged_us: i64,
     /// The count and time range of consumed client-visible events.
@@ -186,13 +187,14 @@ impl Source {
             return Ok(None);
         };
         self.merged_us = if timeline::is_gap(record) {
-            // A gap has its restore's timestamp, and may precede older records.
+            // Sort gap records first. They carry the time of the restore that wrote them, but older records may follow.
             i64::MIN
         } else if self.is_after_target(record) {
             // Ignore its timestamp, which would delay the records after it. Adding 1 makes such shards take turns.
             self.merged_us.saturating_add(1)
         } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
-            // A standby interleaves these with older, copied records, which they must not delay.
+            // A standby writes these records among older, copied ones. Ignore their timestamps, which would delay the
+            // copied records.
             self.merged_us
         } else {
             record.time_us
@@ -298,8 +300,8 @@ impl Source {
         self.damage.is_some() && !self.covers_target()
     }
 
-    /// The latest time for which the records up to `position` are known to be complete. Ignores timestamps in the
-    /// future, or later than a record after `position`.
+    /// The latest time up to which the records read so far are known to be complete. Ignores implausible timestamps:
+    /// those in the future, and those later than a record that follows `position`.
     pub(super) fn whole_until_us(&self) -> Option<i64> {
         if self.position + 1 < self.bounds.start {
             return None;
@@ -327,7 +329,7 @@ impl Source {
             return Some(LeftOut::end_unknown(self.shard, self.position, damage));
         }
         let positions = self.position + 1..=last.max(self.position + 1);
-        // Positions give no event count across a gap or without a known end.
+        // The lost events can be counted only if the range has a known end and contains no timeline gap.
         let is_countable = *positions.start() >= self.bounds.start && last > self.position;
         Some(LeftOut::lost(
             self.shard,
@@ -341,8 +343,8 @@ impl Source {
         self.whole_until_us() >= Some(self.bounds.until_us)
     }
 
-    /// Looks beyond the damage for earlier timestamps, which lower `later_us`. Keeps reading while the damage seems to
-    /// be after the target.
+    /// Reads past the damaged object, and lowers `later_us` if it finds earlier timestamps there. Keeps reading for as
+    /// long as the damage appears to lie after the target.
     async fn read_after_damage(&mut self) -> Result<(), BackupError> {
         let mut covers_target = self.covers_target();
         let (mut count, mut is_at_hole) = (0, true);

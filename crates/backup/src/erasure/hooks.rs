@@ -13,7 +13,7 @@ use crate::objects::{Object, ShardFolder};
 use crate::store::Store;
 
 const CONCURRENT_READS: usize = 16;
-/// Lists twice, because a running cluster may merge a listed segment into a pack.
+/// How many times a folder is listed. A running cluster may merge a listed segment into a pack before it is read.
 const LISTINGS: usize = 2;
 
 type Hooks = HashMap<StreamName, Vec<StoredEffect>>;
@@ -46,7 +46,7 @@ pub(super) async fn read(
     Ok(hooks)
 }
 
-/// Removes each position found from `positions`.
+/// Adds the effects of the tombstones at `positions` to `hooks`, and removes the positions that it finds.
 async fn read_folder(
     folder: &ShardFolder,
     positions: &mut BTreeSet<u64>,

@@ -1,4 +1,5 @@
-//! Notes: small objects that index a backup's tombstones and purge records, so finding those reads no segment.
+//! Notes: small objects that index a backup's tombstones and purge records, so that they can be found without reading
+//! segments.
 //!
 //! A note holds only names, positions and times, so it is never purged. Its name determines its content, so any leader
 //! may rewrite it.
@@ -21,7 +22,7 @@ use crate::store::Store;
 
 const CONCURRENT_READS: usize = 64;
 
-/// The tombstones of one segment.
+/// An index of the tombstones in one segment.
 #[derive(Debug, Serialize, Deserialize)]
 struct Note {
     tombstones: Vec<Tombstone>,
@@ -37,7 +38,8 @@ struct Tombstone {
     time_us: i64,
 }
 
-/// Writes the notes for records that are about to be shipped. Returns whether there were any.
+/// Writes index objects for the tombstones and purge records that are about to be shipped. Returns whether it wrote
+/// any.
 pub(crate) async fn write_notes(
     folder: &ShardFolder,
     records: &[Record],
@@ -82,7 +84,7 @@ fn tombstone_folder(timeline: u64) -> String {
     format!("{TIMELINE_PREFIX}{timeline}/erased")
 }
 
-/// Inside the shard's folder, so purge notes are removed with their segments.
+/// The index of purge records lives inside the shard's folder, so that it is removed together with the segments.
 fn purge_folder(folder: &ShardFolder) -> String {
     format!("{}/purges", folder.name())
 }
@@ -127,7 +129,7 @@ impl Notes {
     }
 }
 
-/// False for other programs' stray files.
+/// Whether the name has the form of a tombstone index object. Other programs may leave stray files in the folder.
 fn is_tombstone_note(name: &str) -> bool {
     let range = name.rsplit('/').next().and_then(|it| it.split_once('-'));
     range.is_some_and(|(first, last)| parse_position(first).and(parse_position(last)).is_some())
@@ -160,14 +162,16 @@ pub struct Erasures {
     pub(super) times_us: BTreeMap<StreamName, i64>,
     /// Each tombstone's timeline and position.
     pub(super) places: HashMap<StreamName, (u64, Position)>,
-    /// Other timelines' erasures up to this time were undone when this one, or an ancestor, was restored.
+    /// Erasures made in other timelines up to this time do not apply. They were undone by the restore that created this
+    /// timeline or one of its ancestors.
     pub(super) undone_until_us: Option<i64>,
     /// The notes that cannot be read.
     pub(crate) damaged: Vec<BackupError>,
 }
 
 impl Erasures {
-    /// Call after listing the segments, so the result covers them all.
+    /// Reads the tombstone indexes of all timelines. Call this after listing the segments, so that the result covers
+    /// every listed segment.
     pub(crate) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
         let own = Notes::read(store, timeline).await?;
         let mut erasures = Self {
@@ -201,8 +205,8 @@ impl Erasures {
     }
 
     pub(crate) fn require_intact(&mut self) -> Result<(), BackupError> {
-        let way_out = "put it back. Without it, restoring a state from before those erasures brings their aggregates \
-                       back; to accept that, delete it or use `restore --allow-loss`";
+        let way_out = "put it back. Without it, restoring a state from before the erasures that it lists brings the \
+            erased aggregates back. To accept that, delete it or use `restore --allow-loss`";
         match self.damaged.pop() {
             Some(damage) => Err(damage.with_way_out(way_out.to_owned())),
             None => Ok(()),
@@ -217,14 +221,14 @@ impl Erasures {
 /// The streams listed by one shard's purge records.
 #[derive(Debug, Default)]
 pub(super) struct Purges {
-    /// Positions of the purge notes read, ascending.
+    /// The positions of the purge records whose index objects were read, in ascending order.
     positions: Vec<u64>,
     /// The position of each stream's newest purge record, by name hash.
     streams: HashMap<[u8; 16], u64>,
 }
 
 impl Purges {
-    /// The positions of all purge notes, ascending.
+    /// The positions of all indexed purge records, in ascending order.
     pub(super) async fn list(folder: &ShardFolder) -> Result<Vec<u64>, BackupError> {
         let mut positions = Vec::new();
         let visit = |name: &str| positions.extend(parse_position(name));
@@ -234,7 +238,8 @@ impl Purges {
         Ok(positions)
     }
 
-    /// Reads notes up to position `through`. Skips damaged ones, which a purge rewrites from their records.
+    /// Reads the index of purge records up to position `through`. Skips damaged index objects, since a purge rebuilds
+    /// them from the records.
     pub(super) async fn read(folder: &ShardFolder, through: u64) -> Result<Self, BackupError> {
         let mut positions = Self::list(folder).await?;
         positions.retain(|position| *position <= through);

@@ -1,8 +1,8 @@
 //! Removes the data of purged aggregates from a shard's segments and packs.
 //!
 //! A scan reads every object up to a purge record, including merged but undeleted segments, and applies all purges so
-//! far. This also repairs a deposed leader's writes since the previous scan. All calls are cancel-safe, and two nodes
-//! may scan concurrently.
+//! far. This also purges anything that a deposed leader has written since the previous scan. All calls are cancel-safe,
+//! and two nodes may scan concurrently.
 //!
 //! Invariant: `Marker` never overstates progress. A stale marker only causes another scan.
 
@@ -28,7 +28,7 @@ const CHECKPOINT_BYTES: u64 = 32 << 20;
 pub(crate) struct Marker {
     /// Purges up to here are complete, including old object versions.
     pub(crate) through: u64,
-    /// Like `through`, but ignoring old versions.
+    /// Purges up to here are applied to the current objects. Old object versions may still hold the data.
     scanned: u64,
     /// The newest scan's end. That scan is unfinished while `goal > scanned`.
     goal: u64,
@@ -123,7 +123,7 @@ impl Purger {
             Box::pin(self.purge(&purges, object, encoding)).await?;
             unsaved += object.size;
         }
-        // A former leader may still have been merging.
+        // A former leader may have written packs during the scan, so repeat until no new objects appear.
         let mut has_changed = true;
         while has_changed {
             let before = std::mem::replace(&mut listed, self.folder.list_all(goal).await?);
@@ -185,7 +185,8 @@ impl Purger {
         Ok(())
     }
 
-    /// If a purge record in the segment lacks its note, rewrites the note and fails, so the scan restarts.
+    /// Checks that each purge record in the segment has its index object. If one is missing, rewrites it and returns an
+    /// error, so that the scan restarts.
     async fn require_notes(
         &mut self,
         purges: &Purges,
@@ -239,7 +240,7 @@ pub(crate) async fn find_unpurged(folder: &ShardFolder) -> Result<Option<String>
         if let Some(found) = redact(&purges, segment).await? {
             let store = &folder.store;
             return Ok(Some(format!(
-                "{} holds data of a purged aggregate; delete {}, and the shard's leader purges again",
+                "{} holds data of a purged aggregate; delete {} so that the shard's leader repeats the purge",
                 store.locate(&found.name),
                 store.locate(&Marker::name(folder))
             )));

@@ -9,7 +9,7 @@ pub struct ErasureReport {
     pub erased: u64,
     /// How many of `erased` were erased after the restore target or in another timeline.
     pub erased_later: u64,
-    /// The `erased_later` aggregates that existed at the restore target. Their data stays hidden.
+    /// Aggregates that existed at the restore target, but were erased later. Their data stays hidden.
     pub withheld: Vec<Withheld>,
     pub undone: u64,
     pub released_claims: u64,
@@ -22,7 +22,7 @@ pub struct ErasureReport {
     pub cascades: Vec<String>,
     /// Aggregates that were erased later, and whose tombstones cannot be read.
     pub unknown_cascades: Vec<String>,
-    /// Unreadable tombstone notes.
+    /// The tombstone index objects that could not be read.
     pub damaged_notes: Vec<String>,
 }
 

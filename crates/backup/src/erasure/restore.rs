@@ -42,7 +42,7 @@ struct Erased {
     sequence: u64,
     has_tombstone: bool,
     is_final: bool,
-    /// The `erase` hook's effects are pending or settled, so they handle the claims.
+    /// Whether the effects of the `erase` hook are pending or done. If so, the restore leaves the claims to them.
     has_hook_effects: bool,
     /// Effects copied from the original tombstone to the new one.
     carried: Vec<StoredEffect>,
@@ -161,7 +161,8 @@ impl ErasedAggregates {
     /// Call with every restored record, in each shard's order.
     pub(crate) fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
         let stream = &record.stream;
-        // A stub alone proves erasure: the purge may have raced with its note or this restore.
+        // A stub proves that the aggregate was erased, even if the tombstone index does not list it. The purge may have
+        // raced with the write of that index, or with this restore.
         if erasure::is_erased(record) && is_visible(stream) && !self.streams.contains_key(stream) {
             self.undone.remove(stream);
             let erased = Erased::at(record.time_us);
@@ -188,14 +189,14 @@ impl ErasedAggregates {
             erased.has_tombstone = true;
             erased.has_hook_effects = !erasure::is_stub(record);
         }
-        // An erased schedule's command is no loss: its target is erased too.
+        // Do not report an erased schedule's command as lost, because its target is erased too.
         if is_visible(&record.stream) {
             self.lost_effects.extend(erasure::lost_effects(record)?);
         }
         Ok(())
     }
 
-    /// Skips timers and schedules, which end with their aggregate.
+    /// Tracks pending effects from or to erased aggregates. Skips timers and schedules, which end with their aggregate.
     fn observe_effects(&mut self, record: &Record) -> Result<(), CodecError> {
         for change in effects::changes(record)? {
             let Change::Add(effect) = change else {
@@ -310,7 +311,8 @@ impl ErasedAggregates {
         releases.chain(tombstones.map(|(stream, erased)| tombstone(stream, erased)))
     }
 
-    /// Updates that discard pending claims (nothing would release them) and park the `held` effects.
+    /// Returns the updates that park the `held` effects and discard pending claims. If those claims succeeded, nothing
+    /// would ever release them.
     pub(crate) fn updates(&self) -> Vec<Update> {
         let pending = self.pending_claims.iter();
         let discarded = pending.filter(|id| self.loses_claims(&id.source));
@@ -371,7 +373,8 @@ impl ErasedAggregates {
         claims.filter(move |(_, held)| self.loses_claims(&held.owner))
     }
 
-    /// Includes aggregates without restored records, which a pending command could recreate.
+    /// The erased streams that need a new tombstone. This includes aggregates with no restored records, because a
+    /// pending command could otherwise recreate them.
     fn without_tombstone(&self) -> impl Iterator<Item = (&StreamName, &Erased)> {
         self.streams.iter().filter(|(stream, erased)| {
             !erased.has_tombstone && (erased.sequence > 0 || is_visible(stream))
@@ -393,8 +396,8 @@ fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     items
 }
 
-/// Keeps the original erasure time, so a restore does not postpone the purge. A tombstone without effects becomes a
-/// stub, which release 0.3.0 also treats as final.
+/// Builds a tombstone with the original erasure time, so that a restore does not postpone the purge. A tombstone
+/// without effects becomes a stub, which release 0.3.0 also treats as final.
 fn tombstone(stream: &StreamName, erased: &Erased) -> Result<Record, CodecError> {
     let effects = erased.carried.clone();
     let draft = erasure::tombstone(stream, erased.sequence + 1, erased.time_us, effects)?;
@@ -405,8 +408,8 @@ fn tombstone(stream: &StreamName, erased: &Erased) -> Result<Record, CodecError>
     Ok(record)
 }
 
-/// Whether the record is an original, unpurged tombstone. Tombstones written by a restore have no idempotency key;
-/// undoing one would revive the aggregate without its claims.
+/// Whether the record is an original, unpurged tombstone. A tombstone written by a restore, recognizable by its empty
+/// idempotency key, cannot be undone: that would revive the aggregate without its claims.
 pub(crate) fn is_undoable(record: &Record) -> bool {
     erasure::is_tombstone(record)
         && !erasure::is_stub(record)

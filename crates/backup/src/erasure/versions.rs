@@ -1,7 +1,7 @@
-//! The old versions that a purge leaves in a bucket with versioning. Only the bucket's owner removes them, so
-//! the purge notes each one and waits.
+//! Tracks the old object versions that a purge leaves in a versioned bucket. Only the bucket's owner can remove them,
+//! so the purge records each one and waits for it to disappear.
 //!
-//! Merged segments need no tracking: they became old versions before their pack did, so expire no later.
+//! Merged segments need no tracking. They became old versions before their pack did, so they expire no later than it.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
@@ -41,8 +41,8 @@ pub(super) async fn note(
     folder.store.replace(&name, note).await
 }
 
-/// The position up to which all remaining old versions are purged; `None` if none remains. `from` is a known lower
-/// bound.
+/// Returns the position up to which purges had been applied to every old object version that still exists, or `None` if
+/// there is no such version. `from` is a known lower bound.
 pub(super) async fn clean_through(
     folder: &ShardFolder,
     from: u64,

@@ -37,7 +37,8 @@ pub(super) struct Contents {
     /// Encoded records. The leader sets their positions.
     pub(super) records: Vec<Bytes>,
     pub(super) bytes: usize,
-    /// One per record, except in the final batch, whose records have no old positions.
+    /// Where each record came from in the source log. The final batch's records have no entries, because they have no
+    /// source positions.
     pub(super) moves: Vec<Move>,
     last_old_position: u64,
     pub(super) visible_events: u64,
@@ -61,7 +62,8 @@ impl Batch {
         self.shard % self.source_shards
     }
 
-    /// Returns the batch, ending at these source positions and times, and starts an empty one.
+    /// Returns the current batch and starts an empty one. `positions` and `times_us` say how far each source shard has
+    /// been read.
     pub(super) fn take(&mut self, positions: &[u64], times_us: &[i64]) -> Self {
         let parent = self.parent();
         if positions[parent as usize] > self.state.position(parent) {

@@ -33,14 +33,14 @@ pub(super) enum CopyError {
     NewerMark,
     #[error(
         "the standby's layout does not fit the source's: cluster.shards must be a multiple of {source_shards}, and \
-         cluster.boundaries must be the source's unless that has one shard. Run `phalanx standby forget NAME` at the \
-         source, and start the standby again with empty data directories"
+         cluster.boundaries must match the source's unless the source has only one shard. Run \
+         `phalanx standby forget NAME` at the source, and start the standby again with empty data directories"
     )]
     Layout { source_shards: u32 },
     #[error(
-        "the standby's layout would split the source's transaction at {position}, of the types {types}. Run \
-         `phalanx standby forget NAME` at the source, and start the standby again with empty data directories and \
-         the boundaries that `phalanx cluster plan` prints. Or set standby.split_transactions = true"
+        "the standby's layout would split the source's transaction at {position}, which involves the types {types}. \
+         Run `phalanx standby forget NAME` at the source, and start the standby again with empty data directories and \
+         the boundaries that `phalanx cluster plan` prints. Alternatively, set standby.split_transactions = true"
     )]
     Split { position: Position, types: String },
     #[error("the source's record at {position} has the unknown type `{kind}`; upgrade the standby")]
@@ -54,7 +54,7 @@ pub(super) enum CopyError {
          the source, and start the standby again with empty data directories"
     )]
     PositionsExhausted(Position),
-    #[error("the standby has not copied a seal of every source shard")]
+    #[error("the standby has not copied every source shard up to its seal")]
     NotSealed,
     #[error("failed to carry the subscriptions over: {0}")]
     Subscriptions(#[from] CarryoverError),

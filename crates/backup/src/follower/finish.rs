@@ -1,5 +1,5 @@
-//! Finishes a standby's copy: stores the `End`, then gives each shard a final batch with its subscriptions and purge
-//! request.
+//! Finishes a standby's copy: stores the promotion's decisions (`End`), then appends a final batch to each shard, with
+//! that shard's subscriptions and purge request.
 //!
 //! Invariant: every decision is stored in shard 0 before another shard acts on it, so a retry completes the same promotion.
 

@@ -23,16 +23,16 @@ use crate::rewrite;
 
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Attempts while the store answers with errors.
+/// How many times a read is attempted if the store returns errors.
 const ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The most names per report line.
+/// The maximum number of names in one line of the report.
 const MAX_NAMES: usize = 20;
 
 const STORE_FAILED: &str = "perhaps the source's newest events and erasures: the store did not answer, or its backup \
                             could not be read";
-const TORN: &str = "perhaps the causes of some of the newest events: the last part of the copy reached only some \
-                    shards, and could not be read again";
+const TORN: &str = "perhaps records that some of the newest events depend on: the last part of the copy reached only \
+    some shards, and could not be read again";
 
 /// Additions to the final batches when the source is lost.
 #[derive(Debug, Default)]
@@ -91,7 +91,8 @@ async fn list_end(folder: ShardFolder) -> Result<u64, BackupError> {
     Ok(head.position.max(last.unwrap_or(object.first)))
 }
 
-/// Copies `end.rest`. Clears it if the store fails, so that a retry reads no further.
+/// Copies the remainder of the lost source's backup. If the store keeps failing, clears `end.rest`, so that a retry
+/// does not read any further.
 pub(super) async fn copy_rest(
     plan: &Plan,
     logs: &mut Logs,
@@ -123,7 +124,8 @@ async fn try_copy_rest(
     rest: &Rest,
     time_us: i64,
 ) -> Result<Loss, CopyError> {
-    // Once any shard is finished, reread only to collect erasures and the report.
+    // If any shard has its final batch, the copy is complete. The backup is then reread only to collect the erasures
+    // and build the report.
     let is_copied = logs.states().iter().any(State::is_final);
     let mut rounds = within(READ_TIMEOUT, Rounds::of_rest(plan, logs.states(), rest)).await?;
     while let Some(batches) = within(READ_TIMEOUT, rounds.next()).await? {
@@ -136,7 +138,7 @@ async fn try_copy_rest(
     Ok(loss)
 }
 
-/// Erases the aggregates with a tombstone after `rest.from`, except those in `copied`.
+/// Keeps aggregates erased if the source erased them after `rest.from`, but their tombstones were not `copied`.
 pub(super) async fn keep_erased(
     plan: &Plan,
     rest: &Rest,
@@ -256,14 +258,17 @@ fn describe(report: ErasureReport) -> Vec<String> {
             report.lost_effect_ids,
         ),
         (
-            "these aggregates, which cascades will erase once effects are resumed",
+            "these aggregates, which cascading erasures will remove once effects are resumed",
             report.cascades,
         ),
         (
-            "the cascades of these erased aggregates, whose tombstones cannot be read",
+            "any further erasures triggered by these erased aggregates, whose tombstones cannot be read",
             report.unknown_cascades,
         ),
-        ("perhaps the erasures in these notes", report.damaged_notes),
+        (
+            "perhaps the erasures listed in these unreadable index objects",
+            report.damaged_notes,
+        ),
     ];
     let found = findings.into_iter().filter(|(_, names)| !names.is_empty());
     found
@@ -279,7 +284,8 @@ fn list(names: &[String]) -> String {
     }
 }
 
-/// Returns false to give up on the store. Propagates errors that are not store failures.
+/// Waits before the next attempt, or returns `false` if it is time to give up on the store. Errors that are not store
+/// failures are propagated.
 async fn wait_to_retry(error: CopyError, attempt: u32) -> Result<bool, CopyError> {
     if !error.is_store_failure() {
         return Err(error);

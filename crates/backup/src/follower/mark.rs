@@ -21,13 +21,14 @@ pub(super) type Move = (u64, u32);
 /// What one shard of the standby has copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
-    /// One position per source shard. For the shard being copied, this is the progress; the others bound the
-    /// copied records' dependencies. Views also read it, through [`phalanx_actors::format::phase::copy_progress`].
+    /// One position per source shard. The entry for the shard being copied says how far the copy has got. The other
+    /// entries are upper bounds on the positions that the copied records depend on. Views also read it, through
+    /// [`phalanx_actors::format::phase::copy_progress`].
     pub(super) cut: Vec<u64>,
     /// The timestamp of the last source record processed.
     pub(super) time_us: i64,
     pub(super) seal: Option<Seal>,
-    /// The source's own predecessors.
+    /// The clusters that the source itself took over from in earlier switches.
     pub(super) predecessors: Vec<Predecessor>,
     pub(super) purge: Option<PurgeRequest>,
     pub(super) has_tombstone: bool,
@@ -39,7 +40,7 @@ pub(super) struct State {
     pub(super) bookkeeping: u64,
     pub(super) has_caught_up: bool,
     pub(super) end: Option<End>,
-    /// Set only by the shard's final batch.
+    /// Describes what the promotion left out. Only the shard's final batch sets this.
     pub(super) left_out: Option<Vec<String>>,
 }
 
@@ -62,7 +63,7 @@ pub(crate) enum Ending {
 pub(super) struct End {
     pub(super) ending: Ending,
     pub(super) time_us: i64,
-    /// `None` if the source is sealed, or its store has failed.
+    /// The part of the backup still to be copied. `None` if the source is sealed, or its store has failed.
     pub(super) rest: Option<Rest>,
 }
 

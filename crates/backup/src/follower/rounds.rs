@@ -22,7 +22,8 @@ use super::plan::Plan;
 use crate::cut::Cut;
 use crate::rewrite::{self, Placement};
 
-/// The hidden types that are placed like visible ones. A newer release's type may need its own rule.
+/// The hidden aggregate types that a standby can assign to shards by the usual rules. They are listed explicitly,
+/// because a type added by a newer release may need a rule of its own.
 pub const MOVED_TYPES: [&str; 10] = [
     "_audit",
     BOOKKEEPING_TYPE,
@@ -35,13 +36,13 @@ pub const MOVED_TYPES: [&str; 10] = [
     SHAPES_TYPE,
     UNIQUE_TYPE,
 ];
-/// Groups or single records that are rewritten without yielding to other tasks.
+/// How many transactions or single records are rewritten before yielding to other tasks.
 const GROUPS_PER_YIELD: u64 = 256;
 
 /// A group or single record of a source shard, with the placement of each record.
 type Group = (ShardId, Vec<(Record, Placement)>);
 
-/// Unusable after an error or a cancelled call.
+/// Reads the backup in rounds of one batch per standby shard. Discard it after an error or a cancelled call.
 #[derive(Debug)]
 pub(super) struct Rounds {
     plan: Plan,
@@ -50,7 +51,7 @@ pub(super) struct Rounds {
     /// The position and time of each source shard's last consumed record.
     positions: Vec<u64>,
     times_us: Vec<i64>,
-    /// Reported after the records read before it are returned.
+    /// A deferred error. It is reported once the records that were read before it have been returned.
     error: Option<CopyError>,
     is_source_lost: bool,
     /// Streams whose tombstones were copied. Tracked only if the source is lost.
@@ -66,8 +67,8 @@ impl Rounds {
         Self::new(plan, states, cut, from)
     }
 
-    /// Reads the rest of a lost source's backup. Always starts at `rest.from`, because omitting a record must also
-    /// omit its dependents.
+    /// Reads the rest of a lost source's backup. Even a retry starts at `rest.from`, because it must see every omitted
+    /// record in order to omit that record's dependents too.
     pub(super) async fn of_rest(
         plan: &Plan,
         states: &[State],
@@ -147,7 +148,8 @@ impl Rounds {
             .collect();
         if self.split_transactions > 0 && !self.plan.split_transactions {
             lines.push(format!(
-                "transactions that this layout has split into single commands, without their idempotency keys: {}",
+                "transactions that were split into single commands to fit this layout, and lost their idempotency \
+                 keys: {}",
                 self.split_transactions
             ));
         }

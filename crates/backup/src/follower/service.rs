@@ -204,14 +204,15 @@ fn number_retries(
 fn read_mirror(journal: &Journal, shard: ShardId, generation: u64) -> Result<Mirror, Failure> {
     let shards = journal.layout().shards();
     let mut mirror = Mirror::read(journal, shard, shards, generation).map_err(internal)?;
-    // If the index cannot tell, losing a reason is better than keeping erased data.
+    // If the lookup fails, assume that the aggregate is erased. Losing a dead letter's reason is better than keeping
+    // erased data.
     let is_erased = |stream: &StreamName| journal.is_erased(shard, stream).unwrap_or(true);
     mirror.redact(&is_erased).map_err(internal)?;
     Ok(mirror)
 }
 
-/// Binary-searches for the first batch that reaches each source position. Later batches change the result only if
-/// they cover more of the source log.
+/// Translates source positions into this shard's positions, by binary search for the first batch that reaches each one.
+/// Appending batches changes the result only if they cover more of the source log.
 async fn locate(
     leadership: &Leadership,
     parent: ShardId,
@@ -245,6 +246,7 @@ async fn read_map(
     parent: ShardId,
 ) -> Result<PositionMap, Failure> {
     let mark = Box::pin(leadership.mark(number)).await?;
-    let mark = mark.ok_or_else(|| internal("a mark of the copy is missing"))?;
+    let mark =
+        mark.ok_or_else(|| internal("a progress record is missing from the standby's log"))?;
     PositionMap::of(&mark, parent).map_err(internal)
 }

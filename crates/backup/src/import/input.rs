@@ -13,7 +13,7 @@ const READ_BYTES: usize = 1 << 20;
 /// Why the input cannot be split into events.
 #[derive(Debug, thiserror::Error)]
 pub enum SyntaxError {
-    #[error("it is larger than {0} bytes, the most that members can replicate")]
+    #[error("it is larger than {0} bytes, which is the limit for replication between members")]
     TooLarge(usize),
     #[error(
         "it is not a JSON object; the input must be UTF-8, with CloudEvents one after the other or in an array"

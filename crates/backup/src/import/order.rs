@@ -4,7 +4,8 @@ use phalanx_actors::names::ShardId;
 
 #[derive(Debug)]
 pub(super) struct FileOrder {
-    /// The newest input time so far, and the merge key of the last event with it.
+    /// The newest input time so far, and the sort key (assigned time, shard) of the last event that had this input
+    /// time.
     newest: Option<(i64, (i64, ShardId))>,
     /// The newest time in each shard.
     shards: Vec<i64>,
@@ -32,7 +33,7 @@ impl FileOrder {
         time_us
     }
 
-    /// Records an event's assigned time. Returns whether a newer event precedes it in its shard, so that it merges in
+    /// Records an event's assigned time. Returns whether a newer event precedes it in its shard. If so, views see it in
     /// neither file order nor time order.
     pub(super) fn is_displaced(&mut self, time_us: i64, shard: ShardId) -> bool {
         let newest_us = &mut self.shards[shard as usize];

@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use phalanx_actors::names::StreamName;
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
-/// Many small tables, because a growing table briefly holds both its old and new memory.
+/// The number of hash tables. Many small ones are used, because a growing table briefly holds both its old and its new
+/// memory.
 const TABLES: usize = 256;
 
 /// The hash of an event's content.
@@ -23,7 +24,8 @@ impl Digest {
     }
 }
 
-/// Digests of one aggregate's events with exported ids, consecutive from its first event.
+/// The digests of one aggregate's events, in sequence from its first event and without gaps. Used only for events whose
+/// ids come from a Phalanx export.
 #[derive(Debug, Default)]
 pub(super) struct Numbered(Vec<Digest>);
 

@@ -1,6 +1,7 @@
 //! Empties the data directory of a node that never belonged to a cluster, for example after refusing to bootstrap.
 //!
-//! Invariant: only the node's own files are deleted, and only if there are no others. A stored founding refusal stays.
+//! Invariant: only the node's own files are deleted, and only if there are no others. The file that records a refusal
+//! to found a cluster is kept.
 
 use std::fs::{self, DirEntry};
 use std::io;

@@ -7,7 +7,7 @@ use crate::error::BackupError;
 
 const SEGMENT_SUFFIX: &str = ".segment";
 const PACK_SUFFIX: &str = ".pack";
-/// Bounds memory: a store that refuses deletes accumulates millions of merged segments.
+/// The maximum number of merged segments to remember. A store that refuses deletes accumulates millions of them.
 const MAX_LEFTOVERS: usize = 4096;
 
 /// A listed segment or pack.
@@ -31,8 +31,8 @@ impl Object {
         (first > 0).then_some(Self { first, last, size })
     }
 
-    /// Whether a reader at `position` can skip this object. A segment is read only from its start; one that starts
-    /// earlier is left over from a deposed leader or a repeated copy.
+    /// Whether a reader at `position` can skip this object. A segment is read only from its start. If it starts at or
+    /// before `position`, it was either read already or is left over from a deposed leader or a repeated copy.
     pub(crate) fn is_consumed_at(&self, position: u64) -> bool {
         self.last.unwrap_or(self.first) <= position
     }
@@ -58,7 +58,8 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// S3 lists a pack directly before its segments, so most leftovers never take memory.
+    /// Adds an object, setting it aside if it is a segment that the preceding pack covers. S3 lists a pack directly
+    /// before its segments, so this keeps most merged segments out of memory.
     fn add(&mut self, object: Object) {
         let covers = |pack: &Object| pack.first <= object.first && pack.last >= Some(object.first);
         if object.last.is_none() && self.objects.last().is_some_and(covers) {

@@ -118,7 +118,7 @@ impl ShardFolder {
         let bytes = encoding.apply(plain);
         let read = self.open(object, Bytes::copy_from_slice(&bytes))?;
         if decode(read.span.first, read.records)? != content.records {
-            return Err("its redacted records do not read back");
+            return Err("its redacted records failed verification after encoding");
         }
         Ok(bytes)
     }

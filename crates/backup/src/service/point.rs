@@ -25,9 +25,9 @@ pub enum PointError {
     Off,
     #[error("this cluster is a drill, and writes no backup")]
     Drill,
-    #[error("there is a point `{0}` already, and points never move")]
+    #[error("the point `{0}` already exists and cannot be changed; choose another name")]
     NameTaken(String),
-    #[error("shard {shard} is not in the store yet: {reason}")]
+    #[error("shard {shard} is not fully backed up yet: {reason}")]
     Behind { shard: ShardId, reason: String },
     #[error("{0}")]
     Leader(Failure),
@@ -92,7 +92,7 @@ async fn flush(
                     Err(error) => reported.insert(error.to_string()).clone(),
                 }
             }
-            Ok(status) => format!("{} events are still to be copied", status.lag.events),
+            Ok(status) => format!("{} events have not been copied yet", status.lag.events),
             // The last call may time out; prefer the earlier, more specific error.
             Err(failure) => reported.take().unwrap_or(failure.detail),
         };

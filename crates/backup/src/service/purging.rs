@@ -55,7 +55,7 @@ pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
             purged = Box::pin(work) => Some(purged),
         };
         match purged {
-            // The scanned objects are being shipped again.
+            // The store lost objects, which are being shipped again, so the scan must start over.
             None => is_stale = true,
             Some(Ok(has_purge_record)) => {
                 backoff.reset();
@@ -114,12 +114,12 @@ pub(super) async fn report(
     {
         phalanx_base::warn!(%error, "failed to look for other timelines; the purge stays pending");
     }
-    // Read after the marker: a standby that registers later finds only purged objects.
+    // List the standbys after reading the purge marker. Any standby that registers later will find only purged objects.
     let mut standbys = Box::pin(worker.source_folder().standbys()).await?;
     standbys.retain(|it| it.purged(slot.shard) < needed);
     Ok(Purged {
         standbys: standbys.iter().map(|it| it.registration.timeline).collect(),
-        // The purge cannot reach a former leader's separate store.
+        // If the members do not share one store, report no progress: a former leader's store may still hold the data.
         through: if slot.progress().is_unshared {
             0
         } else {
@@ -152,7 +152,7 @@ pub(super) async fn is_shared(
         if worker.log_throttle.is_news("unanswered probe") {
             phalanx_base::warn!(
                 node,
-                "a member cannot read the backup in time; the purge stays pending"
+                "a member did not confirm in time that it shares the backup store; the purge stays pending"
             );
         }
         return false;

@@ -18,7 +18,7 @@ use super::leaders::Call;
 use crate::error::BackupError;
 use crate::objects::{ShardFolder, TIMELINE_PREFIX};
 
-/// Short, because creating a named point waits for the probe.
+/// How long members have to answer a probe. It is short, because creating a named point waits for the probe.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member replies true if it has this `backup.url` but does not find `value` there.
@@ -48,8 +48,8 @@ struct Answers {
 pub(super) struct Sharing(Mutex<Option<(Instant, Answers)>>);
 
 impl Sharing {
-    /// Fails if a member has a different store; otherwise returns the agreeing peers. Reuses a probe started at or
-    /// after `since`.
+    /// Returns the peers that confirm that they share this node's store, or fails if any peer has a different one.
+    /// Reuses the last probe if it started at or after `since`.
     pub(super) async fn check(
         &self,
         router: &Router,
@@ -107,8 +107,8 @@ async fn probe(router: &Router, folder: &ShardFolder) -> Result<Answers, BackupE
     Ok(answers)
 }
 
-/// A dotfile, so no release mistakes it for backup data. Not at the bucket's root, where its old versions would flood
-/// the timeline listing.
+/// The probe is a dotfile, so that no release mistakes it for backup data. It is kept out of the bucket's root, where
+/// its old versions would flood the listing of timelines.
 fn probe_name(folder: &ShardFolder, writer: NodeId) -> String {
     format!("{TIMELINE_PREFIX}{}/.probe-{writer}", folder.timeline)
 }

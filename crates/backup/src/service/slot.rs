@@ -26,11 +26,11 @@ pub(super) struct Progress {
     pub(super) stored: Option<u64>,
     /// How often the shipper has found that the store lost the end of the backup, or all of it.
     pub(super) losses: u64,
-    /// Why shipping fails.
+    /// Why shipping is failing.
     pub(super) error: Option<String>,
     /// Why the last check failed.
     pub(super) finding: Option<String>,
-    /// Whether `finding` is that a member has a different store under the same URL.
+    /// Whether the last check failed because a member has a different store under the same URL.
     pub(super) is_unshared: bool,
     /// The last purge position for which all members confirmed that they share the store.
     pub(super) shared_through: u64,
@@ -39,8 +39,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// The position from which lag is measured. Until a new leader has read the store, it counts from the
-    /// last event before its term, so the lag is neither zero nor the whole log.
+    /// The position from which lag is measured. Until a new leader has read the store, it assumes that the backup ends
+    /// just before the last event of the previous term. This avoids reporting either no lag or the whole log as lag.
     fn lag_from(&self, committed: u64) -> u64 {
         let inherited = self.inherited.unwrap_or(committed);
         self.stored.unwrap_or(inherited.saturating_sub(1))
@@ -50,7 +50,7 @@ impl Progress {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) shard: ShardId,
-    /// The local journal, with erased aggregates not hidden.
+    /// A feed of the local journal that does not hide erased aggregates.
     pub(super) feed: Arc<dyn Feed>,
     router: Router,
     progress: watch::Sender<Progress>,
@@ -121,7 +121,8 @@ impl Slot {
         tokio::time::timeout(CHECK_TIMEOUT, checked).await.is_ok()
     }
 
-    /// The last committed position. A reply can be released before the feed shows its events.
+    /// The last committed position. The feed alone is not enough, because clients can get their replies before it shows
+    /// their events.
     pub(super) fn committed(&self) -> u64 {
         let released = self.router.released_position(self.shard);
         self.feed.committed_position(self.shard).max(released)

@@ -1,8 +1,8 @@
 //! Completes the backup when the node stops.
 //!
-//! This covers every shard that the process has led, even without leadership: when all members stop together, no
-//! successor would ship. As with a deposed leader, it is safe because it copies only committed records, with
-//! create-only writes.
+//! This covers every shard that the process has led, even if it is no longer the leader: when all members stop
+//! together, no new leader will ship the remaining records. This is safe, because only committed records are copied,
+//! and segments are never overwritten.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ async fn complete_shard(worker: &Worker, slot: &Slot, deadline: Instant) -> Opti
     if progress.inherited.is_none() || progress.stored >= Some(goal) {
         return None;
     }
-    // A store that was never read successfully may hold another cluster's backup.
+    // Do not trust the `head` object if every attempt to read the store has failed: it may be another cluster's.
     let trusts_head = progress.stored.is_some() || progress.error.is_none();
     let mut reason = "the store did not answer within node.shutdown_grace_ms".to_owned();
     let attempts = async {

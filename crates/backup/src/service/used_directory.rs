@@ -1,5 +1,5 @@
-//! Persists that this node has used the backup directory, so a restart without the volume does not recreate it on
-//! another disk.
+//! Records on disk that this node has used the backup directory. If the node restarts without the backup volume, it
+//! then does not recreate the directory on the wrong disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -35,7 +35,7 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A step of shipping counts as stalled after two intervals, within these limits.
 const MIN_STALL_TIME: Duration = Duration::from_secs(5);
 const MAX_STALL_TIME: Duration = Duration::from_secs(30);
-/// Backup intervals between periodic checks.
+/// The backup is checked once in this many backup intervals.
 const CHECK_INTERVALS: u32 = 6;
 const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// Maximum pause after a failed check.
@@ -104,14 +104,14 @@ impl Worker {
                 shipper = None;
             }
             let mut round = Box::pin(self.round(slot, shipper.take())).await;
-            // The former leader was still shipping, which is no failure.
+            // The former leader was still shipping. That is not an error, so try again.
             if matches!(round, Err(BackupError::Conflict { .. })) {
                 round = Box::pin(self.round(slot, None)).await;
             }
             match round {
                 Ok(resumed) => {
                     if backoff.failures() > 0 {
-                        phalanx_base::info!(shard, "the backup works again");
+                        phalanx_base::info!(shard, "the backup is working again");
                     }
                     backoff.reset();
                     let position = resumed.position();
@@ -271,8 +271,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Enables compression early if no older release has written this timeline. Otherwise it waits for the data
-    /// format, so a single node can roll back with its backup.
+    /// Enables compression early if no older release has written this timeline. Otherwise, compression starts only once
+    /// the data format is raised, so that a single node can still be downgraded and read its backup.
     async fn choose_encoding(&self) {
         if self.encoding() == Encoding::Compressed {
             return;
@@ -317,7 +317,7 @@ impl Worker {
             let checked = self.check(slot, &mut upkeep, since.unwrap_or(began)).await;
             let is_whole = checked.is_ok();
             if is_loss(&checked) {
-                // Resuming rewrites a missing manifest, head or tail.
+                // Make the shipper start over, which rewrites a missing manifest, `head` object or newest segments.
                 must_resume.store(true, Ordering::Relaxed);
                 slot.ship.notify_one();
             }
@@ -419,10 +419,10 @@ impl Worker {
         };
         let folder = self.folder(shard);
         let way_out = if *object == self.store.locate(&Manifest::name(folder.timeline)) {
-            "put it back, or delete it, and a leader writes it again".to_owned()
+            "put it back, or delete it so that a leader writes it again".to_owned()
         } else {
             let folder = self.store.locate(&folder.name());
-            format!("put it back, or move {folder} away, and the leader copies the shard again")
+            format!("put it back, or move {folder} away so that the leader copies the shard again")
         };
         format!("{error}. The backup cannot be restored: {way_out}")
     }

@@ -18,7 +18,8 @@ use phalanx_net::http_client::{self, HttpClientError};
 use super::refusal::Refusal;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Applies separately to the response head and each body frame, because many downloads may share a slow link.
+/// The read timeout. It applies separately to the response head and to each body frame, because many downloads may
+/// share a slow link.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]

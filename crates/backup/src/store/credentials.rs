@@ -9,7 +9,7 @@ use std::sync::Arc;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
-/// Never shows the file's contents.
+/// Why the S3 credentials cannot be loaded. The messages never include the file's contents.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     #[error(

@@ -21,7 +21,8 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct RetryPolicy {
     notify: fn(&dyn Display),
-    /// Before the first response, a failed connection more likely means a wrong address or CA than an outage.
+    /// Whether the store has ever responded. Until it has, a failed connection more likely means a wrong address or CA
+    /// than an outage.
     has_answered: AtomicBool,
     next_notice: Mutex<Option<Instant>>,
 }

@@ -14,7 +14,7 @@ use super::refusal::Refusal;
 type Failure = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
-#[error("its folders do not fit one page of ListObjectVersions")]
+#[error("it has too many folders for one page of ListObjectVersions")]
 struct Truncated;
 
 #[derive(Debug, Deserialize)]
@@ -44,7 +44,7 @@ pub(super) struct VersionList {
     credentials: AwsCredentialProvider,
     region: String,
     bucket_url: String,
-    /// Empty, or ends with a slash.
+    /// The backup's key prefix in the bucket. It ends with a slash unless it is empty.
     root: String,
 }
 
@@ -71,8 +71,8 @@ impl VersionList {
         }
     }
 
-    /// The wanted top-level folders that hold any object version. To bound requests, a folder whose delete markers fill
-    /// a page counts too.
+    /// Lists the top-level folders that match `is_wanted` and hold any object version. To limit the number of requests,
+    /// a folder with a full page of delete markers is assumed to hold one.
     pub(super) async fn folders(
         &self,
         is_wanted: impl Fn(&str) -> bool,

@@ -1,4 +1,4 @@
-//! Temporary S3 keys, which STS gives in exchange for a web identity token.
+//! Temporary S3 keys, which STS issues in exchange for a web identity token.
 //!
 //! `object_store`'s own provider puts the token into the URL, where proxies log it, and sends the file's final
 //! newline with it.
@@ -41,7 +41,7 @@ pub(super) struct ExchangeError {
     source: Box<dyn std::error::Error + Send + Sync>,
 }
 
-/// Never shows the response, which may hold keys.
+/// The message omits the STS response, which may contain keys.
 #[derive(Debug, thiserror::Error)]
 #[error("the response holds no usable keys; check backup.sts_endpoint")]
 struct NoKeys;

@@ -25,12 +25,12 @@ pub(super) async fn find(
     }
     let replicas = tokio::time::timeout(within, Box::pin(of_replicas(router, manager)));
     let (replicas, answers) = join(replicas, join_all(calls)).await;
-    let unknown = |_| Some("the replicas could not be counted in time".to_owned());
+    let unknown = |_| Some("timed out while counting the replicas".to_owned());
     let mut blockers = Vec::from_iter(replicas.unwrap_or_else(unknown));
     for (node, answer) in nodes.into_iter().zip(answers) {
         match answer {
             Ok(found) => blockers.extend(found.iter().map(|it| format!("node {node}: {it}"))),
-            Err(_) => blockers.push(format!("node {node} does not answer")),
+            Err(_) => blockers.push(format!("node {node} is not responding")),
         }
     }
     blockers

@@ -24,7 +24,8 @@ use crate::store::Store;
 pub(super) const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval during a switch.
 pub(super) const FAST_INTERVAL: Duration = Duration::from_millis(25);
-/// A promotion stays pending after its request ends, but expires before it could surprise the operator.
+/// How long a requested promotion stays pending. It can outlive the request, but must not happen so much later that it
+/// surprises the operator.
 const GOAL_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -56,7 +57,7 @@ pub(super) struct Progress {
     /// The seal number for which the store records this cluster as successor.
     pub(super) won_seal: Option<u64>,
     pub(super) retrying_since: Option<Instant>,
-    /// Why the driver fails.
+    /// Why the driver is failing.
     pub(super) error: Option<String>,
     /// Why the monitor's last check failed.
     pub(super) finding: Option<String>,
@@ -138,8 +139,8 @@ impl Context {
         requests.refused = Some((goal, refusal));
     }
 
-    /// Hands a request to the driver, and waits. Only dry runs return success here: a real promotion ends shard 0's
-    /// term, and the router retries the call.
+    /// Passes a promotion request to the driver, and waits for the outcome. Only a dry run returns success from here. A
+    /// real promotion ends shard 0's term, after which the router retries the call.
     pub(super) async fn promote(
         &self,
         origin: Origin,

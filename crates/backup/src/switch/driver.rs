@@ -148,7 +148,8 @@ async fn step(context: &Context, follower: &mut Follower) -> Result<bool, Follow
     Ok(has_applied)
 }
 
-/// `None` if the promotion is refused. Returns `Sealed` if the lost source's seal was fully copied.
+/// Decides how the copy ends when the source is lost. Returns `Sealed` if the source had been sealed and the standby
+/// has copied everything up to that seal. Returns `None` if the promotion is refused.
 async fn end_without_source(
     context: &Context,
     origin: Origin,

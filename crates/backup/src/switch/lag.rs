@@ -9,11 +9,11 @@ use crate::standbys::Shipped;
 
 #[derive(Debug, Default)]
 pub(super) struct Lag {
-    /// Per source shard; empty until the store has been read.
+    /// The shipping progress that each source shard has reported. Empty until the store has been read.
     pub(super) shipped: Vec<Option<Shipped>>,
-    /// The start time of the last step with nothing to apply.
+    /// When the most recent copy step that found nothing to apply began.
     pub(super) empty_step_us: i64,
-    /// Per source shard; 0 while unknown.
+    /// For each source shard, the time up to which the standby has all of its commits, or 0 if unknown.
     current_us: Vec<i64>,
 }
 
@@ -24,10 +24,11 @@ impl Lag {
         let applied = copied.positions.iter().zip(&copied.times_us);
         for ((current_us, shipped), (position, record_us)) in shards.zip(applied) {
             *current_us = match shipped {
-                // May move backwards: otherwise one wrong future timestamp would hide all lag.
+                // Let the time move backwards here. Otherwise, a single timestamp in the future would hide all lag.
                 Some(shipped) if shipped.position == *position => shipped.time_us,
                 Some(shipped) if shipped.position < *position => shipped.time_us.max(*record_us),
-                // The source is of an older release, or has not seen the registration yet.
+                // The source reports no progress: it runs an older release, or has not seen this standby's registration
+                // yet.
                 None if copied.has_caught_up => self.empty_step_us.max(*record_us),
                 _ => (*current_us).max(*record_us),
             };

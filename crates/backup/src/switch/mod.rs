@@ -68,7 +68,8 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BATCH_BYTES: usize = 256 << 10;
 /// How long a status waits for a member, a shard or the store.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a standby refuses reads before a seal, so the source's clients see no stale rows here.
+/// How long a standby refuses reads when its source is about to be sealed, so that clients coming from the source do
+/// not see stale rows.
 const READ_PAUSE: Duration = Duration::from_secs(10);
 const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -80,7 +81,7 @@ pub trait Host: Debug + Send + Sync {
     /// Why this node's code or views could not serve yet.
     fn blockers(&self) -> Vec<String>;
 
-    /// A member that is known to run a release without seals.
+    /// A member that is known to run a release too old to support sealing.
     fn old_member(&self) -> Option<NodeId>;
 }
 
@@ -290,7 +291,8 @@ impl Switch {
         Some(seconds_since(summary.current_as_of_us?, self.router.now()))
     }
 
-    /// Whether the cluster may be a source or a standby. A joining node learns its timeline only later.
+    /// Whether the cluster may be a source or a standby. The answer can change, because a joining node does not know
+    /// its timeline at first.
     fn is_involved(&self) -> bool {
         let timeline = self.backup.timeline();
         self.standby.is_some()
@@ -388,7 +390,8 @@ impl Switch {
                 reply.with(())
             }
             MemberCall::Blockers(reply) => {
-                // "No blockers" must imply that every member knows the first copy is complete.
+                // Refresh the role first. A member that reports no blockers must know that the initial copy is
+                // complete.
                 if !self.backup.timeline().role().has_caught_up {
                     Box::pin(self.role.refresh(false)).await?;
                 }

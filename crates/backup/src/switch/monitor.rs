@@ -17,7 +17,8 @@ use crate::manifest::Manifest;
 use crate::standbys::{CurrentSeal, Report, Shipped, SourceFolder, Standby};
 
 const POLLS_PER_REPORT: u32 = 5;
-/// Well below the source's timeout for a silent standby.
+/// The longest time between reports. It is well below the time after which the source considers a silent standby
+/// failing.
 const MAX_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const STALL_TIME: Duration = Duration::from_secs(10);
 
@@ -26,16 +27,16 @@ const STALL_TIME: Duration = Duration::from_secs(10);
 pub(super) enum Finding {
     #[error("{}", StandbySettings::rename_keys(.0))]
     Store(#[from] BackupError),
-    #[error("the store in standby.from does not answer")]
+    #[error("the store in standby.from is not responding")]
     Stalled,
     #[error(
         "the source's backup has no registration of this standby; check standby.from and standby.name. If it was \
-         forgotten, empty its data directories and start it again"
+         removed with `phalanx standby forget`, empty its data directories and start it again"
     )]
     Unregistered,
     #[error(
-        "another standby owns the name `{0}`. Empty this one's data directories, and start it with another \
-         standby.name, or after `phalanx standby forget {0}` if the other is gone"
+        "another standby owns the name `{0}`. Empty this standby's data directories, and start it with another \
+         standby.name. If the other standby is gone, you can run `phalanx standby forget {0}` and reuse the name"
     )]
     NameTaken(String),
     #[error(
@@ -44,12 +45,12 @@ pub(super) enum Finding {
     Succeeded(u64),
     #[error(
         "timeline {0} has begun in the source's backup, so the source may have been restored or recovered; start a \
-         new standby with that standby.timeline, or delete that timeline if it is unused"
+         new standby with standby.timeline set to it, or delete the timeline if it is unused"
     )]
     NewTimeline(u64),
     #[error(
-        "shard {0} is not a standby shard: a standby starts from empty nodes that all have [standby]. Remove the section, \
-         or start with empty data directories"
+        "shard {0} is not a standby shard: a standby must start from empty nodes that all have [standby]. Remove \
+         that section, or start with empty data directories"
     )]
     Serving(ShardId),
 }
@@ -91,7 +92,7 @@ async fn keep_reading_lag(context: &Context) {
         let folder = context.folder(origin);
         let read = for_shards(0..origin.source_shards, |shard| folder.shipped(shard)).await;
         let read: Result<Vec<Option<Shipped>>, BackupError> = read.into_iter().collect();
-        // An error shows as a growing lag.
+        // Errors are ignored here, because they show up as growing lag.
         if let Ok(shipped) = read {
             context.update(|it| it.lag.shipped = shipped);
         }
@@ -99,7 +100,8 @@ async fn keep_reading_lag(context: &Context) {
     }
 }
 
-/// Reads the positions before calling `is_purged`, so its answer covers every purge record up to them.
+/// Tracks how far the standby has completed its purges. The positions are read before `is_purged` is called, so that
+/// its answer covers every purge record up to them.
 async fn keep_confirming_purges(context: &Context) {
     loop {
         driving(context).await;

@@ -25,15 +25,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub enum StandbyError {
     #[error("standby.from cannot be used: {}", StandbySettings::rename_keys(.0))]
     Store(#[from] BackupError),
-    #[error("the store in standby.from does not answer")]
+    #[error("the store in standby.from is not responding")]
     Timeout,
     #[error(
-        "standby.from has the timelines {0:?}; set standby.timeline to the one that the source is on"
+        "standby.from has the timelines {0:?}; set standby.timeline to the source's current timeline"
     )]
     Ambiguous(Vec<u64>),
     #[error(
-        "cluster.shards of a standby must be a multiple of its source's, which is {shards}, and cluster.boundaries \
-         must be the source's, which are {boundaries}. Correct them and empty the data directory, or use \
+        "a standby's cluster.shards must be a multiple of the source's shard count ({shards}), and \
+         cluster.boundaries must match the source's ({boundaries}). Correct them and empty the data directory, or use \
          `phalanx restore --shards`"
     )]
     Layout { shards: u32, boundaries: String },

@@ -27,7 +27,7 @@ struct Saved {
     role: ClusterRole,
 }
 
-/// Sets the node's initial role. Without a saved role, `may_be_standby` decides.
+/// Sets the node's initial role. If no role is saved, the node starts as a standby if `may_be_standby` is set.
 pub fn load_role(data_dir: &Path, timeline: &Timeline, may_be_standby: bool) {
     let bytes = std::fs::read(data_dir.join(FILE)).unwrap_or_default();
     match serde_json::from_slice::<Saved>(&bytes) {

@@ -35,7 +35,7 @@ pub(super) struct Source {
     router: Router,
     backup: Arc<Backup>,
     host: Arc<dyn Host>,
-    /// As last read from the store.
+    /// The current seal, as last read from the store.
     current: Mutex<Option<CurrentSeal>>,
     standbys: Mutex<Vec<Standby>>,
     throttle: LogThrottle,
@@ -109,7 +109,8 @@ impl Source {
     pub(super) async fn unseal(&self, deadline: Instant) -> Result<(), SwitchError> {
         let gate = self.router.require_format(FORMAT_WITH_PHASES, "an unseal");
         if let Err(failure) = gate.await {
-            // Succeed only if an old-release member rules out a seal: this node's data format may be stale.
+            // If a member runs an old release, the cluster cannot have been sealed, so there is nothing to undo.
+            // Otherwise fail, because this node's knowledge of the data format may be stale.
             return self.host.old_member().map(drop).ok_or(failure.into());
         }
         let Some(seal) = highest_seal(&self.phases(deadline).await?) else {
@@ -133,7 +134,7 @@ impl Source {
         Ok(())
     }
 
-    /// The highest seal among the shards that answer in time.
+    /// The highest seal number among the shards that answer in time.
     pub(super) async fn known_seal(&self, deadline: Instant) -> Option<u64> {
         let shards = self.ask_phases(deadline).await;
         highest_seal(&Vec::from_iter(shards.into_iter().flatten()))

@@ -31,7 +31,8 @@ pub(super) fn is_drained(copied: &Copied, seal: u64) -> bool {
     !copied.seals.is_empty() && copied.seals.iter().all(|it| *it == Some(seal))
 }
 
-/// Whether a planned promotion may begin. Until the seal is applied, it looks for an unseal at `next_look`.
+/// Whether a planned promotion may begin. While the standby has yet to apply the seal, this checks whether the source
+/// was unsealed each time `next_look` is reached.
 pub(super) async fn planned(
     context: &Context,
     origin: Origin,
@@ -113,7 +114,8 @@ async fn in_time(
     }
 }
 
-/// Records a promotion in the source's store, which may have been unreachable. All members try, since any may fail.
+/// Records a promotion in the source's store, which may have been unreachable during the promotion. Every member runs
+/// this, because any one of them could fail.
 pub(super) async fn announce(context: &Context, promotion: &Promotion) {
     let mut backoff = ANNOUNCE_BACKOFF;
     while !matches!(Box::pin(try_announce(context, promotion)).await, Ok(true)) {
@@ -121,7 +123,7 @@ pub(super) async fn announce(context: &Context, promotion: &Promotion) {
     }
 }
 
-/// Returns whether nothing is left to do.
+/// Makes one attempt to record the promotion. Returns `false` if it must be tried again.
 async fn try_announce(context: &Context, promotion: &Promotion) -> Result<bool, BackupError> {
     let folder = context.folder(promotion.origin);
     // No registration means that the folder was deleted, or reused by another cluster.

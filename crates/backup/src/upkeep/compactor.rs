@@ -15,10 +15,10 @@ use super::is_loss;
 use crate::error::BackupError;
 use crate::objects::{Encoding, Object, ShardFolder, Stretch};
 
-/// A pack ends with the segment that reaches this count or size.
+/// A pack is complete once it reaches this many segments, or `PACK_BYTES`.
 const PACK_SEGMENTS: usize = 256;
 const PACK_BYTES: u64 = 2 << 20;
-/// Holds about as many records as `PACK_BYTES` uncompressed.
+/// The size limit for compressed packs. Such a pack holds about as many records as a plain one of `PACK_BYTES`.
 const COMPRESSED_PACK_BYTES: u64 = 512 << 10;
 /// Segments this large are not merged: transfer time already outweighs request overhead.
 const LARGE_SEGMENT_BYTES: u64 = 256 << 10;
@@ -111,7 +111,8 @@ impl Compactor {
                 if self.refused.replace(Instant::now()).is_none() {
                     phalanx_base::info!(
                         shard,
-                        "the backup's store refuses deletes, so merged segments stay beside their packs"
+                        "the backup's store refuses deletes, so segments cannot be removed after they are merged \
+                         into packs"
                     );
                 }
                 break;
@@ -121,7 +122,8 @@ impl Compactor {
     }
 }
 
-/// The oldest run of two or more small segments that cannot grow. Never includes the last object.
+/// Finds the oldest run of two or more small segments that is ready to merge, because no more segments can join it. The
+/// run never includes the last object.
 fn next_run(objects: &[Object], encoding: Encoding) -> Option<&[Object]> {
     let pack_bytes = match encoding {
         Encoding::Plain => PACK_BYTES,

@@ -17,12 +17,12 @@ use crate::objects::{Object, ShardFolder, Span, Stretch};
 const RECENT_OBJECTS: usize = 512;
 const RECENT_BYTES: u64 = 8 << 20;
 pub(super) const CONCURRENT_REQUESTS: usize = 8;
-/// Larger new objects are read one at a time. All shards check at the same moment, and each thread that reads
-/// keeps memory in the allocator.
+/// New objects above this size are read one at a time to save memory. All shards run their checks at the same moment,
+/// and the allocator retains memory for each thread that has read an object.
 const MAX_CONCURRENT_OBJECT_BYTES: u64 = 16 << 10;
 /// The page size of S3 listings.
 const PAGE_NAMES: usize = 1000;
-/// The pause between full listings, per full page of names.
+/// Each full page in a listing of the whole folder delays the next such listing by this much.
 const PAGE_PAUSE: Duration = Duration::from_secs(10);
 /// How many of the newest objects are relisted between full listings.
 const TAIL_OBJECTS: usize = 16;
@@ -116,7 +116,8 @@ impl Inventory {
 
     /// Walks the chain like a reader, assuming that no hole follows an unread segment.
     pub(super) async fn check_chain(&mut self, stored: u64) -> Result<(), BackupError> {
-        // The previous object's last position and checksum (if known), and its first position.
+        // These describe the previous object: `end` is its last position and `checksum` its checksum, if known, and
+        // `before` is its first position.
         let (mut end, mut checksum, mut before) = (Some(0), Some(0), 0);
         let mut required = stored;
         for &object in &self.objects {

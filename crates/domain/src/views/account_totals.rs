@@ -64,8 +64,8 @@ fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Ha
     }
 }
 
-/// Subtracts an erased account from its total. Though closed, its balance here may be nonzero: the erasure may
-/// have hidden its last withdrawal from this view.
+/// Subtracts an erased account from its currency's total. The account is closed, but its balance in this view may not
+/// be zero, because the erasure may have hidden its last withdrawal.
 fn forget(meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
     let Some(share) = rows.get(SHARES, meta.aggregate_id)? else {
         return Ok(());

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::awaiting::has_effects;
 
-/// Limits the refused erasures remembered per shard. A search also stops at this many claim holders.
+/// The maximum number of refused erasures that are remembered per shard. A search also stops once it has found this
+/// many erased aggregates that hold claims.
 pub(super) const MAX_NAMED: usize = 20;
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_CLAIMS: usize = 256;
@@ -46,7 +47,7 @@ pub struct OrphanedClaim {
     pub(crate) held: HeldClaim,
     /// Whether an effect of the owner is pending or parked.
     pub(crate) has_effects: bool,
-    /// `None` if the log has only stubs of the owner, whose erasure is then final.
+    /// The owner's tombstone. `None` if only stubs of the owner remain in the log, in which case its erasure is final.
     pub(crate) tombstone: Option<Cause>,
 }
 
@@ -85,7 +86,7 @@ impl Pages<'_> {
             }
         }
         if log.has_more && log.refused.is_empty() {
-            // Start over to find the refusals that overflowed.
+            // All remembered refusals are resolved. Rescan the log for those that did not fit in the summary.
             return Ok(LogSummary::default());
         }
         log.position = cursor.position();

@@ -1,7 +1,7 @@
 //! Per-aggregate acknowledgements beyond the checkpoint, so a new leader does not redeliver those messages.
 //!
-//! Each aggregate has its own key, so a write holds only what changed. Entries never become false, and omitting one
-//! costs only duplicates.
+//! Each aggregate has its own key, so a write holds only what changed. An outdated entry is still correct, and a
+//! missing one only causes duplicate deliveries.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -10,7 +10,7 @@ use phalanx_actors::names::StreamName;
 use crate::model::{Ahead, Assignment, MAX_AHEAD_STORE_BYTES, Place, ahead_prefix};
 use crate::store::{Changes, Content, StoreError, encode};
 
-/// Aggregates per subscription and shard.
+/// The maximum number of aggregates that are tracked per subscription and shard.
 const MAX_AGGREGATES: usize = 8192;
 
 #[derive(Debug)]

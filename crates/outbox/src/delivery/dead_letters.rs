@@ -23,7 +23,7 @@ use crate::model::{Parked, Place};
 /// The limit of parked aggregates per subscription and shard. Exceeding it pauses the subscription.
 pub(super) const MAX_PARKED: usize = 100;
 const MAX_REASON_CHARS: usize = 300;
-/// Records that a retry reads at once.
+/// How many records a retry reads at a time.
 const REPLAY_RECORDS: usize = 32;
 
 #[derive(Debug)]
@@ -144,7 +144,8 @@ impl DeadLetters {
         true
     }
 
-    /// Starts a retry, with or without the message that failed. Safe to repeat.
+    /// Starts to retry a dead letter. With `skips`, drops the failed message and delivers the aggregate's later ones.
+    /// Safe to repeat.
     pub(super) fn retry(
         &mut self,
         id: &str,

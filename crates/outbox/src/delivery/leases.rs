@@ -62,7 +62,8 @@ impl Leases {
         })
     }
 
-    /// Ends a lease. Returns `None` if stale, and no messages for a repeated request.
+    /// Ends a lease and returns its messages, or `None` if the lease is stale. A repeated request succeeds, but returns
+    /// no messages.
     pub(super) fn acknowledge(
         &mut self,
         lease: u64,

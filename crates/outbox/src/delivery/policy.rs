@@ -18,14 +18,17 @@ use crate::calls::BreakerState;
 
 pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);
-/// How often other messages must succeed between a message's failures. An outage and a relapse could explain two.
+/// To park a message permanently, other messages must have succeeded between its failures this many times. Twice is not
+/// enough, because two outages in a row could explain that.
 const ROUNDS_TO_PARK: u32 = 3;
 /// The tolerated probability that random sink failures park a message.
 const MAX_COINCIDENCE: f64 = 1e-9;
 const PROVISIONAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
-/// Long, because each attempt may crash a pull consumer.
+/// The retry delay for a pull consumer's provisional dead letters. It is long, because each attempt may crash the
+/// consumer.
 const PROVISIONAL_PULL_DELAY: Duration = Duration::from_secs(600);
-/// The first expiry usually means a consumer restart, so the batch is redelivered whole.
+/// A batch is split into single messages once its lease has expired this many times. The first expiry usually just
+/// means that the consumer restarted.
 const EXPIRIES_TO_SPLIT: u32 = 2;
 
 /// How an attempt failed.
@@ -39,13 +42,13 @@ pub(super) enum Failure {
     Refused,
     /// A single-message lease expired.
     Expired,
-    /// A multi-message lease expired; `is_shared` if it covered several aggregates.
+    /// A lease on several messages expired. `is_shared` is set if they belong to more than one aggregate.
     BatchExpired { is_shared: bool },
 }
 
 impl Failure {
-    /// The `reached` and `strikes` counts needed to park a message. `None` if this failure implicates no single
-    /// message.
+    /// The minimum values of `Attempts::reached` and `Attempts::strikes` for parking a message. `None` if this kind of
+    /// failure cannot be blamed on a single message.
     fn limits(self) -> Option<(u32, u32)> {
         match self {
             Self::Unreached | Self::BatchExpired { .. } => None,
@@ -60,7 +63,7 @@ impl Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     RetryAfter(Duration),
-    /// Lease it again at once; `alone` splits its batch into single messages.
+    /// Offer the message to pull consumers again at once. With `alone`, its batch is split into single messages.
     LeaseAgain {
         alone: bool,
     },
@@ -74,7 +77,8 @@ pub(super) enum Verdict {
 pub(super) struct Counts {
     passed: u64,
     failed: u64,
-    /// Failures blamed on chance: each eventually accepted message's first failure and `strikes`.
+    /// The number of failures that turned out to be random, because the message was accepted later. For each such
+    /// message, this counts its first failure and its `strikes`.
     noise: u64,
 }
 
@@ -93,7 +97,7 @@ pub(super) struct Attempts {
     reached: u32,
     /// Whether another message was accepted since this one's first attempt.
     is_suspect: bool,
-    /// How often another message was sent and accepted between two failures.
+    /// How many times other messages were sent and accepted between two consecutive failures of this one.
     rounds: u32,
     /// Failures while `is_suspect` was set and the breaker was closed.
     strikes: u32,
@@ -108,7 +112,8 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// For a manually retried dead letter, which can be parked again without other traffic.
+    /// The initial state for a dead letter that an operator retries. The message is suspect from the start, so it can
+    /// be parked again even if there is no other traffic to compare it with.
     pub(super) fn suspect() -> Self {
         Self {
             is_suspect: true,
@@ -116,7 +121,7 @@ impl Attempts {
         }
     }
 
-    /// For a provisionally parked message, whose next failure parks it again.
+    /// Records that the message was parked provisionally, so that its next failure parks it again.
     pub(super) fn parked(self) -> Self {
         Self {
             parkings: self.parkings.saturating_add(1),
@@ -124,7 +129,7 @@ impl Attempts {
         }
     }
 
-    /// For the next message of a split batch.
+    /// The state that the next message starts with after a batch has been split into single messages.
     pub(super) fn inherited(self) -> Self {
         Self {
             count: self.count.min(EXPIRIES_TO_SPLIT),
@@ -143,11 +148,11 @@ pub(super) struct Policy {
     epoch: u64,
     /// How many messages have failed in this `epoch`.
     failing: u32,
-    /// [`Counts::failed`] when the latest successful request was sent.
+    /// The value of [`Counts::failed`] when the latest successful request was sent.
     passed_after: u64,
     /// Counts consecutive sink failures.
     circuit: Circuit,
-    /// [`Counts::failed`] when the current failure streak began.
+    /// The value of [`Counts::failed`] when the current failure streak began.
     failing_since: u64,
     next_first_attempt: Option<Instant>,
     /// From `Retry-After`. The success of a request that was already in flight does not lift it.
@@ -175,7 +180,8 @@ impl Policy {
         self.counts
     }
 
-    /// Whether the breaker is open. For pull consumers, which pace themselves, this only stops parking.
+    /// Whether the breaker is open. An open breaker does not slow down pull consumers, which pace themselves. It only
+    /// prevents their messages from being parked.
     pub(super) fn is_open(&self) -> bool {
         self.circuit.next_probe().is_some()
     }
@@ -206,7 +212,8 @@ impl Policy {
     /// Records an accepted message. `sent` holds the counts when its last attempt began.
     pub(super) fn passed(&mut self, attempts: &Attempts, sent: Counts, now: Instant) {
         self.counts.passed += 1;
-        // Count the first failure too: `strikes` rarely includes it, and would understate the failure rate.
+        // Add 1 for the first failure, which `strikes` rarely includes. Otherwise the failure rate would be
+        // underestimated.
         let noise = attempts.reached.min(attempts.strikes.saturating_add(1));
         self.counts.noise += u64::from(noise);
         self.passed_after = self.passed_after.max(sent.failed);
@@ -290,7 +297,7 @@ impl Policy {
         } else if let Failure::BatchExpired { is_shared: false } = failure {
             attempts.is_suspect |= have_others_passed;
         } else if let Failure::BatchExpired { is_shared: true } = failure {
-            // Discard the evidence: the culprit may be another aggregate in the batch.
+            // Reset the counts against this message, since another aggregate in the batch may have caused the expiry.
             (attempts.before, attempts.rounds, attempts.strikes) = (self.counts, 0, 0);
             attempts.is_suspect = false;
         }

@@ -78,7 +78,7 @@ impl Reader {
         self.fetched.iter().map(|record| &record.stream)
     }
 
-    /// Replaces an aggregate's fetched records with stubs, as the feed would by now.
+    /// Replaces an erased aggregate's buffered records with stubs, which is what the feed would return for them now.
     pub(super) fn erase(&mut self, stream: &StreamName) -> Result<(), CodecError> {
         for record in self.fetched.iter_mut().filter(|it| it.stream == *stream) {
             *record = erasure::stub(record)?;
@@ -101,7 +101,7 @@ impl Reader {
         {
             let stream = &record.stream;
             let settled = self.read.max(self.delivered.until(stream.shard_hash()));
-            // A checkpoint may lie within a record.
+            // The checkpoint may fall between two events of a record, so skip the events up to it.
             let passed = (settled + 1).saturating_sub(record.first_position);
             let from = (record.first_sequence + passed, 0).max(acknowledged.next(stream));
             let is_owed = from.0 <= last_sequence(&record) && !letters.holds_back(stream);

@@ -29,11 +29,11 @@ pub(crate) type Responder<T> = oneshot::Sender<Result<T, OutboxError>>;
 pub(crate) enum Control {
     Lease(usize, Duration, Responder<Option<Batch>>),
     Acknowledge(Ack, Responder<()>),
-    /// Takes the lease id; returns its duration in milliseconds.
+    /// Renews the lease with this id, and replies with its duration in milliseconds.
     Extend(u64, Responder<u64>),
     Release(u64, Responder<()>),
     ListLetters(Responder<Vec<Parked>>),
-    /// Holds the dead letter's id, and whether to skip its message.
+    /// Retries the dead letter with this id. If the flag is set, its failed message is skipped.
     Retry(String, bool, Responder<Parked>),
     /// Store the progress now, if it has moved.
     Save(Responder<()>),

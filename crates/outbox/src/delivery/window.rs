@@ -1,11 +1,10 @@
-//! The bounded set of messages that were read and are not acknowledged yet, in one queue (*lane*)
-//! per aggregate.
+//! The bounded set of messages that have been read but not yet acknowledged, in one queue per stream.
 //!
-//! Once the window is half full, long or failing lanes stop growing. Their later events stay in the journal as a
-//! *backlog*, read when the lane empties.
+//! Once the window is half full, long or failing queues stop growing. Their later events stay in the journal as a
+//! *backlog*, which is read when the queue is empty.
 //!
-//! Invariant: a lane is in exactly one state: ready, delayed, defective, empty with a backlog, or *taken* (in
-//! flight). So only a lane's front is ever in flight, and an aggregate's messages are sent in order.
+//! Invariant: a stream is in exactly one state: ready, delayed, defective, empty with a backlog, or in flight. So only
+//! the front of its queue is ever in flight, and an aggregate's messages are sent in order.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +27,7 @@ const FULL: Size = Size::new(2048, 4 << 20);
 const HALF: Size = Size::new(1024, 2 << 20);
 /// The higher limit for backlog and dead-letter reads, so the feed cannot starve them.
 const RESERVE: Size = Size::new(3072, 6 << 20);
-/// A healthy aggregate's queue limit once the window reaches `HALF`.
+/// Once the window reaches `HALF`, the queue of an aggregate without failures may only grow to this size.
 const LANE_SHARE: Size = Size::new(64, 128 << 10);
 /// The batch size limit, unless one message is larger. Kafka accepts 1 MiB by default.
 const MAX_BATCH_BYTES: usize = 512 << 10;
@@ -89,14 +88,14 @@ struct Lane {
     replayed: usize,
     /// How many leading messages must be sent individually.
     alone: usize,
-    /// How many leading messages were erased while this lane was in flight.
+    /// How many leading messages were erased while this stream was in flight.
     erased: usize,
     /// The front message's attempts.
     attempts: Attempts,
     backlog: Option<Backlog>,
 }
 
-/// Ready lanes wait in two queues, so that no batch mixes first attempts with retries.
+/// Streams that are ready to send wait in one of two queues, so that no batch mixes first attempts with retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Queue {
     First,
@@ -116,15 +115,15 @@ pub(super) struct Window {
     lanes: HashMap<StreamName, Lane>,
     /// Indexed by [`Queue`].
     ready: [VecDeque<Ready>; 2],
-    /// Per queue, whether the last circuit-breaker probe chose the newest lane.
+    /// For each ready queue, whether the last circuit-breaker probe chose the newest stream.
     has_probed_newest: [bool; 2],
     tickets: u64,
     delayed: BinaryHeap<Reverse<(Instant, StreamName)>>,
     defective: Vec<Arc<Message>>,
-    /// Empty lanes that have a backlog.
+    /// The streams that have a backlog but no queued messages.
     starved: VecDeque<StreamName>,
-    /// The time of each message and backlog by position and part. Replayed messages are not here: their
-    /// dead letter covers them, so they do not hold the checkpoint back.
+    /// The timestamp of each unacknowledged message and backlog, keyed by position and part. Messages replayed for a
+    /// dead letter are excluded: the dead letter already tracks them, so they need not hold the checkpoint back.
     unacknowledged: BTreeMap<(u64, usize), i64>,
     size: Size,
     backlog_events: u64,
@@ -160,7 +159,7 @@ impl Window {
         fronts.into_iter().flatten().map(|(_, queue)| queue)
     }
 
-    /// When the next lane became ready.
+    /// When the stream that is next in line became ready to send.
     pub(super) fn ready_since_us(&self) -> Option<i64> {
         let queue = self.ready_queues().next()?;
         self.ready[queue as usize].front().map(|it| it.since_us)
@@ -170,7 +169,7 @@ impl Window {
         self.lanes.get(stream).is_some_and(|lane| lane.replayed > 0)
     }
 
-    /// Whether an aggregate's next record belongs in its lane, and not in its backlog.
+    /// Whether an aggregate's next record can be queued in memory. If not, it belongs in the aggregate's backlog.
     pub(super) fn accepts(&self, stream: &StreamName) -> bool {
         self.lanes.get(stream).is_none_or(|lane| {
             let has_share = lane.attempts.count == 0 && lane.size.is_below(LANE_SHARE);
@@ -178,7 +177,7 @@ impl Window {
         })
     }
 
-    /// About how many messages an empty lane would accept.
+    /// Roughly how many messages a stream with an empty queue could accept.
     pub(super) fn lane_room(&self) -> usize {
         let free = HALF.messages.saturating_sub(self.size.messages);
         let reserve = RESERVE.messages.saturating_sub(self.size.messages);
@@ -202,7 +201,7 @@ impl Window {
         }
     }
 
-    /// Creates the lane for a dead letter's retry. The caller must then push messages.
+    /// Creates the stream's queue for the retry of a dead letter. The caller must then push messages.
     pub(super) fn open_lane(&mut self, stream: &StreamName, attempts: Attempts) {
         let lane = self.lanes.entry(stream.clone()).or_default();
         lane.alone = usize::from(attempts.count > 0);
@@ -233,7 +232,8 @@ impl Window {
         !self.starved.is_empty()
     }
 
-    /// Removes an empty lane. The caller must push or re-add its backlog before the next checkpoint.
+    /// Removes a stream that has no queued messages, and returns its backlog. Before the next checkpoint, the caller
+    /// must either push the backlog's messages or put the backlog back.
     pub(super) fn take_starved(&mut self) -> Option<(StreamName, Backlog)> {
         let stream = self.starved.pop_front()?;
         let backlog = self.remove_backlog(&stream)?;
@@ -241,8 +241,9 @@ impl Window {
         Some((stream, backlog))
     }
 
-    /// Picks the lane for a circuit-breaker probe. Alternates between the newest of the least-tried lanes (least
-    /// likely to share the fault) and the oldest (so none starves).
+    /// Picks the stream for a circuit-breaker probe. Every other probe uses the newest stream among those with the
+    /// fewest attempts, which is least likely to be at fault itself. The rest use the oldest, so that no stream
+    /// starves.
     pub(super) fn choose_probe(&mut self, queue: Queue) {
         let is_newest = &mut self.has_probed_newest[queue as usize];
         *is_newest = !*is_newest;
@@ -260,8 +261,8 @@ impl Window {
         }
     }
 
-    /// Takes a batch from ready lanes. Each lane is in flight until [`Self::release`], [`Self::delay`] or
-    /// [`Self::discard`].
+    /// Takes a batch from the streams that are ready. Each of them stays in flight until [`Self::release`],
+    /// [`Self::delay`] or [`Self::discard`].
     pub(super) fn take(&mut self, queue: Queue, mut max_messages: usize) -> Vec<Run> {
         let ready = &mut self.ready[queue as usize];
         let (mut runs, mut taken) = (Vec::new(), Size::default());
@@ -288,12 +289,12 @@ impl Window {
         runs
     }
 
-    /// Takes a lane whose first message is unsendable.
+    /// Returns a message that is first in its stream but cannot be sent. The stream then counts as in flight.
     pub(super) fn take_defective(&mut self) -> Option<Arc<Message>> {
         self.defective.pop()
     }
 
-    /// Removes an in-flight lane's first `count` messages. Returns the first one's attempts.
+    /// Removes the first `count` messages of an in-flight stream. Returns the `Attempts` of the first message.
     pub(super) fn acknowledge(&mut self, stream: &StreamName, count: usize) -> Attempts {
         let Some(lane) = self.lanes.get_mut(stream) else {
             return Attempts::default();
@@ -319,14 +320,14 @@ impl Window {
         self.lanes.get_mut(stream).map(|lane| &mut lane.attempts)
     }
 
-    /// Makes an in-flight lane send its first `count` messages individually.
+    /// Makes an in-flight stream send its first `count` messages individually.
     pub(super) fn isolate(&mut self, stream: &StreamName, count: usize) {
         if let Some(lane) = self.lanes.get_mut(stream) {
             lane.alone = lane.alone.max(count);
         }
     }
 
-    /// Requeues an in-flight lane at the back, however old its events are.
+    /// Puts an in-flight stream at the back of the ready queue, regardless of how old its events are.
     pub(super) fn release(&mut self, stream: StreamName) {
         self.enqueue(stream, Timestamp::now().as_microsecond());
     }
@@ -360,7 +361,8 @@ impl Window {
         }
     }
 
-    /// Requeues an in-flight lane at `until`. Trims it if other lanes need the room.
+    /// Delays an in-flight stream's next attempt until `until`. If the window is half full, trims the stream's queue to
+    /// make room for others.
     pub(super) fn delay(&mut self, stream: StreamName, until: Instant) {
         if !self.size.is_below(HALF) {
             self.trim(&stream);
@@ -368,7 +370,7 @@ impl Window {
         self.delayed.push(Reverse((until, stream)));
     }
 
-    /// Moves an in-flight lane's tail to its backlog.
+    /// Frees memory by moving an in-flight stream's later messages to its backlog.
     fn trim(&mut self, stream: &StreamName) {
         let Some(lane) = self.lanes.get_mut(stream) else {
             return;
@@ -395,14 +397,14 @@ impl Window {
         self.push_backlog(stream, trimmed);
     }
 
-    /// Drops a parked aggregate's in-flight lane.
+    /// Drops the messages and backlog of an in-flight stream whose aggregate is parked.
     pub(super) fn discard(&mut self, stream: &StreamName) {
         self.acknowledge(stream, usize::MAX);
         self.remove_backlog(stream);
         self.lanes.remove(stream);
     }
 
-    /// Drops a waiting lane. Returns `false` if it is in flight.
+    /// Drops the messages and backlog of a waiting stream. Returns `false` if the stream is in flight.
     pub(super) fn withdraw(&mut self, stream: &StreamName) -> bool {
         let has_waited = self.take_waiting(stream);
         if has_waited {
@@ -411,7 +413,7 @@ impl Window {
         has_waited
     }
 
-    /// Dequeues a ready, delayed or defective lane. Returns `false` in any other state.
+    /// Removes a stream from the ready, delayed and defective lists. Returns `false` if it was in none of them.
     fn take_waiting(&mut self, stream: &StreamName) -> bool {
         let waiting = |it: &Self| {
             it.delayed.len() + it.defective.len() + it.ready[0].len() + it.ready[1].len()
@@ -429,8 +431,9 @@ impl Window {
         self.lanes.keys()
     }
 
-    /// Drops an aggregate's messages before `position`. An in-flight lane keeps them until released, so the
-    /// erasure's own message cannot overtake them. A backlog stays: it is read as stubs.
+    /// Drops an erased aggregate's messages before `position`. If they are in flight, they are kept until the stream is
+    /// released, so that the message announcing the erasure cannot overtake them. The backlog is kept, because the
+    /// journal now returns only stubs for it.
     pub(super) fn erase(&mut self, stream: &StreamName, position: u64) {
         let Some(lane) = self.lanes.get_mut(stream) else {
             return;
@@ -441,7 +444,7 @@ impl Window {
         }
     }
 
-    /// Releases an in-flight lane if its first message is erased. That message is neither retried nor parked.
+    /// Releases an in-flight stream if its first message is erased. That message is neither retried nor parked.
     pub(super) fn release_if_erased(&mut self, stream: &StreamName) -> bool {
         let is_erased = self.lanes.get(stream).is_some_and(|lane| lane.erased > 0);
         if is_erased {

@@ -36,13 +36,14 @@ use crate::store::encode;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// The wait before the first checkpoint after a quiet time, so that it covers a whole burst.
 const CHECKPOINT_DELAY: Duration = Duration::from_millis(200);
-/// Reading this many records forces a checkpoint. Checkpoint records alone never reach the limit.
+/// A checkpoint is forced after reading this many records. Checkpoints are records too, but are too few to reach this
+/// limit on their own.
 const CHECKPOINT_RECORDS: usize = 10_000;
 const PAUSE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// A background task's result.
 enum Finished {
-    /// `Counts` holds the policy's totals at send time.
+    /// A batch was sent to the sink. `Counts` holds the failure policy's totals at the time of sending.
     Sent(Queue, Vec<Run>, Vec<Delivery>, Counts),
     PauseRequested,
 }
@@ -193,14 +194,15 @@ impl<'a> Worker<'a> {
     async fn fill_window(&mut self) -> Result<bool, WorkerError> {
         self.reader.read_backlogs(&mut self.window).await?;
         self.reader.fetch(&self.window).await?;
-        // Runs between fetching and reading; otherwise a dead letter could block its aggregate's tombstone.
+        // This must run between `fetch` and `read_feed`. Otherwise, a dead letter could hold back its aggregate's
+        // tombstone.
         self.drop_erased().await?;
         let (reader, window) = (&mut self.reader, &mut self.window);
         let read = reader.read_feed(window, &self.letters, &self.acknowledged);
         self.records_since_save += read.await?;
         let journal = &*self.deps.context.journal;
-        // Retries wait until `delivered` is passed: after a retry, the feed must skip none of that aggregate's
-        // events.
+        // Do not retry dead letters until the reader is past the events that were delivered before resharding. The
+        // reader skips those events, but after a retry it must not skip any of that aggregate's.
         let has_replayed = reader.read >= reader.delivered.end()
             && (self.letters)
                 .replay(journal, &mut reader.mapper, window, reader.read)
@@ -324,7 +326,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Acknowledges the first `count` messages. Returns the next, if any; its lane then stays in flight.
+    /// Acknowledges the first `count` messages, and returns the first unacknowledged one. If there is one, its stream
+    /// stays marked as in flight.
     fn acknowledge<'r>(
         &mut self,
         run: &'r Run,
@@ -379,8 +382,9 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Parks the message's aggregate, provisionally if `probe_at` is set. At `MAX_PARKED`, retries later instead, and
-    /// pauses the subscription unless provisional.
+    /// Parks the message's aggregate, provisionally if `probe_at` is set. If `MAX_PARKED` aggregates are already
+    /// parked, the message is retried later instead. In that case, an attempt to park it permanently also pauses the
+    /// subscription.
     fn park(&mut self, message: &Message, reason: &str, probe_at: Option<Instant>) {
         let (subscription, shard, stream) = (&self.deps.name, self.deps.shard, &message.stream);
         let attempts = self.window.attempts(stream).copied().unwrap_or_default();

@@ -15,9 +15,9 @@ use crate::model::{Ahead, Delivered, Parked};
 pub(super) struct Cursor {
     pub(super) checkpoint: u64,
     pub(super) delivered: Delivered,
-    /// By position.
+    /// The dead letters, keyed by position.
     pub(super) parked: BTreeMap<u64, Parked>,
-    /// By position.
+    /// The acknowledgements beyond the checkpoint, keyed by position.
     pub(super) ahead: BTreeMap<u64, (StreamName, Ahead)>,
 }
 
@@ -26,17 +26,18 @@ pub(super) struct Cursor {
 pub(super) struct Resharding {
     old: Vec<Cursor>,
     new: Vec<Cursor>,
-    /// Whether each new shard has an undelivered event, which pins its checkpoint.
+    /// For each new shard, whether an undelivered event has been seen. Its checkpoint cannot advance past that event.
     owes: Vec<bool>,
-    /// `(new shard, hash group)` pairs with an undelivered event. With boundaries, a group may span old shards, so its
-    /// later events may be delivered twice.
+    /// The `(new shard, hash group)` pairs in which an undelivered event has been seen. With boundaries, a group may
+    /// span several old shards, so its later events may be delivered twice.
     owing_groups: BTreeSet<(usize, u64)>,
 }
 
 impl Resharding {
     /// `old` has a cursor for each old shard.
     pub(super) fn new(mut old: Vec<Cursor>, new_shards: u32) -> Self {
-        // Choose a modulus that separates both the old shards and any earlier resharding's hash groups.
+        // Choose the number of hash groups as a common multiple of the old shard count and the group counts of earlier
+        // reshardings, so that the new groups subdivide all of them.
         let mut groups = old.len() as u64;
         for cursor in &mut old {
             match least_common_multiple(groups, cursor.delivered.groups.max(1)) {

@@ -32,7 +32,7 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    /// The file has no name, so nothing is left of it however the process ends.
+    /// Creates an unnamed file, which disappears even if the process crashes.
     pub(super) fn create(directory: &Path) -> io::Result<Self> {
         let file = BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile_in(directory)?);
         Ok(Self { file, count: 0 })

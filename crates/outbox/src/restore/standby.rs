@@ -1,7 +1,7 @@
 //! Carries subscriptions into a standby.
 //!
-//! Each new shard mirrors the store of the one old shard that feeds it, with the old positions. A promotion translates
-//! them. Records keep their order, so one checkpoint per shard stays exact.
+//! Each standby shard mirrors the subscription store of the source shard that feeds it. The mirror holds source
+//! positions, which are translated at promotion. Records keep their order, so one checkpoint per shard stays exact.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,8 @@ use crate::store::{Changes, Content, READ_RECORDS, StoreError, encode, generatio
 /// A source position, translated to a standby shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
-    /// Events up to the source position are at or before this position; later events are after it.
+    /// The matching position in the standby shard. It separates the events up to the source position from the later
+    /// ones.
     pub position: u64,
     /// Whether the event at the old position is in this shard, at `position`.
     pub is_exact: bool,
@@ -64,7 +65,8 @@ impl Mirror {
         }
     }
 
-    /// Clears the reasons in erased aggregates' dead letters. A running purge would miss them once rewritten.
+    /// Clears the reasons in erased aggregates' dead letters. The promotion writes them to a new record, which a purge
+    /// that is already running would miss.
     pub fn redact(
         &mut self,
         is_erased: &dyn Fn(&StreamName) -> bool,

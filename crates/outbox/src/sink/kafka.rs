@@ -1,8 +1,8 @@
 //! Kafka: one structured CloudEvent per record, keyed by its stream, acknowledged by all in-sync
 //! replicas.
 //!
-//! A partition stores a record batch as a whole or not at all, so a batch may hold several messages
-//! of one aggregate. Partitions fail one by one: a partition without a leader holds up no other.
+//! A partition stores a record batch as a whole or not at all, so a batch may hold several messages of one aggregate.
+//! Partitions fail independently, so one without a leader does not hold up the others.
 
 mod broker;
 mod discovery;
@@ -64,7 +64,7 @@ impl Metadata {
 #[derive(Debug, Default)]
 struct Link {
     broker: Option<Broker>,
-    /// Send nothing before this: a throttled request may time out yet still be stored.
+    /// When the broker's throttling ends. A request sent earlier might time out and still be stored.
     throttled_until: Option<Instant>,
 }
 
@@ -124,7 +124,8 @@ impl Kafka {
         outcomes
     }
 
-    /// Waiting for the connection is timed separately, so a sent request gets its full timeout.
+    /// Sends the batches to one broker. The wait for the connection has its own timeout, so that the request still gets
+    /// the full timeout once it is sent.
     async fn produce_at(
         &self,
         address: &Address,
@@ -137,7 +138,8 @@ impl Kafka {
         if let Some(until) = link.throttled_until.filter(|it| *it > Instant::now()) {
             tokio::time::sleep_until(until.min(deadline)).await;
             if until > deadline {
-                let reason = format!("the broker {address} throttles this client by a quota");
+                let reason =
+                    format!("the broker {address} is throttling this client for exceeding a quota");
                 return Err(DeliveryError::unavailable(reason));
             }
         }
@@ -219,7 +221,7 @@ impl Sink for Kafka {
     }
 }
 
-/// `type/id`.
+/// The Kafka record key: the aggregate's `type/id`.
 fn key(message: &Message) -> Vec<u8> {
     message.stream.to_string().into_bytes()
 }

@@ -66,8 +66,9 @@ impl Health {
         let next = match event {
             Event::Connected => Self::Up,
             Event::Disconnected => Self::Reconnecting,
-            // A denied publish gets this error instead of a reply. A denied inbox subscription gets it only once, and
-            // only a new connection resubscribes.
+            // Replace the connection on any server error. If permission to publish is denied, this error arrives
+            // instead of a reply. If the subscription to the reply inbox is denied, it arrives only once, and only a
+            // new connection subscribes again.
             Event::ServerError(error) => Self::Ended(error.to_string()),
             Event::ClientError(ClientError::MaxReconnects) => Self::Ended(LOST.to_owned()),
             _ => return false,
@@ -90,7 +91,8 @@ impl Health {
 }
 
 impl Nats {
-    /// `may_share_stream`: another NATS sink uses a different subject. A stream deduplicates across all its subjects.
+    /// Set `may_share_stream` if another NATS sink uses a different subject. The subject is then added to message ids,
+    /// because a JetStream stream deduplicates across all of its subjects.
     pub(super) fn new(settings: &SinkSettings, may_share_stream: bool) -> Result<Self, SetupError> {
         let password = settings.password_file.as_deref().map(SecretFile::text);
         let token = (settings.token_file.as_deref()).map(|it| SecretFile::parsed(it, token));
@@ -209,7 +211,7 @@ impl Sink for Nats {
 
 /// Rejects a `.creds` file: used as a token, it would send its private key to the server.
 fn token(text: &str) -> Result<String, Expected> {
-    let expected = "a token; name a `.creds` file in `credentials_file`";
+    let expected = "a token; to use a `.creds` file, set `credentials_file` instead";
     match creds(text) {
         Ok(_) => Err(Expected(expected.to_owned())),
         Err(_) => Ok(text.to_owned()),

@@ -112,7 +112,7 @@ allow = [
     let many = format!("{{ tenant = {:?} }}", Vec::from_iter(0..257));
     for (claims, mistake) in [
         ("\"acme\"", "`claims` must be a table"),
-        ("{ org.id = \"acme\" }", "quote a name that has a dot"),
+        ("{ org.id = \"acme\" }", "any name that contains a dot"),
         (many.as_str(), "more than 256 values"),
     ] {
         let token = block("ada", "customer");

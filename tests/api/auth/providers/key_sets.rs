@@ -119,5 +119,5 @@ fn a_new_key_without_an_id_is_fetched_for_its_first_token() {
     wait::until("the new key is fetched", SOON, || {
         (whoami(&secured, &new).status == 200).then_some(())
     });
-    assert_refused(&secured, &old, "signature is wrong");
+    assert_refused(&secured, &old, "signature is invalid");
 }

@@ -42,7 +42,7 @@ fn known_keys_survive_a_restart_and_an_unknown_one_is_503() {
     });
     assert_problem(&unknown, 503, "not-ready");
     assert!(unknown.header("Retry-After").is_some());
-    assert_refused(&secured, &forged, "signature is wrong");
+    assert_refused(&secured, &forged, "signature is invalid");
 
     restart(&mut secured);
     assert_eq!(caller(&secured, &old)[0], "ada");
@@ -83,5 +83,5 @@ fn a_new_key_under_the_old_id_is_fetched_for_its_first_tokens() {
     wait::until("the new key is fetched", SOON, || {
         (whoami(&secured, &new).status == 200).then_some(())
     });
-    assert_refused(&secured, &old, "signature is wrong");
+    assert_refused(&secured, &old, "signature is invalid");
 }

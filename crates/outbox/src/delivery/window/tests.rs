@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Creates lanes with these attempt counts, and returns their indexes in probe order.
+/// Queues streams with these attempt counts, and returns their indexes in probe order.
 fn probed(queue: Queue, counts: &[u32]) -> Vec<u64> {
     let mut window = Window::default();
     for (position, count) in (0_u64..).zip(counts) {

@@ -70,7 +70,7 @@ pub(super) enum BrokerError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Name(#[from] InvalidDnsNameError),
-    #[error("no handshake; check `tls` and the port")]
+    #[error("the handshake failed; check `tls` and the port")]
     Handshake(#[from] SyncVersionsError),
     #[error("the login failed")]
     Login(#[from] SaslError),

@@ -1,4 +1,4 @@
-//! Parses a `headers_file`: one `Name: value` a line.
+//! Parses a `headers_file`: one `Name: value` per line.
 
 use http::header::PROXY_AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -32,10 +32,12 @@ impl Headers {
             let (name, value) = header(line).ok_or_else(malformed)?;
             if name == "content-type" {
                 return Err(Expected(format!(
-                    "no `{name}`: set `content_type` of a sink, or `headers` of a call"
+                    "no `{name}` header; set `content_type` on the sink, or `headers` on the call"
                 )));
             } else if RESERVED.contains(&name.as_str()) {
-                return Err(Expected(format!("no `{name}`, which the node sets")));
+                return Err(Expected(format!(
+                    "no `{name}` header, because the node sets it"
+                )));
             } else if name == PROXY_AUTHORIZATION {
                 headers.for_proxy = Some(value);
             } else if headers.for_receiver.try_append(name, value).is_err() {

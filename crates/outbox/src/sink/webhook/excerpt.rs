@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 
 use http::{HeaderValue, Uri};
 
-/// Leaves room for the HTTP status in a dead letter's reason.
+/// The maximum length of an excerpt. It leaves room for the HTTP status in a dead letter's reason.
 const MAX_CHARS: usize = 200;
 const MASK: &str = "***";
 /// Masking a shorter text, such as the path `/` or the value `1`, would only garble the answer.
