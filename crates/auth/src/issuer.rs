@@ -76,7 +76,7 @@ pub enum KeysError {
     )]
     OtherIssuer(String),
     #[error("the discovery document's jwks_uri {0:?} is not an https:// URL; set `jwks_url`")]
-    Unprotected(String),
+    InsecureJwksUri(String),
     #[error("{} holds no RSA, P-256, P-384 or Ed25519 key for signatures{skipped}", file.display())]
     NoKeys { file: PathBuf, skipped: String },
 }

@@ -74,7 +74,7 @@ pub(super) async fn timelines(
     for timeline in Manifest::list(store).await? {
         let manifest = match Manifest::read(store, timeline).await {
             Err(BackupError::Missing { .. }) if size(store, timeline).await? == 0 => continue,
-            Err(error) if error.is_damage() => Err(error.with_way_out(
+            Err(error) if error.is_damage() => Err(error.with_remedy(
                 "put it back, or use `restore --allow-loss` with cluster.shards set to the backup's shard count; a \
                  running cluster recreates a missing manifest"
                     .to_owned(),

@@ -31,7 +31,7 @@ pub use self::left_out::LeftOut;
 pub(super) use self::left_out::Reason;
 use phalanx_base::timeline;
 
-use self::left_out::{Ledger, Root};
+use self::left_out::{Omissions, RootCause};
 use self::source::Source;
 use super::catalog::{self, Points, Target};
 use super::erasure::{Erasures, is_undoable};
@@ -61,7 +61,7 @@ pub struct Cut {
     /// The number of segments and packs in all shards.
     pub(super) segments: usize,
     sources: Vec<Source>,
-    ledger: Ledger,
+    omissions: Omissions,
     allows_loss: bool,
     is_following: bool,
     /// The streams whose tombstones are dropped.
@@ -109,7 +109,7 @@ enum Decision {
     /// The record is dated after the target.
     AfterTarget,
     /// The record depends on another record that was left out.
-    Follows(Root),
+    DependsOnOmitted(RootCause),
     /// The record is an undone erasure's tombstone.
     Undo,
     /// The record's cause, in the given shard, is still undecided.
@@ -201,7 +201,7 @@ impl Cut {
         Self {
             segments: sources.iter().map(Source::segments_left).sum(),
             unqueued: (0..manifest.shards).collect(),
-            ledger: Ledger::new(manifest.shards, bounds),
+            omissions: Omissions::new(manifest.shards, bounds),
             manifest,
             points,
             sources,
@@ -281,17 +281,20 @@ impl Cut {
                 self.track_revision(shard, record, decision);
                 match decision {
                     Decision::Keep => {
-                        self.ledger.keep(shard, record);
+                        self.omissions.keep(shard, record);
                         self.events += visible_events(record);
                         if erasure::is_stub(record) {
                             self.undone.remove(&record.stream);
                         }
                     }
-                    Decision::Undo => self.ledger.undo(shard, record),
-                    Decision::AfterTarget => self.ledger.skip_after_target(shard, record),
-                    Decision::Follows(root) => self.ledger.leave_out(shard, record, root),
+                    Decision::Undo => self.omissions.undo(shard, record),
+                    Decision::AfterTarget => self.omissions.skip_after_target(shard, record),
+                    Decision::DependsOnOmitted(root) => {
+                        self.omissions.leave_out(shard, record, root)
+                    }
                     Decision::Wait(other) => {
-                        self.ledger.leave_out(shard, record, Root::Lost(other))
+                        self.omissions
+                            .leave_out(shard, record, RootCause::Lost(other))
                     }
                 }
             }
@@ -304,7 +307,7 @@ impl Cut {
     /// The events that were left out although they may be within the target. Call this after reading all records.
     pub fn left_out(&self) -> Vec<LeftOut> {
         let lost = self.sources.iter().filter_map(Source::lost);
-        lost.chain(self.ledger.report()).collect()
+        lost.chain(self.omissions.report()).collect()
     }
 
     /// Rereads the shard that holds `stream`, and returns the matching records, including those after the target. Stops
@@ -357,7 +360,7 @@ impl Cut {
     }
 
     /// Tells the operator how to recover from the damage that was found.
-    pub(super) fn way_out(&self) -> String {
+    pub(super) fn remedy(&self) -> String {
         let mut targets = Vec::new();
         let time = self.latest_time_us().map(Timestamp::from_microsecond);
         targets.extend(time.and_then(Result::ok).map(|time| format!("--to {time}")));
@@ -385,7 +388,7 @@ impl Cut {
     /// The latest target time that precedes all damage and restores at least one event.
     fn latest_time_us(&self) -> Option<i64> {
         let damaged = self.sources.iter().filter(|it| it.damage().is_some());
-        let until_us = damaged.map(Source::whole_until_us).min()??;
+        let until_us = damaged.map(Source::complete_until_us).min()??;
         let oldest_us = self.sources.iter().filter_map(|it| it.oldest_us).min()?;
         let started_us = self.manifest.started.map(|time| time.as_microsecond());
         (oldest_us <= until_us && started_us <= Some(until_us)).then_some(until_us)
@@ -408,18 +411,18 @@ impl Cut {
     async fn fail_with_damage(&mut self, damaged: ShardId) -> Result<(), BackupError> {
         for shard in 0..self.sources.len() {
             let source = self.sources.iter().filter(|it| it.damage().is_some());
-            let time_us = source.map(Source::whole_until_us).min().flatten();
+            let time_us = source.map(Source::complete_until_us).min().flatten();
             let end = self.latest_point().and_then(|it| it.positions.get(shard));
             let end = end.copied().unwrap_or(0);
             if let Some(source) = self.sources.get_mut(shard) {
                 source.read_past(end, time_us.unwrap_or(i64::MIN)).await?;
             }
         }
-        let way_out = self.way_out();
+        let remedy = self.remedy();
         let source = self.sources.get_mut(damaged as usize);
         match source.and_then(Source::take_damage) {
             Some(error @ BackupError::Incomplete { .. }) => Err(error),
-            Some(error) => Err(error.with_way_out(way_out)),
+            Some(error) => Err(error.with_remedy(remedy)),
             None => Ok(()),
         }
     }
@@ -460,8 +463,8 @@ impl Cut {
         } else if records.iter().any(is_undone) {
             Decision::Undo
         } else {
-            let root = self.ledger.root_of_streams(records)?;
-            root.map_or(Decision::Keep, Decision::Follows)
+            let root = self.omissions.root_of_streams(records)?;
+            root.map_or(Decision::Keep, Decision::DependsOnOmitted)
         };
         let code = records
             .iter()
@@ -515,11 +518,11 @@ impl Cut {
             return Decision::Keep;
         };
         if cause.number <= source.position() {
-            (self.ledger.root_at(cause)).map_or(Decision::Keep, Decision::Follows)
+            (self.omissions.root_at(cause)).map_or(Decision::Keep, Decision::DependsOnOmitted)
         } else if source.is_after_point(cause.number) {
-            Decision::Follows(Root::AfterPoint)
+            Decision::DependsOnOmitted(RootCause::AfterPoint)
         } else if source.is_finished() {
-            Decision::Follows(Root::Lost(cause.shard))
+            Decision::DependsOnOmitted(RootCause::Lost(cause.shard))
         } else {
             Decision::Wait(cause.shard)
         }

@@ -40,8 +40,8 @@ pub enum BackupError {
     Missing { object: String },
     #[error("{object} is damaged: {reason}")]
     Damaged { object: String, reason: String },
-    #[error("{damage}; {way_out}")]
-    Unrestorable { damage: Box<Self>, way_out: String },
+    #[error("{damage}; {remedy}")]
+    Unrestorable { damage: Box<Self>, remedy: String },
     #[error("{object} has format {found}; a newer release wrote it, so upgrade to read it")]
     Newer { object: String, found: u32 },
     #[error("{object} was written concurrently by another node")]
@@ -98,9 +98,9 @@ impl BackupError {
         )
     }
 
-    pub(super) fn with_way_out(self, way_out: String) -> Self {
+    pub(super) fn with_remedy(self, remedy: String) -> Self {
         let damage = Box::new(self);
-        Self::Unrestorable { damage, way_out }
+        Self::Unrestorable { damage, remedy }
     }
 }
 

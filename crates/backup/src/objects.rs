@@ -35,7 +35,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) use self::compression::Encoding;
 pub(super) use self::listing::{Object, parse_position};
-pub(super) use self::stretch::{Segment, Span, Stretch};
+pub(super) use self::stretch::{RawSegment, Segment, Span};
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::store::Store;

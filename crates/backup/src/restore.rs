@@ -176,7 +176,7 @@ pub async fn restore(
                 }
             }
             if is_rehashed {
-                ties.note(&record, shard, &layout, cut.manifest.timeline);
+                ties.observe(&record, shard, &layout, cut.manifest.timeline);
                 let record = log.follow_aggregate(record)?;
                 log.rehash(shard, &record, &mut subscriptions).await?;
             } else if is_assumed
@@ -256,7 +256,7 @@ struct Ties {
 
 impl Ties {
     /// `timeline` is the first position that was neither imported nor restored.
-    fn note(&mut self, record: &Record, old: ShardId, layout: &Layout, timeline: u64) {
+    fn observe(&mut self, record: &Record, old: ShardId, layout: &Layout, timeline: u64) {
         if visible_events(record) == 0 {
             return;
         }

@@ -16,7 +16,7 @@ use phalanx_base::timeline;
 use phalanx_base::util::blocking;
 use phalanx_base::util::failpoints::crash_point;
 
-use super::erasure::{Marker, write_notes};
+use super::erasure::{Marker, write_erasure_index};
 use super::error::BackupError;
 use super::manifest::claim;
 use super::objects::{self, Encoding, Head, ShardFolder};
@@ -120,7 +120,7 @@ impl Shipper {
             Box::pin(self.folder.raise_format(encoding)).await?;
             self.raised_for = Some(encoding);
         }
-        let has_erasures = Box::pin(write_notes(&self.folder, &records)).await?;
+        let has_erasures = Box::pin(write_erasure_index(&self.folder, &records)).await?;
         if has_erasures {
             crash_point!("backup::erasures_noted");
         }

@@ -19,7 +19,7 @@ pub(super) struct Upkeep {
     compactor: Compactor,
     /// The first position of the last scrubbed object.
     scrubbed: Option<u64>,
-    has_read_note: bool,
+    has_loaded_suspect: bool,
 }
 
 impl Upkeep {
@@ -28,21 +28,21 @@ impl Upkeep {
             inventory: Inventory::new(folder),
             compactor: Compactor::default(),
             scrubbed: None,
-            has_read_note: false,
+            has_loaded_suspect: false,
         }
     }
 
     /// Checks that the objects cover every position up to `stored`, judging by a listing and earlier reads. Rereads
     /// damaged objects, so it passes after a repair.
     pub(super) async fn check(&mut self, stored: u64) -> Result<(), BackupError> {
-        if !self.has_read_note {
+        if !self.has_loaded_suspect {
             let folder = &self.inventory.folder;
-            match objects::read(&folder.store, &note_name(folder)).await {
+            match objects::read(&folder.store, &suspect_object_name(folder)).await {
                 Ok(Some(first)) => self.inventory.suspect(first),
                 Ok(None) | Err(BackupError::Damaged { .. }) => {}
                 Err(error) => return Err(error),
             }
-            self.has_read_note = true;
+            self.has_loaded_suspect = true;
         }
         let from = self.inventory.listing_start();
         let found = self.inventory.examine(from, stored).await;
@@ -69,7 +69,11 @@ impl Upkeep {
         if found.as_ref().is_err_and(is_loss) {
             let folder = &self.inventory.folder;
             let note = objects::seal(&object.first);
-            if let Err(error) = folder.store.replace(&note_name(folder), note).await {
+            if let Err(error) = folder
+                .store
+                .replace(&suspect_object_name(folder), note)
+                .await
+            {
                 phalanx_base::warn!(%error, "failed to record backup damage for the next leader");
             }
         }
@@ -100,7 +104,7 @@ impl Upkeep {
 
 /// Names the object that records where a scrub last failed. Each leader rereads that object first, so findings
 /// survive failover.
-fn note_name(folder: &ShardFolder) -> String {
+fn suspect_object_name(folder: &ShardFolder) -> String {
     format!("{}/suspect", folder.name())
 }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::catalog::{self, Listed, Target};
 use super::cut::{Cut, LeftOut, Progress, Reason};
-use super::erasure::{Notes, find_unpurged};
+use super::erasure::{TombstoneIndex, find_unpurged};
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::objects::{Point, ShardFolder};
@@ -85,7 +85,7 @@ async fn verify_timeline(
         erased.extend(tombstones.map(|tombstone| tombstone.stream));
     }
     let mut problems: Vec<String> = cut.damage().map(ToString::to_string).collect();
-    let way_out = (!problems.is_empty()).then(|| cut.way_out());
+    let way_out = (!problems.is_empty()).then(|| cut.remedy());
     if problems.is_empty() {
         let lost = cut.points.intact.iter().filter(|it| !cut.reaches(it));
         problems.extend(lost.map(|point| {
@@ -116,32 +116,32 @@ async fn verify_timeline(
 }
 
 /// Checks that every tombstone is indexed, and that no purged data remains. Pass all streams that have a tombstone as
-/// `unnoted`.
+/// `unindexed`.
 async fn check_erasures(
     store: &Store,
     manifest: &Manifest,
-    mut unnoted: BTreeSet<StreamName>,
+    mut unindexed: BTreeSet<StreamName>,
 ) -> Result<Vec<String>, BackupError> {
     let folder = |shard| ShardFolder {
         store: store.clone(),
         timeline: manifest.timeline,
         shard,
     };
-    let notes = Notes::read(store, manifest.timeline).await?;
+    let notes = TombstoneIndex::read(store, manifest.timeline).await?;
     let damaged = notes.damaged.iter();
     let mut problems: Vec<String> = damaged
         .map(|damage| format!("{damage}; put it back, or delete it"))
         .collect();
     for stream in notes.streams() {
-        unnoted.remove(stream);
+        unindexed.remove(stream);
     }
-    if let Some(stream) = unnoted.first() {
+    if let Some(stream) = unindexed.first() {
         let shard = store.locate(&folder(stream.shard_in(&manifest.layout())).name());
         problems.push(format!(
             "the folder `erased` lacks {} tombstones, so a restore to an earlier point brings their aggregates back. \
              To repair this for {stream}, move {shard} away while the cluster runs, so that the leader copies the \
              shard again",
-            unnoted.len()
+            unindexed.len()
         ));
     }
     for shard in 0..manifest.shards {

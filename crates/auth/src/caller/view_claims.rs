@@ -47,7 +47,7 @@ pub struct ViewClaim {
     pub source: Arc<ClaimSource>,
     pub state: ClaimState,
     /// The grants that use this claim, with the claim treated as a wildcard.
-    widest: Arc<[Grant<Scope>]>,
+    wildcard_grants: Arc<[Grant<Scope>]>,
 }
 
 impl ViewClaim {
@@ -69,16 +69,18 @@ impl ViewClaim {
 
     /// Whether some claim value would allow all or part of `need`.
     pub fn could_allow(&self, need: Need<'_>) -> bool {
-        self.widest.iter().any(|grant| match (grant, need) {
-            (_, Need::Command(..) | Need::Transaction(_)) => grant.conditions(need).is_some(),
-            // The routes that ask for these `Need`s are also open to callers with these narrower or related grants.
-            (Grant::Read(_) | Grant::Erase(_), Need::AnyCommand)
-            | (Grant::Events(_), Need::Events(None)) => true,
-            (Grant::Rows(names, _), Need::View(name))
-            | (Grant::Events([names, _]), Need::Events(Some(name)))
-            | (Grant::History([names, _]), Need::History(name, None)) => names.contains(name),
-            _ => grant.allows(need),
-        })
+        self.wildcard_grants
+            .iter()
+            .any(|grant| match (grant, need) {
+                (_, Need::Command(..) | Need::Transaction(_)) => grant.conditions(need).is_some(),
+                // The routes that ask for these `Need`s are also open to callers with these narrower or related grants.
+                (Grant::Read(_) | Grant::Erase(_), Need::AnyCommand)
+                | (Grant::Events(_), Need::Events(None)) => true,
+                (Grant::Rows(names, _), Need::View(name))
+                | (Grant::Events([names, _]), Need::Events(Some(name)))
+                | (Grant::History([names, _]), Need::History(name, None)) => names.contains(name),
+                _ => grant.allows(need),
+            })
     }
 }
 
@@ -97,7 +99,7 @@ impl Caller {
         ViewClaim {
             source: Arc::clone(source),
             state: ClaimState::Unread,
-            widest: grants.filter_map(|it| it.bind_with(widen).ok()).collect(),
+            wildcard_grants: grants.filter_map(|it| it.bind_with(widen).ok()).collect(),
         }
     }
 

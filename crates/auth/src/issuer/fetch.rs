@@ -90,7 +90,7 @@ impl Fetcher {
         }
         let is_downgrade = url.starts_with("https:") && !jwks_uri.starts_with("https:");
         if is_downgrade || !is_protected_url(&jwks_uri) {
-            return Err(KeysError::Unprotected(jwks_uri));
+            return Err(KeysError::InsecureJwksUri(jwks_uri));
         }
         Ok(jwks_uri)
     }

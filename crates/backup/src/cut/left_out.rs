@@ -17,7 +17,7 @@ use super::{Bounds, visible_events};
 use crate::error::BackupError;
 
 /// Records are timestamped before queueing, so even correct clocks can leave a log this far out of order.
-const DISORDER_US: i64 = 5_000_000;
+const MAX_TIMESTAMP_SKEW_US: i64 = 5_000_000;
 /// Example aggregates reported per reason.
 const MAX_EXAMPLES: usize = 5;
 
@@ -118,7 +118,7 @@ fn count(events: u64) -> String {
 
 /// The root cause of leaving a record out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Root {
+pub(super) enum RootCause {
     AfterTime,
     AfterPoint,
     /// A dependency lies beyond the end of this shard's backup.
@@ -129,18 +129,18 @@ pub(super) enum Root {
 
 /// The records left out so far.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(super) struct Omissions {
     bounds: Bounds,
     /// Aggregates with an omitted record, by name hash.
-    streams: HashMap<[u8; 16], Root>,
-    shards: Vec<ShardLedger>,
+    streams: HashMap<[u8; 16], RootCause>,
+    shards: Vec<ShardOmissions>,
     tallies: BTreeMap<Reason, Tally>,
 }
 
 #[derive(Debug, Default)]
-struct ShardLedger {
+struct ShardOmissions {
     /// Omitted ranges, ascending.
-    positions: Vec<(RangeInclusive<u64>, Root)>,
+    positions: Vec<(RangeInclusive<u64>, RootCause)>,
     /// Events dated well after the target time. If a record from before that time follows them in the log, their
     /// timestamps were wrong.
     later: Tally,
@@ -170,18 +170,18 @@ impl Tally {
     }
 }
 
-impl Ledger {
+impl Omissions {
     pub(super) fn new(shards: u32, bounds: Bounds) -> Self {
         Self {
             bounds,
             streams: HashMap::new(),
-            shards: (0..shards).map(|_| ShardLedger::default()).collect(),
+            shards: (0..shards).map(|_| ShardOmissions::default()).collect(),
             tallies: BTreeMap::new(),
         }
     }
 
     /// Why the record at a position was left out, if it was.
-    pub(super) fn root_at(&self, position: Position) -> Option<Root> {
+    pub(super) fn root_at(&self, position: Position) -> Option<RootCause> {
         let ranges = &self.shards.get(position.shard as usize)?.positions;
         let index = ranges.partition_point(|(range, _)| *range.end() < position.number);
         let (range, root) = ranges.get(index)?;
@@ -189,7 +189,10 @@ impl Ledger {
     }
 
     /// The root cause, if any aggregate involved had an earlier record left out.
-    pub(super) fn root_of_streams(&self, records: &[Record]) -> Result<Option<Root>, CodecError> {
+    pub(super) fn root_of_streams(
+        &self,
+        records: &[Record],
+    ) -> Result<Option<RootCause>, CodecError> {
         if self.streams.is_empty() {
             return Ok(None);
         }
@@ -207,15 +210,15 @@ impl Ledger {
     }
 
     /// Tracks a record left out because of a dependency.
-    pub(super) fn leave_out(&mut self, shard: ShardId, record: &Record, root: Root) {
+    pub(super) fn leave_out(&mut self, shard: ShardId, record: &Record, root: RootCause) {
         self.note_within_target(shard, record);
         self.mark(shard, record, root);
         let reason = match root {
-            Root::AfterTime => Reason::CauseAfterTarget,
-            Root::Lost(shard) => Reason::CauseNotInBackup { shard },
-            Root::Undone => Reason::CauseUndone,
+            RootCause::AfterTime => Reason::CauseAfterTarget,
+            RootCause::Lost(shard) => Reason::CauseNotInBackup { shard },
+            RootCause::Undone => Reason::CauseUndone,
             // Do not report this as a loss: the cause comes after the named point, so this record does too.
-            Root::AfterPoint => return,
+            RootCause::AfterPoint => return,
         };
         self.tallies.entry(reason).or_default().add(record);
     }
@@ -223,24 +226,25 @@ impl Ledger {
     /// Tracks a dropped tombstone. Its effects are dropped too, but commands rejected since the erasure stay rejected.
     pub(super) fn undo(&mut self, shard: ShardId, record: &Record) {
         self.note_within_target(shard, record);
-        self.mark_positions(shard, record, Root::Undone);
+        self.mark_positions(shard, record, RootCause::Undone);
     }
 
     /// Tracks a record dated after the target.
     pub(super) fn skip_after_target(&mut self, shard: ShardId, record: &Record) {
-        self.mark(shard, record, Root::AfterTime);
-        let Some(ledger) = self.shards.get_mut(shard as usize) else {
+        self.mark(shard, record, RootCause::AfterTime);
+        let Some(omissions) = self.shards.get_mut(shard as usize) else {
             return;
         };
-        let is_well_after = |time_us: i64| record.time_us > time_us.saturating_add(DISORDER_US);
-        ledger.is_past_target |= !is_well_after(self.bounds.now_us);
-        if !ledger.is_past_target {
+        let is_well_after =
+            |time_us: i64| record.time_us > time_us.saturating_add(MAX_TIMESTAMP_SKEW_US);
+        omissions.is_past_target |= !is_well_after(self.bounds.now_us);
+        if !omissions.is_past_target {
             self.tallies
                 .entry(Reason::DatedAhead)
                 .or_default()
                 .add(record);
         } else if is_well_after(self.bounds.until_us) {
-            ledger.later.add(record);
+            omissions.later.add(record);
         }
     }
 
@@ -273,12 +277,12 @@ impl Ledger {
         if record.first_position < self.bounds.start || timeline::is_gap(record) {
             return;
         }
-        let Some(ledger) = self.shards.get_mut(shard as usize) else {
+        let Some(omissions) = self.shards.get_mut(shard as usize) else {
             return;
         };
-        ledger.is_past_target = false;
-        if ledger.later.events > 0 {
-            let later = std::mem::take(&mut ledger.later);
+        omissions.is_past_target = false;
+        if omissions.later.events > 0 {
+            let later = std::mem::take(&mut omissions.later);
             let tally = self.tallies.entry(Reason::DatedAhead).or_default();
             tally.events += later.events;
             later
@@ -288,7 +292,7 @@ impl Ledger {
         }
     }
 
-    fn mark(&mut self, shard: ShardId, record: &Record, root: Root) {
+    fn mark(&mut self, shard: ShardId, record: &Record, root: RootCause) {
         // Bookkeeping changes no aggregate, and its records do not build on each other.
         if record.stream.aggregate_type() != BOOKKEEPING_TYPE {
             self.streams.entry(key(&record.stream)).or_insert(root);
@@ -296,16 +300,16 @@ impl Ledger {
         self.mark_positions(shard, record, root);
     }
 
-    fn mark_positions(&mut self, shard: ShardId, record: &Record, root: Root) {
-        let Some(ledger) = self.shards.get_mut(shard as usize) else {
+    fn mark_positions(&mut self, shard: ShardId, record: &Record, root: RootCause) {
+        let Some(omissions) = self.shards.get_mut(shard as usize) else {
             return;
         };
         let (first, last) = (record.first_position, record.last_position());
-        match ledger.positions.last_mut() {
+        match omissions.positions.last_mut() {
             Some((range, same)) if *same == root && *range.end() + 1 == first => {
                 *range = *range.start()..=last;
             }
-            _ => ledger.positions.push((first..=last, root)),
+            _ => omissions.positions.push((first..=last, root)),
         }
     }
 }

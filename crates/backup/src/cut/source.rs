@@ -20,7 +20,7 @@ use crate::objects::{Point, ShardFolder};
 use crate::reader::{ReadAhead, ShardReader};
 
 /// How many records on each side of a hole are used to estimate its time.
-const DATING_RECORDS: usize = 1024;
+const TIME_SAMPLE_RECORDS: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct Source {
@@ -259,7 +259,7 @@ impl Source {
 
     fn pass(&mut self, record: &Record) {
         self.position = record.last_position();
-        if self.recent_us.len() == DATING_RECORDS {
+        if self.recent_us.len() == TIME_SAMPLE_RECORDS {
             self.recent_us.pop_front();
         }
         self.recent_us.push_back(record.time_us);
@@ -302,7 +302,7 @@ impl Source {
 
     /// The latest time up to which the records read so far are known to be complete. Ignores implausible timestamps:
     /// those in the future, and those later than a record that follows `position`.
-    pub(super) fn whole_until_us(&self) -> Option<i64> {
+    pub(super) fn complete_until_us(&self) -> Option<i64> {
         if self.position + 1 < self.bounds.start {
             return None;
         }
@@ -340,7 +340,7 @@ impl Source {
     }
 
     fn covers_target(&self) -> bool {
-        self.whole_until_us() >= Some(self.bounds.until_us)
+        self.complete_until_us() >= Some(self.bounds.until_us)
     }
 
     /// Reads past the damaged object, and lowers `later_us` if it finds earlier timestamps there. Keeps reading for as
@@ -348,7 +348,7 @@ impl Source {
     async fn read_after_damage(&mut self) -> Result<(), BackupError> {
         let mut covers_target = self.covers_target();
         let (mut count, mut is_at_hole) = (0, true);
-        while (covers_target || count < DATING_RECORDS)
+        while (covers_target || count < TIME_SAMPLE_RECORDS)
             && let Some(reader) = self.reader.as_mut()
             && (!is_at_hole || reader.skip_hole())
         {

@@ -40,7 +40,7 @@ struct Tombstone {
 
 /// Writes index objects for the tombstones and purge records that are about to be shipped. Returns whether it wrote
 /// any.
-pub(crate) async fn write_notes(
+pub(crate) async fn write_erasure_index(
     folder: &ShardFolder,
     records: &[Record],
 ) -> Result<bool, BackupError> {
@@ -71,7 +71,7 @@ pub(crate) async fn write_notes(
     }
     for record in records {
         if let Some(purge) = erasure::purge(record) {
-            let name = purge_note(folder, record.first_position);
+            let name = purge_index_name(folder, record.first_position);
             let note = objects::seal(&purge.streams);
             folder.store.replace(&name, note).await?;
             has_written = true;
@@ -89,22 +89,22 @@ fn purge_folder(folder: &ShardFolder) -> String {
     format!("{}/purges", folder.name())
 }
 
-pub(super) fn purge_note(folder: &ShardFolder, position: u64) -> String {
+pub(super) fn purge_index_name(folder: &ShardFolder, position: u64) -> String {
     format!("{}/{position:020}", purge_folder(folder))
 }
 
 /// The tombstones of one timeline.
 #[derive(Debug, Default)]
-pub(crate) struct Notes {
+pub(crate) struct TombstoneIndex {
     tombstones: Vec<Tombstone>,
     undone_until_us: Option<i64>,
     pub(crate) damaged: Vec<BackupError>,
 }
 
-impl Notes {
+impl TombstoneIndex {
     pub(crate) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
         let mut names = store.names(&tombstone_folder(timeline), None).await?;
-        names.retain(|name| is_tombstone_note(name));
+        names.retain(|name| is_tombstone_index(name));
         let reads = stream::iter(names)
             .map(|name| async move { objects::read::<Note>(store, &name).await });
         let mut reads = reads.buffered(CONCURRENT_READS);
@@ -130,7 +130,7 @@ impl Notes {
 }
 
 /// Whether the name has the form of a tombstone index object. Other programs may leave stray files in the folder.
-fn is_tombstone_note(name: &str) -> bool {
+fn is_tombstone_index(name: &str) -> bool {
     let range = name.rsplit('/').next().and_then(|it| it.split_once('-'));
     range.is_some_and(|(first, last)| parse_position(first).and(parse_position(last)).is_some())
 }
@@ -141,7 +141,7 @@ pub async fn erased_beyond(
     timeline: u64,
     ends: &[u64],
 ) -> Result<BTreeSet<StreamName>, BackupError> {
-    let mut notes = Notes::read(store, timeline).await?;
+    let mut notes = TombstoneIndex::read(store, timeline).await?;
     if let Some(damage) = notes.damaged.pop() {
         return Err(damage);
     }
@@ -173,7 +173,7 @@ impl Erasures {
     /// Reads the tombstone indexes of all timelines. Call this after listing the segments, so that the result covers
     /// every listed segment.
     pub(crate) async fn read(store: &Store, timeline: u64) -> Result<Self, BackupError> {
-        let own = Notes::read(store, timeline).await?;
+        let own = TombstoneIndex::read(store, timeline).await?;
         let mut erasures = Self {
             timeline,
             times_us: BTreeMap::new(),
@@ -184,14 +184,14 @@ impl Erasures {
         erasures.add(own, timeline);
         for other in Manifest::list(store).await? {
             if other != timeline {
-                let notes = Notes::read(store, other).await?;
+                let notes = TombstoneIndex::read(store, other).await?;
                 erasures.add(notes, other);
             }
         }
         Ok(erasures)
     }
 
-    fn add(&mut self, notes: Notes, timeline: u64) {
+    fn add(&mut self, notes: TombstoneIndex, timeline: u64) {
         let after_us = self.undone_until_us.filter(|_| timeline != self.timeline);
         for tombstone in notes.tombstones {
             if Some(tombstone.time_us) > after_us && !self.contains(&tombstone.stream) {
@@ -205,10 +205,10 @@ impl Erasures {
     }
 
     pub(crate) fn require_intact(&mut self) -> Result<(), BackupError> {
-        let way_out = "put it back. Without it, restoring a state from before the erasures that it lists brings the \
+        let remedy = "put it back. Without it, restoring a state from before the erasures that it lists brings the \
             erased aggregates back. To accept that, delete it or use `restore --allow-loss`";
         match self.damaged.pop() {
-            Some(damage) => Err(damage.with_way_out(way_out.to_owned())),
+            Some(damage) => Err(damage.with_remedy(remedy.to_owned())),
             None => Ok(()),
         }
     }
@@ -244,7 +244,7 @@ impl Purges {
         let mut positions = Self::list(folder).await?;
         positions.retain(|position| *position <= through);
         let reads = stream::iter(positions).map(|position| async move {
-            let name = purge_note(folder, position);
+            let name = purge_index_name(folder, position);
             let read = objects::read::<Vec<StreamName>>(&folder.store, &name).await;
             (position, read)
         });

@@ -15,7 +15,7 @@ use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::rate_limit::pace;
 use serde::{Deserialize, Serialize};
 
-use super::notes::{Purges, purge_note, write_notes};
+use super::notes::{Purges, purge_index_name, write_erasure_index};
 use super::versions;
 use crate::error::BackupError;
 use crate::objects::{self, Encoding, Object, Segment, ShardFolder};
@@ -173,10 +173,10 @@ impl Purger {
             read => read?,
         };
         let bytes = segment.bytes();
-        self.require_notes(purges, &segment).await?;
+        self.require_purge_index(purges, &segment).await?;
         if let Some(redacted) = redact(purges, segment).await? {
             let (name, scanned) = (redacted.name.clone(), self.marker.scanned);
-            versions::note(&self.folder, name, scanned, self.is_versioned).await?;
+            versions::record_replaced(&self.folder, name, scanned, self.is_versioned).await?;
             crash_point!("backup::purge_before_replace");
             self.folder.replace(object, redacted, encoding).await?;
             crash_point!("backup::purge_replaced");
@@ -187,23 +187,23 @@ impl Purger {
 
     /// Checks that each purge record in the segment has its index object. If one is missing, rewrites it and returns an
     /// error, so that the scan restarts.
-    async fn require_notes(
+    async fn require_purge_index(
         &mut self,
         purges: &Purges,
         segment: &Segment,
     ) -> Result<(), BackupError> {
         let goal = self.marker.goal;
-        let unnoted = segment.records.iter().find(|record| {
+        let unindexed = segment.records.iter().find(|record| {
             let position = record.first_position;
             position <= goal && erasure::purge(record).is_some() && !purges.has_record_at(position)
         });
-        let Some(position) = unnoted.map(|record| record.first_position) else {
+        let Some(position) = unindexed.map(|record| record.first_position) else {
             return Ok(());
         };
         self.marker.cursor = 0;
         self.marker.write(&self.folder).await?;
-        write_notes(&self.folder, &segment.records).await?;
-        let name = purge_note(&self.folder, position);
+        write_erasure_index(&self.folder, &segment.records).await?;
+        let name = purge_index_name(&self.folder, position);
         let object = self.folder.store.locate(&name);
         Err(BackupError::Missing { object })
     }

@@ -14,12 +14,12 @@ use phalanx_actors::names::StreamName;
 use phalanx_base::settings::BackupSettings;
 use phalanx_base::timeline;
 
-use super::notes::purge_note;
+use super::notes::purge_index_name;
 use super::{
-    ErasedAggregates, Erasures, Marker, Purger, erased_beyond, find_unpurged, write_notes,
+    ErasedAggregates, Erasures, Marker, Purger, erased_beyond, find_unpurged, write_erasure_index,
 };
 use crate::manifest::Manifest;
-use crate::objects::{self, Encoding, Head, Object, ShardFolder, Stretch};
+use crate::objects::{self, Encoding, Head, Object, RawSegment, ShardFolder};
 use crate::reader::{ReadAhead, ShardReader};
 use crate::store::Store;
 
@@ -92,7 +92,7 @@ impl Shard {
 
     async fn ship(&mut self, draft: Draft) {
         let records = [sealed(draft, self.next())];
-        write_notes(&self.folder, &records).await.unwrap();
+        write_erasure_index(&self.folder, &records).await.unwrap();
         let (bytes, checksum) = self
             .folder
             .seal(self.checksum, &records, Encoding::Compressed);
@@ -143,15 +143,15 @@ impl Shard {
     async fn pack(&self) {
         let segment = |first| {
             let (last, size) = (None, 0);
-            self.folder.stretch(Object { first, last, size })
+            self.folder.raw_segment(Object { first, last, size })
         };
         let (first, second) = (segment(1).await.unwrap(), segment(2).await.unwrap());
         let mut span = first.span;
         (span.last, span.checksum) = (2, second.span.checksum);
         let records = [first.records, second.records].concat().into();
-        let stretch = Stretch { span, records };
+        let raw_segment = RawSegment { span, records };
         self.folder
-            .write_pack(&stretch, Encoding::Compressed)
+            .write_pack(&raw_segment, Encoding::Compressed)
             .await
             .unwrap();
     }
@@ -261,7 +261,7 @@ async fn a_damaged_object_holds_the_purge_up_until_it_is_put_back() {
 #[tokio::test]
 async fn a_purge_record_whose_note_is_lost_is_not_passed_over() {
     let mut shard = Shard::with_purge_record().await;
-    fs::remove_file(shard.path(&purge_note(&shard.folder, 6))).unwrap();
+    fs::remove_file(shard.path(&purge_index_name(&shard.folder, 6))).unwrap();
     shard.erase("bob").await;
     shard.list("bob").await;
     let mut purger = shard.purger().await;
@@ -297,7 +297,7 @@ async fn another_timelines_erasures_apply_unless_they_were_undone() {
         timeline: start,
         ..shard.folder.clone()
     };
-    assert!(write_notes(&restored, &gaps).await.unwrap());
+    assert!(write_erasure_index(&restored, &gaps).await.unwrap());
     assert_eq!(erased(shard.erasures(start).await), [false, true]);
     assert_eq!(erased(shard.erasures(0).await), [true, true]);
 

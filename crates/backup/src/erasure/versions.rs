@@ -23,7 +23,7 @@ fn notes(folder: &ShardFolder) -> String {
 
 /// Records an object's version before it is replaced, if the store will retain it. That version is already purged up to
 /// position `clean_through`.
-pub(super) async fn note(
+pub(super) async fn record_replaced(
     folder: &ShardFolder,
     object: String,
     clean_through: u64,

@@ -19,9 +19,9 @@ use super::mark::{self, PositionMap, Seal, State};
 use super::plan::Plan;
 use super::rounds::Rounds;
 use super::service::Records;
-use crate::erasure::write_notes;
+use crate::erasure::write_erasure_index;
 use crate::manifest::Manifest;
-use crate::objects::{self, Encoding, Head, Span, Stretch};
+use crate::objects::{self, Encoding, Head, RawSegment, Span};
 use crate::rewrite;
 use crate::store::Store;
 
@@ -272,7 +272,7 @@ async fn a_pack_may_replace_read_and_unread_segments() {
             assert_eq!(pair.follow(&mut rounds).await, [1]);
         }
     }
-    let stretch = Stretch {
+    let raw_segment = RawSegment {
         span: Span {
             first: 1,
             last: 2,
@@ -284,7 +284,7 @@ async fn a_pack_may_replace_read_and_unread_segments() {
     pair.deposit(0);
     pair.ship(0).await;
     let folder = pair.plan.folder(0);
-    Box::pin(folder.write_pack(&stretch, Encoding::Plain))
+    Box::pin(folder.write_pack(&raw_segment, Encoding::Plain))
         .await
         .unwrap();
     for first in 1..=2 {
@@ -462,7 +462,7 @@ async fn an_erasure_whose_segment_is_lost_is_kept() {
     pair.deposit(1);
     pair.push(0, erasure::tombstone(&account, 4, 1, Vec::new()).unwrap());
     let folder = pair.plan.folder(0);
-    Box::pin(write_notes(&folder, &pair.source[0].unshipped))
+    Box::pin(write_erasure_index(&folder, &pair.source[0].unshipped))
         .await
         .unwrap();
 

@@ -51,7 +51,7 @@ pub(crate) struct Span {
 
 /// A segment or pack with undecoded records, which suffices for merging.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stretch {
+pub(crate) struct RawSegment {
     pub(crate) span: Span,
     pub(crate) records: Bytes,
 }
@@ -72,10 +72,10 @@ impl ShardFolder {
     /// Writes a pack unless it exists, and reads it back. Only then may the objects that it replaces be deleted.
     pub(crate) async fn write_pack(
         &self,
-        stretch: &Stretch,
+        raw_segment: &RawSegment,
         encoding: Encoding,
     ) -> Result<Object, BackupError> {
-        let Stretch { span, records } = stretch;
+        let RawSegment { span, records } = raw_segment;
         let links = [span.previous, span.checksum];
         let (plain, _) = self.encode(PACK_MAGIC, &links, std::iter::once(records));
         let bytes = blocking::run(move || encoding.apply(plain)).await;
@@ -86,7 +86,7 @@ impl ShardFolder {
         };
         self.raise_format(encoding).await?;
         self.store.create(&self.object_name(pack), bytes).await?;
-        if self.stretch(pack).await? != *stretch {
+        if self.raw_segment(pack).await? != *raw_segment {
             return Err(self.damaged(pack, "it differs from the objects that it replaces"));
         }
         Ok(pack)
@@ -125,7 +125,7 @@ impl ShardFolder {
 
     /// Reads and checks an object, and decodes its records.
     pub(crate) async fn read(&self, object: Object) -> Result<Segment, BackupError> {
-        let Stretch { span, records } = self.stretch(object).await?;
+        let RawSegment { span, records } = self.raw_segment(object).await?;
         Ok(Segment {
             name: self.object_name(object),
             records: decode(span.first, records).map_err(|why| self.damaged(object, why))?,
@@ -135,7 +135,7 @@ impl ShardFolder {
     }
 
     /// Reads and checks an object.
-    pub(crate) async fn stretch(&self, object: Object) -> Result<Stretch, BackupError> {
+    pub(crate) async fn raw_segment(&self, object: Object) -> Result<RawSegment, BackupError> {
         let name = self.object_name(object);
         let Some(bytes) = self.store.get(&name).await? else {
             let object = self.store.locate(&name);
@@ -178,7 +178,7 @@ impl ShardFolder {
         (bytes, checksum)
     }
 
-    fn open(&self, object: Object, stored: Bytes) -> Result<Stretch, &'static str> {
+    fn open(&self, object: Object, stored: Bytes) -> Result<RawSegment, &'static str> {
         let mut bytes = compression::expand(stored)?;
         let (magic, header_len, other) = match object.last {
             Some(_) => (PACK_MAGIC, PACK_HEADER_LEN, "it is not a pack"),
@@ -212,7 +212,7 @@ impl ShardFolder {
             previous,
             checksum,
         };
-        Ok(Stretch {
+        Ok(RawSegment {
             span,
             records: bytes,
         })

@@ -29,7 +29,7 @@ pub(super) struct Progress {
     /// Why shipping is failing.
     pub(super) error: Option<String>,
     /// Why the last check failed.
-    pub(super) finding: Option<String>,
+    pub(super) check_error: Option<String>,
     /// Whether the last check failed because a member has a different store under the same URL.
     pub(super) is_unshared: bool,
     /// The last purge position for which all members confirmed that they share the store.
@@ -142,7 +142,7 @@ impl Slot {
             committed,
             stored: progress.stored,
             lag: self.lag(progress.lag_from(committed), committed).await,
-            error: progress.error.or(progress.finding),
+            error: progress.error.or(progress.check_error),
         }
     }
 

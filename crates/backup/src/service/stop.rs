@@ -20,7 +20,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 const MAX_RETRIES: u32 = 3;
 
 /// One shard's unshipped events.
-struct Shortfall {
+struct UnshippedEvents {
     events: u64,
     /// False if the store's position is unknown; `events` then covers only the last term.
     is_exact: bool,
@@ -31,8 +31,8 @@ pub(super) async fn complete(worker: &Worker, slots: &[Slot], deadline: Instant)
     let shards = slots
         .iter()
         .map(|slot| Box::pin(complete_shard(worker, slot, deadline)));
-    let short: Vec<Shortfall> = join_all(shards).await.into_iter().flatten().collect();
-    if let Some(Shortfall { reason, .. }) = short.first() {
+    let short: Vec<UnshippedEvents> = join_all(shards).await.into_iter().flatten().collect();
+    if let Some(UnshippedEvents { reason, .. }) = short.first() {
         let events: u64 = short.iter().map(|shard| shard.events).sum();
         let is_exact = short.iter().all(|shard| shard.is_exact);
         let more = if is_exact { "" } else { " or more" };
@@ -44,7 +44,11 @@ pub(super) async fn complete(worker: &Worker, slots: &[Slot], deadline: Instant)
     }
 }
 
-async fn complete_shard(worker: &Worker, slot: &Slot, deadline: Instant) -> Option<Shortfall> {
+async fn complete_shard(
+    worker: &Worker,
+    slot: &Slot,
+    deadline: Instant,
+) -> Option<UnshippedEvents> {
     let (progress, goal) = (slot.last_progress(), slot.committed());
     if progress.inherited.is_none() || progress.stored >= Some(goal) {
         return None;
@@ -70,7 +74,7 @@ async fn complete_shard(worker: &Worker, slot: &Slot, deadline: Instant) -> Opti
     let stored = slot.last_progress().stored;
     let after = stored.or(progress.inherited)?;
     let events = timeline::events_between(&*slot.feed, slot.shard, after, goal);
-    (goal > stored.unwrap_or(0)).then_some(Shortfall {
+    (goal > stored.unwrap_or(0)).then_some(UnshippedEvents {
         events,
         is_exact: stored.is_some(),
         reason,

@@ -14,25 +14,25 @@ const FILE: &str = "backup-url";
 #[derive(Debug)]
 pub(super) struct UsedDirectory {
     file: PathBuf,
-    is_noted: AtomicBool,
+    is_marked: AtomicBool,
 }
 
 impl UsedDirectory {
     /// Tells the store whether its directory must exist.
     pub(super) fn open(data_dir: &Path, store: &Store) -> Self {
         let file = data_dir.join(FILE);
-        let is_noted = std::fs::read(&file).is_ok_and(|url| url == store.url().as_bytes());
-        if is_noted {
+        let is_marked = std::fs::read(&file).is_ok_and(|url| url == store.url().as_bytes());
+        if is_marked {
             store.require_directory();
         }
         Self {
             file,
-            is_noted: AtomicBool::new(is_noted),
+            is_marked: AtomicBool::new(is_marked),
         }
     }
 
-    pub(super) async fn note(&self, store: &Store) {
-        if self.is_noted.swap(true, Ordering::Relaxed) {
+    pub(super) async fn mark_used(&self, store: &Store) {
+        if self.is_marked.swap(true, Ordering::Relaxed) {
             return;
         }
         let (file, url) = (self.file.clone(), store.url().to_owned());

@@ -190,7 +190,7 @@ impl Worker {
         let promoted_us = self.promoted_us.load(Ordering::Relaxed);
         let resumed = Shipper::resume(folder, feed, &self.cluster, layout, promoted_us);
         let shipper = Box::pin(resumed).await?;
-        self.used_directory.note(&self.store).await;
+        self.used_directory.mark_used(&self.store).await;
         let position = shipper.position();
         let before = slot.last_progress().stored;
         let is_lost = before > Some(position);
@@ -321,7 +321,7 @@ impl Worker {
                 must_resume.store(true, Ordering::Relaxed);
                 slot.ship.notify_one();
             }
-            self.note(slot, checked, began);
+            self.record_check(slot, checked, began);
             let mut next = Instant::now() + self.interval.min(MAX_RECHECK_PAUSE);
             if is_whole {
                 if began >= due {
@@ -360,22 +360,22 @@ impl Worker {
         shared.await.map(drop)
     }
 
-    fn note(&self, slot: &Slot, checked: Result<(), BackupError>, began: Instant) {
+    fn record_check(&self, slot: &Slot, checked: Result<(), BackupError>, began: Instant) {
         let shard = slot.shard;
         let is_unshared = matches!(checked, Err(BackupError::Unshared { .. }));
-        let finding = checked.err().map(|error| self.explain(shard, &error));
-        match (&finding, slot.progress().finding) {
+        let check_error = checked.err().map(|error| self.explain(shard, &error));
+        match (&check_error, slot.progress().check_error) {
             (Some(error), None) => {
                 phalanx_base::error!(shard, %error, "the backup failed its check")
             }
             (None, Some(_)) => phalanx_base::info!(shard, "the backup passes its check again"),
             _ => {}
         }
-        if finding.is_some() {
+        if check_error.is_some() {
             count_error();
         }
         slot.update(|progress| {
-            progress.finding = finding;
+            progress.check_error = check_error;
             progress.is_unshared = is_unshared;
             progress.checked = Some(began);
         });
@@ -418,13 +418,13 @@ impl Worker {
             return error.to_string();
         };
         let folder = self.folder(shard);
-        let way_out = if *object == self.store.locate(&Manifest::name(folder.timeline)) {
+        let remedy = if *object == self.store.locate(&Manifest::name(folder.timeline)) {
             "put it back, or delete it so that a leader writes it again".to_owned()
         } else {
             let folder = self.store.locate(&folder.name());
             format!("put it back, or move {folder} away so that the leader copies the shard again")
         };
-        format!("{error}. The backup cannot be restored: {way_out}")
+        format!("{error}. The backup cannot be restored: {remedy}")
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) struct Progress {
     /// Why the driver is failing.
     pub(super) error: Option<String>,
     /// Why the monitor's last check failed.
-    pub(super) finding: Option<String>,
+    pub(super) monitor_error: Option<String>,
 }
 
 /// The promotion that an operator has asked for.
@@ -120,7 +120,10 @@ impl Context {
         let cached_us = role.has_caught_up.then_some(role.current_as_of_us);
         Summary {
             phase,
-            cause: progress.finding.clone().or_else(|| progress.error.clone()),
+            cause: progress
+                .monitor_error
+                .clone()
+                .or_else(|| progress.error.clone()),
             has_caught_up: progress.copied.has_caught_up || role.has_caught_up,
             current_as_of_us: progress.lag.current_as_of_us().or(cached_us),
             complete_until: progress.lag.complete_until(&progress.copied),

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::calls::{CHANGE_TIMEOUT, for_shards, push_role};
 use super::context::{Context, FAST_INTERVAL, Goal, IDLE_INTERVAL, Progress};
-use super::monitor::{self, Finding};
+use super::monitor::{self, MonitorError};
 use super::succession::{self, failing};
 use crate::follower::{Ending, FollowError, Follower, FollowerDeps};
 use crate::manifest::Manifest;
@@ -90,7 +90,7 @@ async fn follow(context: &Context, term: u64, phase: Phase) -> Result<(), Follow
         batch_bytes: context.batch_bytes,
     };
     let mut follower = Box::pin(Follower::resume(deps)).await?;
-    let mut next_look = Instant::now();
+    let mut next_unseal_check = Instant::now();
     while leads(context, term).await {
         let copied = follower.copied();
         context.update(|it| it.copied = copied.clone());
@@ -100,7 +100,7 @@ async fn follow(context: &Context, term: u64, phase: Phase) -> Result<(), Follow
                 Box::pin(end_without_source(context, origin, &mut follower)).await?
             }
             (None, _) => {
-                let planned = succession::planned(context, origin, &copied, &mut next_look);
+                let planned = succession::planned(context, origin, &copied, &mut next_unseal_check);
                 Box::pin(planned).await?.then_some(Ending::Sealed)
             }
         };
@@ -137,7 +137,7 @@ async fn step(context: &Context, follower: &mut Follower) -> Result<bool, Follow
     };
     let has_applied = tokio::select! {
         stepped = Box::pin(follower.step()) => stepped?,
-        () = overdue => return Err(failing(Finding::Stalled)),
+        () = overdue => return Err(failing(MonitorError::Stalled)),
     };
     context.update(|it| {
         (it.copied, it.error, it.retrying_since) = (follower.copied(), None, None);
@@ -202,7 +202,7 @@ async fn found(context: &Context, phase: Phase) -> Result<Origin, FollowError> {
 }
 
 /// The source is the timeline that holds this cluster's registration.
-async fn new_origin(context: &Context) -> Result<Origin, Finding> {
+async fn new_origin(context: &Context) -> Result<Origin, MonitorError> {
     let store = &context.store;
     for source in Manifest::list(store).await? {
         let folder = SourceFolder::new(store, source);
@@ -215,7 +215,7 @@ async fn new_origin(context: &Context) -> Result<Origin, Finding> {
             });
         }
     }
-    Err(Finding::Unregistered)
+    Err(MonitorError::Unregistered)
 }
 
 /// Promotes shard 0 last, so a driver keeps running until all shards are promoted.
@@ -258,5 +258,5 @@ async fn change(
         Phase::Standby(origin) => Some(*origin),
         other => other.promotion().map(|it| it.origin),
     };
-    origin.ok_or_else(|| failing(Finding::Serving(shard)))
+    origin.ok_or_else(|| failing(MonitorError::Serving(shard)))
 }

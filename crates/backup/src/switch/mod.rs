@@ -55,7 +55,7 @@ use self::calls::{
 };
 use self::context::{Context, IDLE_INTERVAL};
 use self::lag::seconds_since;
-use self::monitor::Finding;
+use self::monitor::MonitorError;
 pub use self::registration::{StandbyError, register};
 use self::role::RoleCache;
 pub use self::role::load_role;
@@ -167,7 +167,8 @@ impl Switch {
     /// Fails only without a leader of shard 0.
     pub async fn status(&self, within: Duration) -> Result<SwitchStatus, Failure> {
         let deadline = Instant::now() + within;
-        let has_phases = self.is_involved() && self.router.accepts_format_now(FORMAT_WITH_PHASES);
+        let has_phases =
+            self.may_be_source_or_standby() && self.router.accepts_format_now(FORMAT_WITH_PHASES);
         let mut summary = Summary::default();
         if has_phases {
             let is_fresh = true;
@@ -293,7 +294,7 @@ impl Switch {
 
     /// Whether the cluster may be a source or a standby. The answer can change, because a joining node does not know
     /// its timeline at first.
-    fn is_involved(&self) -> bool {
+    fn may_be_source_or_standby(&self) -> bool {
         let timeline = self.backup.timeline();
         self.standby.is_some()
             || self.backup.url().is_some()
@@ -314,7 +315,7 @@ impl Switch {
         let (mut ticks, mut shown) = (AlignedInterval::every(TICK_INTERVAL), Vec::new());
         loop {
             ticks.next().await;
-            if !self.is_involved() {
+            if !self.may_be_source_or_standby() {
                 continue;
             }
             gauges::show_mode(self.backup.timeline().mode());
@@ -337,7 +338,7 @@ impl Switch {
         let cause = match (&self.standby, phase.is_standby()) {
             (Some(context), true) => return context.summary(phase.clone()),
             (Some(_), false) if phase.promotion().is_none() => {
-                Some(Finding::Serving(0).to_string())
+                Some(MonitorError::Serving(0).to_string())
             }
             (None, true) => Some(format!(
                 "node {} leads shard 0 and has no standby.from; give all members the same [standby]",

@@ -24,7 +24,7 @@ const STALL_TIME: Duration = Duration::from_secs(10);
 
 /// Standby failures other than copy errors.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Finding {
+pub(super) enum MonitorError {
     #[error("{}", StandbySettings::rename_keys(.0))]
     Store(#[from] BackupError),
     #[error("the store in standby.from is not responding")]
@@ -66,7 +66,7 @@ pub(super) async fn run(context: &Context) {
 }
 
 /// Waits until this node leads shard 0 of an initialized standby.
-async fn driving(context: &Context) -> Origin {
+async fn wait_until_driver(context: &Context) -> Origin {
     loop {
         if is_driver(context)
             && let Some(origin) = context.read(|it| it.origin)
@@ -88,7 +88,7 @@ fn report_interval(context: &Context) -> Duration {
 
 async fn keep_reading_lag(context: &Context) {
     loop {
-        let origin = driving(context).await;
+        let origin = wait_until_driver(context).await;
         let folder = context.folder(origin);
         let read = for_shards(0..origin.source_shards, |shard| folder.shipped(shard)).await;
         let read: Result<Vec<Option<Shipped>>, BackupError> = read.into_iter().collect();
@@ -104,7 +104,7 @@ async fn keep_reading_lag(context: &Context) {
 /// its answer covers every purge record up to them.
 async fn keep_confirming_purges(context: &Context) {
     loop {
-        driving(context).await;
+        wait_until_driver(context).await;
         let positions = context.read(|it| it.copied.positions.clone());
         if context.read(|it| it.purged != positions) && context.host.is_purged().await {
             context.update(|it| it.purged = positions);
@@ -116,26 +116,26 @@ async fn keep_confirming_purges(context: &Context) {
 async fn keep_reporting(context: &Context) {
     let throttle = LogThrottle::default();
     loop {
-        let origin = driving(context).await;
+        let origin = wait_until_driver(context).await;
         // A stalled request is not cancelled: on a hung mount, each new one would block another thread.
         let mut round = Box::pin(report(context, origin));
         let reported = match timeout(STALL_TIME, &mut round).await {
             Ok(reported) => reported,
             Err(_) => {
-                context.update(|it| it.finding = Some(Finding::Stalled.to_string()));
+                context.update(|it| it.monitor_error = Some(MonitorError::Stalled.to_string()));
                 round.await
             }
         };
-        let finding = reported.err().map(|it| it.to_string());
-        if let Some(error) = &finding
+        let monitor_error = reported.err().map(|it| it.to_string());
+        if let Some(error) = &monitor_error
             && throttle.is_news("failing")
         {
             phalanx_base::warn!(%error, "the standby is failing");
         }
-        context.update(|it| it.finding = finding);
+        context.update(|it| it.monitor_error = monitor_error);
         // Check again early if `Progress` is reset: the driver waits for `is_owner`.
         let reset = async {
-            while context.read(|it| it.is_owner || it.finding.is_some()) {
+            while context.read(|it| it.is_owner || it.monitor_error.is_some()) {
                 sleep(IDLE_INTERVAL).await;
             }
         };
@@ -152,7 +152,7 @@ pub(super) async fn registered(
     Ok(standby.filter(|it| it.registration.timeline == context.timeline.start()))
 }
 
-async fn report(context: &Context, origin: Origin) -> Result<(), Finding> {
+async fn report(context: &Context, origin: Origin) -> Result<(), MonitorError> {
     let (folder, name) = (context.folder(origin), &context.settings.name);
     let standby = registered(context, &folder).await?;
     let is_owner = standby.is_some() && folder.claim(name, origin.instance).await?;
@@ -160,15 +160,15 @@ async fn report(context: &Context, origin: Origin) -> Result<(), Finding> {
         context.update(|it| it.is_owner = is_owner);
         context.wake.notify_one();
     }
-    let standby = standby.ok_or(Finding::Unregistered)?;
+    let standby = standby.ok_or(MonitorError::Unregistered)?;
     if !is_owner {
-        return Err(Finding::NameTaken(name.clone()));
+        return Err(MonitorError::NameTaken(name.clone()));
     }
     let checked = Box::pin(check_source(context, origin, &standby)).await;
     let mut summary = context.summary(Phase::Standby(origin));
     summary.cause = match &checked {
         Ok(()) => context.read(|it| it.error.clone()),
-        Err(finding) => Some(finding.to_string()),
+        Err(monitor_error) => Some(monitor_error.to_string()),
     };
     // Never report less purge progress than an earlier leader did.
     let mut purged = context.read(|it| it.purged.clone());
@@ -191,11 +191,15 @@ async fn report(context: &Context, origin: Origin) -> Result<(), Finding> {
 }
 
 /// Fails if the source was restored, recovered or replaced.
-async fn check_source(context: &Context, origin: Origin, standby: &Standby) -> Result<(), Finding> {
+async fn check_source(
+    context: &Context,
+    origin: Origin,
+    standby: &Standby,
+) -> Result<(), MonitorError> {
     let CurrentSeal { number, successor } = context.folder(origin).current_seal().await?;
     if let Some(successor) = successor {
         if successor != context.as_successor(origin) {
-            return Err(Finding::Succeeded(successor.timeline));
+            return Err(MonitorError::Succeeded(successor.timeline));
         }
         context.update(|it| it.won_seal = Some(number));
         context.wake.notify_one();
@@ -206,7 +210,7 @@ async fn check_source(context: &Context, origin: Origin, standby: &Standby) -> R
             && let Ok(manifest) = Manifest::read(&context.store, timeline).await
             && manifest.started > Some(registration.time)
         {
-            return Err(Finding::NewTimeline(timeline));
+            return Err(MonitorError::NewTimeline(timeline));
         }
     }
     Ok(())

@@ -14,7 +14,7 @@ use super::TICK_INTERVAL;
 use super::api::Refusal;
 use super::calls::FIRST_COPY;
 use super::context::{Context, Goal};
-use super::monitor::{self, Finding};
+use super::monitor::{self, MonitorError};
 use crate::error::BackupError;
 use crate::follower::{Copied, FollowError};
 use crate::manifest::Manifest;
@@ -23,8 +23,8 @@ use crate::standbys::{CurrentSeal, Report, StandbyState, Successor};
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 const ANNOUNCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
-pub(super) fn failing(finding: Finding) -> FollowError {
-    FollowError::Failing(finding.to_string())
+pub(super) fn failing(monitor_error: MonitorError) -> FollowError {
+    FollowError::Failing(monitor_error.to_string())
 }
 
 pub(super) fn is_drained(copied: &Copied, seal: u64) -> bool {
@@ -32,12 +32,12 @@ pub(super) fn is_drained(copied: &Copied, seal: u64) -> bool {
 }
 
 /// Whether a planned promotion may begin. While the standby has yet to apply the seal, this checks whether the source
-/// was unsealed each time `next_look` is reached.
+/// was unsealed each time `next_unseal_check` is reached.
 pub(super) async fn planned(
     context: &Context,
     origin: Origin,
     copied: &Copied,
-    next_look: &mut Instant,
+    next_unseal_check: &mut Instant,
 ) -> Result<bool, FollowError> {
     // Already recorded as successor. The source can no longer be unsealed, so promote without waiting for a
     // request.
@@ -52,8 +52,8 @@ pub(super) async fn planned(
     let current = if has_seal {
         crash_point!("switch::drained");
         in_time(Box::pin(folder.succeed(seal, &me))).await
-    } else if Instant::now() >= *next_look {
-        *next_look = Instant::now() + TICK_INTERVAL;
+    } else if Instant::now() >= *next_unseal_check {
+        *next_unseal_check = Instant::now() + TICK_INTERVAL;
         in_time(Box::pin(folder.current_seal())).await
     } else {
         return Ok(false);
@@ -107,10 +107,10 @@ pub(super) async fn unplanned(
 
 async fn in_time(
     request: impl Future<Output = Result<CurrentSeal, BackupError>>,
-) -> Result<CurrentSeal, Finding> {
+) -> Result<CurrentSeal, MonitorError> {
     match timeout(STORE_TIMEOUT, request).await {
         Ok(answer) => Ok(answer?),
-        Err(_) => Err(Finding::Stalled),
+        Err(_) => Err(MonitorError::Stalled),
     }
 }
 

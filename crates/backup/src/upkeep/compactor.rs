@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::inventory::{CONCURRENT_REQUESTS, Inventory};
 use super::is_loss;
 use crate::error::BackupError;
-use crate::objects::{Encoding, Object, ShardFolder, Stretch};
+use crate::objects::{Encoding, Object, RawSegment, ShardFolder};
 
 /// A pack is complete once it reaches this many segments, or `PACK_BYTES`.
 const PACK_SEGMENTS: usize = 256;
@@ -53,10 +53,10 @@ impl Compactor {
         encoding: Encoding,
     ) -> Result<bool, BackupError> {
         let mut segments: Vec<u64> = run.iter().map(|segment| segment.first).collect();
-        let stretches = inventory.read(run).await?;
+        let raw_segments = inventory.read(run).await?;
         inventory.check_chain(0).await?;
-        let is_followed = |joined: &Stretch| inventory.at(joined.span.last + 1).is_some();
-        let Some(joined) = join(stretches).filter(is_followed) else {
+        let is_followed = |joined: &RawSegment| inventory.at(joined.span.last + 1).is_some();
+        let Some(joined) = join(raw_segments).filter(is_followed) else {
             return Ok(false);
         };
         let span = joined.span;
@@ -145,19 +145,19 @@ fn next_run(objects: &[Object], encoding: Encoding) -> Option<&[Object]> {
     None
 }
 
-/// Concatenates the first `Stretch` with those that continue its chain.
-fn join(stretches: Vec<Stretch>) -> Option<Stretch> {
-    let mut records = Vec::with_capacity(stretches.iter().map(|it| it.records.len()).sum());
-    let mut stretches = stretches.into_iter();
-    let first = stretches.next()?;
+/// Concatenates the first `RawSegment` with those that continue its chain.
+fn join(raw_segments: Vec<RawSegment>) -> Option<RawSegment> {
+    let mut records = Vec::with_capacity(raw_segments.iter().map(|it| it.records.len()).sum());
+    let mut raw_segments = raw_segments.into_iter();
+    let first = raw_segments.next()?;
     let mut span = first.span;
     records.extend_from_slice(&first.records);
-    for next in stretches {
+    for next in raw_segments {
         if (next.span.first, next.span.previous) == (span.last + 1, span.checksum) {
             (span.last, span.checksum) = (next.span.last, next.span.checksum);
             records.extend_from_slice(&next.records);
         }
     }
     let records = records.into();
-    Some(Stretch { span, records })
+    Some(RawSegment { span, records })
 }

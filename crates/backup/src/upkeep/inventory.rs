@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::is_loss;
 use crate::error::BackupError;
-use crate::objects::{Object, ShardFolder, Span, Stretch};
+use crate::objects::{Object, RawSegment, ShardFolder, Span};
 
 /// The newest objects are read as soon as they are listed, up to this count and size.
 const RECENT_OBJECTS: usize = 512;
@@ -95,23 +95,26 @@ impl Inventory {
     }
 
     /// Reads objects and records their spans. A missing or damaged one becomes a suspect.
-    pub(super) async fn read(&mut self, objects: Vec<Object>) -> Result<Vec<Stretch>, BackupError> {
+    pub(super) async fn read(
+        &mut self,
+        objects: Vec<Object>,
+    ) -> Result<Vec<RawSegment>, BackupError> {
         let folder = self.folder.clone();
         let reads = stream::iter(objects).map(move |object| {
             let folder = folder.clone();
-            async move { (object.first, folder.stretch(object).await) }
+            async move { (object.first, folder.raw_segment(object).await) }
         });
         let mut reads = reads.buffered(CONCURRENT_REQUESTS);
-        let mut stretches = Vec::new();
+        let mut raw_segments = Vec::new();
         while let Some((first, read)) = reads.next().await {
             if read.as_ref().is_err_and(is_loss) {
                 self.suspects.insert(first);
             }
-            let stretch = read?;
-            self.spans.insert(first, stretch.span);
-            stretches.push(stretch);
+            let raw_segment = read?;
+            self.spans.insert(first, raw_segment.span);
+            raw_segments.push(raw_segment);
         }
-        Ok(stretches)
+        Ok(raw_segments)
     }
 
     /// Walks the chain like a reader, assuming that no hole follows an unread segment.

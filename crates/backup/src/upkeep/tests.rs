@@ -10,7 +10,7 @@ use phalanx_base::settings::BackupSettings;
 use super::Upkeep;
 use crate::error::BackupError;
 use crate::manifest::{FORMAT, Manifest};
-use crate::objects::{self, Encoding, Object, ShardFolder, Span, Stretch};
+use crate::objects::{self, Encoding, Object, RawSegment, ShardFolder, Span};
 use crate::reader::{ReadAhead, ShardReader};
 use crate::store::Store;
 
@@ -95,7 +95,7 @@ impl Shard {
     async fn pack(&self, first: u64, last: u64) {
         let segment = |first| {
             let (last, size) = (None, 0);
-            self.folder.stretch(Object { first, last, size })
+            self.folder.raw_segment(Object { first, last, size })
         };
         let span = Span {
             first,
@@ -104,9 +104,9 @@ impl Shard {
             checksum: segment(last).await.unwrap().span.checksum,
         };
         let records = (first..=last).flat_map(|n| record(n).bytes).collect();
-        let stretch = Stretch { span, records };
+        let raw_segment = RawSegment { span, records };
         self.folder
-            .write_pack(&stretch, Encoding::Plain)
+            .write_pack(&raw_segment, Encoding::Plain)
             .await
             .unwrap();
     }
@@ -191,7 +191,7 @@ async fn plain_and_compressed_segments_merge_into_compressed_packs_of_bounded_co
         let mut flipped = whole.clone();
         flipped[at] ^= 1;
         fs::write(&path, flipped).unwrap();
-        assert_says(shard.folder.stretch(pack).await, ".pack is damaged");
+        assert_says(shard.folder.raw_segment(pack).await, ".pack is damaged");
     }
 }
 

@@ -254,7 +254,7 @@ impl DeadLetters {
                 }
                 for message in mapper.messages(journal, record, from).await? {
                     if let Some(attempts) = letter.attempts.take() {
-                        window.open_lane(stream, attempts);
+                        window.open_stream(stream, attempts);
                     }
                     window.push(message, true);
                 }

@@ -22,7 +22,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETR
 /// enough, because two outages in a row could explain that.
 const ROUNDS_TO_PARK: u32 = 3;
 /// The tolerated probability that random sink failures park a message.
-const MAX_COINCIDENCE: f64 = 1e-9;
+const MAX_FALSE_POSITIVE_RATE: f64 = 1e-9;
 const PROVISIONAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 /// The retry delay for a pull consumer's provisional dead letters. It is long, because each attempt may crash the
 /// consumer.
@@ -79,7 +79,7 @@ pub(super) struct Counts {
     failed: u64,
     /// The number of failures that turned out to be random, because the message was accepted later. For each such
     /// message, this counts its first failure and its `strikes`.
-    noise: u64,
+    random_failures: u64,
 }
 
 /// Allows one request.
@@ -214,8 +214,8 @@ impl Policy {
         self.counts.passed += 1;
         // Add 1 for the first failure, which `strikes` rarely includes. Otherwise the failure rate would be
         // underestimated.
-        let noise = attempts.reached.min(attempts.strikes.saturating_add(1));
-        self.counts.noise += u64::from(noise);
+        let random_failures = attempts.reached.min(attempts.strikes.saturating_add(1));
+        self.counts.random_failures += u64::from(random_failures);
         self.passed_after = self.passed_after.max(sent.failed);
         // A late success from before an outage does not end the outage.
         if !self.is_open() || sent.failed >= self.failing_since {
@@ -333,10 +333,10 @@ impl Policy {
 
     /// Whether the message failed too often to be explained by the sink's random failure rate.
     fn is_beyond_chance(&self, attempts: &Attempts) -> bool {
-        let failed = self.counts.noise - attempts.before.noise;
+        let failed = self.counts.random_failures - attempts.before.random_failures;
         let passed = self.counts.passed - attempts.before.passed;
         let rate = failed as f64 / (failed + passed).max(1) as f64;
-        rate.powf(attempts.strikes.into()) < MAX_COINCIDENCE
+        rate.powf(attempts.strikes.into()) < MAX_FALSE_POSITIVE_RATE
     }
 
     fn blame_sink(&mut self, reason: &str, now: Instant, jitter: f64) {

@@ -104,12 +104,12 @@ impl Reader {
             // The checkpoint may fall between two events of a record, so skip the events up to it.
             let passed = (settled + 1).saturating_sub(record.first_position);
             let from = (record.first_sequence + passed, 0).max(acknowledged.next(stream));
-            let is_owed = from.0 <= last_sequence(&record) && !letters.holds_back(stream);
-            if is_owed && window.accepts(stream) {
+            let needs_delivery = from.0 <= last_sequence(&record) && !letters.holds_back(stream);
+            if needs_delivery && window.accepts(stream) {
                 for message in self.mapper.messages(&**journal, &record, from).await? {
                     window.push(message, false);
                 }
-            } else if is_owed {
+            } else if needs_delivery {
                 let events = Backlog {
                     from,
                     position: record.first_position + (from.0 - record.first_sequence),
@@ -146,7 +146,7 @@ impl Reader {
         let (journal, shard) = (&*self.context.journal, self.shard);
         journal.wait_indexed(shard, backlog.last_position).await?;
         let events = usize::try_from(backlog.events()).unwrap_or(usize::MAX);
-        let limit = window.lane_room().min(events);
+        let limit = window.stream_capacity().min(events);
         let records = journal
             .fetch_stream(shard, stream, backlog.from.0, limit)
             .await?;

@@ -28,7 +28,7 @@ const HALF: Size = Size::new(1024, 2 << 20);
 /// The higher limit for backlog and dead-letter reads, so the feed cannot starve them.
 const RESERVE: Size = Size::new(3072, 6 << 20);
 /// Once the window reaches `HALF`, the queue of an aggregate without failures may only grow to this size.
-const LANE_SHARE: Size = Size::new(64, 128 << 10);
+const STREAM_SHARE: Size = Size::new(64, 128 << 10);
 /// The batch size limit, unless one message is larger. Kafka accepts 1 MiB by default.
 const MAX_BATCH_BYTES: usize = 512 << 10;
 
@@ -81,8 +81,8 @@ impl Backlog {
 }
 
 #[derive(Debug, Default)]
-struct Lane {
-    queue: VecDeque<Arc<Message>>,
+struct StreamQueue {
+    messages: VecDeque<Arc<Message>>,
     size: Size,
     /// How many leading messages come from a dead letter's retry.
     replayed: usize,
@@ -112,7 +112,7 @@ struct Ready {
 
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    lanes: HashMap<StreamName, Lane>,
+    stream_queues: HashMap<StreamName, StreamQueue>,
     /// Indexed by [`Queue`].
     ready: [VecDeque<Ready>; 2],
     /// For each ready queue, whether the last circuit-breaker probe chose the newest stream.
@@ -166,22 +166,26 @@ impl Window {
     }
 
     pub(super) fn is_replaying(&self, stream: &StreamName) -> bool {
-        self.lanes.get(stream).is_some_and(|lane| lane.replayed > 0)
+        self.stream_queues
+            .get(stream)
+            .is_some_and(|stream_queue| stream_queue.replayed > 0)
     }
 
     /// Whether an aggregate's next record can be queued in memory. If not, it belongs in the aggregate's backlog.
     pub(super) fn accepts(&self, stream: &StreamName) -> bool {
-        self.lanes.get(stream).is_none_or(|lane| {
-            let has_share = lane.attempts.count == 0 && lane.size.is_below(LANE_SHARE);
-            lane.backlog.is_none() && (self.size.is_below(HALF) || has_share && self.has_reserve())
+        self.stream_queues.get(stream).is_none_or(|stream_queue| {
+            let has_share =
+                stream_queue.attempts.count == 0 && stream_queue.size.is_below(STREAM_SHARE);
+            stream_queue.backlog.is_none()
+                && (self.size.is_below(HALF) || has_share && self.has_reserve())
         })
     }
 
     /// Roughly how many messages a stream with an empty queue could accept.
-    pub(super) fn lane_room(&self) -> usize {
+    pub(super) fn stream_capacity(&self) -> usize {
         let free = HALF.messages.saturating_sub(self.size.messages);
         let reserve = RESERVE.messages.saturating_sub(self.size.messages);
-        free.max(LANE_SHARE.messages).min(reserve).max(1)
+        free.max(STREAM_SHARE.messages).min(reserve).max(1)
     }
 
     /// Replayed messages must come before all others of their aggregate.
@@ -192,20 +196,20 @@ impl Window {
             self.unacknowledged.insert(key, message.time_us);
         }
         let (stream, time_us) = (message.stream.clone(), message.time_us);
-        let lane = self.lanes.entry(stream.clone()).or_default();
-        lane.replayed += usize::from(is_replayed);
-        lane.size.add(&message);
-        lane.queue.push_back(Arc::new(message));
-        if lane.queue.len() == 1 {
+        let stream_queue = self.stream_queues.entry(stream.clone()).or_default();
+        stream_queue.replayed += usize::from(is_replayed);
+        stream_queue.size.add(&message);
+        stream_queue.messages.push_back(Arc::new(message));
+        if stream_queue.messages.len() == 1 {
             self.enqueue(stream, time_us);
         }
     }
 
     /// Creates the stream's queue for the retry of a dead letter. The caller must then push messages.
-    pub(super) fn open_lane(&mut self, stream: &StreamName, attempts: Attempts) {
-        let lane = self.lanes.entry(stream.clone()).or_default();
-        lane.alone = usize::from(attempts.count > 0);
-        lane.attempts = attempts;
+    pub(super) fn open_stream(&mut self, stream: &StreamName, attempts: Attempts) {
+        let stream_queue = self.stream_queues.entry(stream.clone()).or_default();
+        stream_queue.alone = usize::from(attempts.count > 0);
+        stream_queue.attempts = attempts;
     }
 
     /// Adds events to the end of an aggregate's backlog.
@@ -213,16 +217,19 @@ impl Window {
         if let Some(earlier) = self.remove_backlog(stream) {
             (events.from, events.position) = (earlier.from, earlier.position);
             events.time_us = earlier.time_us;
-        } else if !self.lanes.contains_key(stream) {
+        } else if !self.stream_queues.contains_key(stream) {
             self.starved.push_back(stream.clone());
         }
         self.backlog_events += events.events();
         self.unacknowledged.insert(events.key(), events.time_us);
-        self.lanes.entry(stream.clone()).or_default().backlog = Some(events);
+        self.stream_queues
+            .entry(stream.clone())
+            .or_default()
+            .backlog = Some(events);
     }
 
     fn remove_backlog(&mut self, stream: &StreamName) -> Option<Backlog> {
-        let backlog = self.lanes.get_mut(stream)?.backlog.take()?;
+        let backlog = self.stream_queues.get_mut(stream)?.backlog.take()?;
         self.backlog_events -= backlog.events();
         self.unacknowledged.remove(&backlog.key());
         Some(backlog)
@@ -237,7 +244,7 @@ impl Window {
     pub(super) fn take_starved(&mut self) -> Option<(StreamName, Backlog)> {
         let stream = self.starved.pop_front()?;
         let backlog = self.remove_backlog(&stream)?;
-        self.lanes.remove(&stream);
+        self.stream_queues.remove(&stream);
         Some((stream, backlog))
     }
 
@@ -249,15 +256,15 @@ impl Window {
         *is_newest = !*is_newest;
         let ready = &mut self.ready[queue as usize];
         let attempts = |at: &usize| {
-            self.lanes
+            self.stream_queues
                 .get(&ready[*at].stream)
                 .map(|it| it.attempts.count)
         };
         if *is_newest
             && let Some(newest) = (0..ready.len()).rev().min_by_key(attempts)
-            && let Some(lane) = ready.remove(newest)
+            && let Some(entry) = ready.remove(newest)
         {
-            ready.push_front(lane);
+            ready.push_front(entry);
         }
     }
 
@@ -266,12 +273,15 @@ impl Window {
     pub(super) fn take(&mut self, queue: Queue, mut max_messages: usize) -> Vec<Run> {
         let ready = &mut self.ready[queue as usize];
         let (mut runs, mut taken) = (Vec::new(), Size::default());
-        while let Some(lane) = ready.front().and_then(|it| self.lanes.get(&it.stream)) {
-            if lane.alone > 0 {
+        while let Some(stream_queue) = ready
+            .front()
+            .and_then(|it| self.stream_queues.get(&it.stream))
+        {
+            if stream_queue.alone > 0 {
                 max_messages = 1;
             }
             let mut run = Run::new();
-            for message in &lane.queue {
+            for message in &stream_queue.messages {
                 let fits = taken.messages < max_messages
                     && taken.bytes + message.body.len() <= MAX_BATCH_BYTES;
                 if message.defect.is_some() || (!fits && taken.messages > 0) {
@@ -296,34 +306,36 @@ impl Window {
 
     /// Removes the first `count` messages of an in-flight stream. Returns the `Attempts` of the first message.
     pub(super) fn acknowledge(&mut self, stream: &StreamName, count: usize) -> Attempts {
-        let Some(lane) = self.lanes.get_mut(stream) else {
+        let Some(stream_queue) = self.stream_queues.get_mut(stream) else {
             return Attempts::default();
         };
-        let count = count.min(lane.queue.len());
-        for message in lane.queue.drain(..count) {
+        let count = count.min(stream_queue.messages.len());
+        for message in stream_queue.messages.drain(..count) {
             self.size.remove(&message);
-            lane.size.remove(&message);
+            stream_queue.size.remove(&message);
             let key = (message.position, message.place.1);
             self.unacknowledged.remove(&key);
         }
-        lane.replayed = lane.replayed.saturating_sub(count);
-        lane.alone = lane.alone.saturating_sub(count);
-        lane.erased = lane.erased.saturating_sub(count);
-        let attempts = std::mem::take(&mut lane.attempts);
-        if lane.alone > 0 {
-            lane.attempts = attempts.inherited();
+        stream_queue.replayed = stream_queue.replayed.saturating_sub(count);
+        stream_queue.alone = stream_queue.alone.saturating_sub(count);
+        stream_queue.erased = stream_queue.erased.saturating_sub(count);
+        let attempts = std::mem::take(&mut stream_queue.attempts);
+        if stream_queue.alone > 0 {
+            stream_queue.attempts = attempts.inherited();
         }
         attempts
     }
 
     pub(super) fn attempts(&mut self, stream: &StreamName) -> Option<&mut Attempts> {
-        self.lanes.get_mut(stream).map(|lane| &mut lane.attempts)
+        self.stream_queues
+            .get_mut(stream)
+            .map(|stream_queue| &mut stream_queue.attempts)
     }
 
     /// Makes an in-flight stream send its first `count` messages individually.
     pub(super) fn isolate(&mut self, stream: &StreamName, count: usize) {
-        if let Some(lane) = self.lanes.get_mut(stream) {
-            lane.alone = lane.alone.max(count);
+        if let Some(stream_queue) = self.stream_queues.get_mut(stream) {
+            stream_queue.alone = stream_queue.alone.max(count);
         }
     }
 
@@ -333,19 +345,19 @@ impl Window {
     }
 
     fn enqueue(&mut self, stream: StreamName, since_us: i64) {
-        let Some(lane) = self.lanes.get(&stream) else {
+        let Some(stream_queue) = self.stream_queues.get(&stream) else {
             return;
         };
-        match lane.queue.front() {
-            Some(_) if lane.erased > 0 => {
-                let count = lane.erased;
+        match stream_queue.messages.front() {
+            Some(_) if stream_queue.erased > 0 => {
+                let count = stream_queue.erased;
                 self.acknowledge(&stream, count);
                 self.erased += count as u64;
                 self.enqueue(stream, since_us);
             }
             Some(front) if front.defect.is_some() => self.defective.push(Arc::clone(front)),
             Some(_) => {
-                let queue = match lane.attempts.count {
+                let queue = match stream_queue.attempts.count {
                     0 => Queue::First,
                     _ => Queue::Retries,
                 };
@@ -356,8 +368,8 @@ impl Window {
                     since_us,
                 });
             }
-            None if lane.backlog.is_some() => self.starved.push_back(stream),
-            None => drop(self.lanes.remove(&stream)),
+            None if stream_queue.backlog.is_some() => self.starved.push_back(stream),
+            None => drop(self.stream_queues.remove(&stream)),
         }
     }
 
@@ -372,17 +384,21 @@ impl Window {
 
     /// Frees memory by moving an in-flight stream's later messages to its backlog.
     fn trim(&mut self, stream: &StreamName) {
-        let Some(lane) = self.lanes.get_mut(stream) else {
+        let Some(stream_queue) = self.stream_queues.get_mut(stream) else {
             return;
         };
-        let kept = lane.replayed.max(lane.alone).max(1).min(lane.queue.len());
-        let tail = lane.queue.split_off(kept);
+        let kept = stream_queue
+            .replayed
+            .max(stream_queue.alone)
+            .max(1)
+            .min(stream_queue.messages.len());
+        let tail = stream_queue.messages.split_off(kept);
         let (Some(first), Some(last)) = (tail.front(), tail.back()) else {
             return;
         };
         for message in &tail {
             self.size.remove(message);
-            lane.size.remove(message);
+            stream_queue.size.remove(message);
             let key = (message.position, message.place.1);
             self.unacknowledged.remove(&key);
         }
@@ -401,7 +417,7 @@ impl Window {
     pub(super) fn discard(&mut self, stream: &StreamName) {
         self.acknowledge(stream, usize::MAX);
         self.remove_backlog(stream);
-        self.lanes.remove(stream);
+        self.stream_queues.remove(stream);
     }
 
     /// Drops the messages and backlog of a waiting stream. Returns `false` if the stream is in flight.
@@ -428,25 +444,30 @@ impl Window {
     }
 
     pub(super) fn streams(&self) -> impl Iterator<Item = &StreamName> {
-        self.lanes.keys()
+        self.stream_queues.keys()
     }
 
     /// Drops an erased aggregate's messages before `position`. If they are in flight, they are kept until the stream is
     /// released, so that the message announcing the erasure cannot overtake them. The backlog is kept, because the
     /// journal now returns only stubs for it.
     pub(super) fn erase(&mut self, stream: &StreamName, position: u64) {
-        let Some(lane) = self.lanes.get_mut(stream) else {
+        let Some(stream_queue) = self.stream_queues.get_mut(stream) else {
             return;
         };
-        lane.erased = lane.queue.partition_point(|it| it.position < position);
-        if lane.erased > 0 && self.take_waiting(stream) {
+        stream_queue.erased = stream_queue
+            .messages
+            .partition_point(|it| it.position < position);
+        if stream_queue.erased > 0 && self.take_waiting(stream) {
             self.release(stream.clone());
         }
     }
 
     /// Releases an in-flight stream if its first message is erased. That message is neither retried nor parked.
     pub(super) fn release_if_erased(&mut self, stream: &StreamName) -> bool {
-        let is_erased = self.lanes.get(stream).is_some_and(|lane| lane.erased > 0);
+        let is_erased = self
+            .stream_queues
+            .get(stream)
+            .is_some_and(|stream_queue| stream_queue.erased > 0);
         if is_erased {
             self.release(stream.clone());
         }

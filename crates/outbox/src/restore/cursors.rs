@@ -27,10 +27,10 @@ pub(super) struct Resharding {
     old: Vec<Cursor>,
     new: Vec<Cursor>,
     /// For each new shard, whether an undelivered event has been seen. Its checkpoint cannot advance past that event.
-    owes: Vec<bool>,
+    has_undelivered: Vec<bool>,
     /// The `(new shard, hash group)` pairs in which an undelivered event has been seen. With boundaries, a group may
     /// span several old shards, so its later events may be delivered twice.
-    owing_groups: BTreeSet<(usize, u64)>,
+    undelivered_groups: BTreeSet<(usize, u64)>,
 }
 
 impl Resharding {
@@ -51,18 +51,18 @@ impl Resharding {
         Self {
             old,
             new: vec![empty; new_shards as usize],
-            owes: vec![false; new_shards as usize],
-            owing_groups: BTreeSet::new(),
+            has_undelivered: vec![false; new_shards as usize],
+            undelivered_groups: BTreeSet::new(),
         }
     }
 
     /// Call with every move, in order of new position.
     pub(super) fn follow(&mut self, moved: Move) {
         let shard = moved.new_shard as usize;
-        let (Some(old), Some(new), Some(owes)) = (
+        let (Some(old), Some(new), Some(has_undelivered)) = (
             self.old.get(moved.old_shard as usize),
             self.new.get_mut(shard),
-            self.owes.get_mut(shard),
+            self.has_undelivered.get_mut(shard),
         ) else {
             return;
         };
@@ -71,14 +71,14 @@ impl Resharding {
         let settled = (passed + 1).saturating_sub(moved.old_position).min(events);
         let last_settled = moved.new_position + settled - 1;
         let group = (shard, moved.hash % new.delivered.groups.max(1));
-        if !*owes {
+        if !*has_undelivered {
             new.checkpoint = last_settled;
-            *owes = settled < events;
-        } else if settled > 0 && !self.owing_groups.contains(&group) {
+            *has_undelivered = settled < events;
+        } else if settled > 0 && !self.undelivered_groups.contains(&group) {
             new.delivered.raise(moved.hash, last_settled);
         }
         if settled < events {
-            self.owing_groups.insert(group);
+            self.undelivered_groups.insert(group);
         }
         let positions = moved.old_position..moved.old_position + events;
         for (old_position, (stream, ahead)) in old.ahead.range(positions.clone()) {

@@ -9,7 +9,7 @@ fn probed(queue: Queue, counts: &[u32]) -> Vec<u64> {
         let stream = StreamName::new("account", &position.to_string()).expect("a valid id");
         let mut attempts = Attempts::default();
         attempts.count = *count;
-        window.open_lane(&stream, attempts);
+        window.open_stream(&stream, attempts);
         let message = Message {
             stream,
             place: (1, 0),
