@@ -223,7 +223,7 @@ fn a_node_that_stores_nothing_sees_its_disk_fill() {
     fill(&disk, &disk.path().join("ballast"));
     wait::until("the node says so", BACK_WITHIN, || {
         node.log()
-            .contains("the disk is full up to the reserve")
+            .contains("disk space is below the reserve")
             .then_some(())
     });
     assert_storage_full(&node.send(&client::open("first")));

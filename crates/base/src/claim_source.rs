@@ -44,7 +44,7 @@ impl ClaimSource {
         self.columns(table.ok_or(UnfitView::Missing)?).map(drop)
     }
 
-    /// The indexes of the principal's and the value's column.
+    /// Returns the indexes of the principal column and the value column.
     pub fn columns(&self, table: &Table) -> Result<(usize, usize), UnfitView> {
         use ColumnType::{Integer, Text};
         if !table.is_scoped() {
@@ -61,12 +61,8 @@ impl ClaimSource {
             found.ok_or(UnfitView::Column { name, expected })
         };
         Ok((
-            find(&self.principal, &[Text], "a text or a list")?,
-            find(
-                &self.value,
-                &[Text, Integer],
-                "a text, an integer or a list",
-            )?,
+            find(&self.principal, &[Text], "text or a list")?,
+            find(&self.value, &[Text, Integer], "text, an integer or a list")?,
         ))
     }
 }

@@ -1,4 +1,4 @@
-//! Timelines: the branches of a history that a restore or a recovery leaves behind, and imported histories.
+//! A timeline is a branch of a cluster's history, created by a restore, a recovery or an import.
 //!
 //! A timeline is named by its *start*, the position from which every shard numbers its new events.
 //! The start lies billions of positions beyond the end of the old log, and hidden *gap* records
@@ -39,9 +39,11 @@ const UNDO_PREFIX: &str = "undo-";
 /// Marks a timeline from `restore --drill`. Release 0.3.0 cannot parse the suffix, so it neither serves nor joins a
 /// drill.
 const DRILL_SUFFIX: &str = "-drill";
-/// Positions per shard that an abandoned timeline may have used beyond its last known one.
+/// An upper bound on how far a shard of an abandoned timeline may have advanced beyond its last known
+/// position.
 const MIN_GAP: u64 = 1 << 31;
-/// The minimum gap before a timeline's start, so probing at multiples of this finds every such gap.
+/// The gap before a timeline's start is at least this long, so probing at multiples of this value finds every
+/// such gap.
 const PROBE_STEP: u64 = 1 << 30;
 
 /// A timeline's name, as stored on disk and sent in the handshake.
@@ -103,7 +105,8 @@ impl fmt::Debug for Undecided {
 }
 
 impl Timeline {
-    /// Reads the timeline of a data directory. It may adopt another while it `is_blank`.
+    /// Reads the timeline of a data directory. If none is stored, the node can adopt one for as long as
+    /// `is_blank` returns true.
     ///
     /// # Errors
     /// When the file and its spare are damaged.
@@ -195,8 +198,8 @@ fn decode(bytes: &[u8]) -> Result<TimelineName, &'static str> {
     name.ok_or("checksum mismatch")
 }
 
-/// The start of a timeline that branches off logs whose highest position is `highest`. It is random,
-/// so that two restores of one backup do not share positions either.
+/// Chooses the start of a new timeline, given the `highest` position in the old logs. The start is
+/// randomized, so that two restores of the same backup do not share positions.
 pub fn choose_start(highest: u64) -> u64 {
     highest + MIN_GAP + rand::random_range(1..PROBE_STEP)
 }
@@ -219,7 +222,7 @@ pub fn import_gap_records(
     gaps(IMPORT_PREFIX, last_position, start, now)
 }
 
-/// [`gap_records`] that hold an [`undone_until_us`].
+/// Like [`gap_records`], but also stores `until_us`, which [`undone_until_us`] reads back.
 pub fn undo_gap_records(
     last_position: u64,
     start: u64,
@@ -331,8 +334,8 @@ fn end_of_gap(record: &Record) -> u64 {
         .max(next.unwrap_or(0).saturating_sub(1))
 }
 
-/// The number of events in `after + 1..=until`, excluding gaps. Reads the feed only for a billion positions or more;
-/// unreadable gaps count as events.
+/// The number of events in `after + 1..=until`, excluding gaps. The feed is searched for gaps only if the
+/// range spans a billion positions or more. A gap that cannot be read is counted as events.
 pub fn events_between(feed: &dyn Feed, shard: ShardId, after: u64, until: u64) -> u64 {
     let mut events = until.saturating_sub(after);
     if events < PROBE_STEP {

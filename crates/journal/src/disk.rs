@@ -15,5 +15,5 @@ pub(super) mod rocks;
 mod rocks_options;
 pub(super) mod wal;
 
-/// The folder of RocksDB in a data directory.
+/// The name of RocksDB's subdirectory in a data directory.
 pub(crate) const DATABASE: &str = "db";

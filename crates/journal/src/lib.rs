@@ -97,7 +97,7 @@ pub enum Storage {
 pub struct Journal(Arc<Inner>);
 
 struct Inner {
-    // Fields drop in this order: the threads are joined, then the disk closes, then the lock goes.
+    // Fields drop in this order: the threads are joined, then the disk closes, then the lock is released.
     threads: Mutex<Vec<JoinHandle<()>>>,
     shared: Arc<Shared>,
     pool: ReadPool,
@@ -429,7 +429,7 @@ impl Journal {
         Ok(self.0.shared.replicated(shard)?.log.lock().vote.clone())
     }
 
-    /// The note retained when the previous replica was discarded.
+    /// Reads the metadata (`RetainedState::note`) that was saved when the previous replica was discarded.
     ///
     /// # Errors
     /// When it cannot be read.
@@ -473,7 +473,8 @@ impl Journal {
     /// group stops cleanly.
     pub fn group_failed(&self, shard: ShardId, error: &JournalError) {
         let JournalError::Io(source) = error else {
-            // Reads leave a shard's only replica in service, but Raft cannot continue, so refuse it here.
+            // A failed read does not take a shard's only replica out of service. Raft cannot continue without
+            // its log, though, so do that here.
             if let Some(state) = self.0.shared.shard(shard)
                 && state.is_only_replica.load(Ordering::Relaxed)
             {
@@ -519,8 +520,8 @@ impl Journal {
         self.0.shared.is_full()
     }
 
-    /// Whether to pause replication to this replica: it is replaceable, and other shards need the remaining disk
-    /// reserve.
+    /// Whether replication to this replica should pause. It should if the replica is replaceable and the disk
+    /// reserve is nearly used up, since other shards need the remaining space.
     #[must_use]
     pub fn must_spare(&self, shard: ShardId) -> bool {
         let shared = &self.0.shared;
@@ -537,8 +538,8 @@ impl Journal {
         }
     }
 
-    /// Sets whether the shard can do without the local replica. If so, a partly unreadable replica is refused
-    /// and rebuilt.
+    /// Sets whether the shard can keep running without the local replica. If it can, a partly unreadable
+    /// replica is taken out of service and rebuilt.
     pub fn set_replaceable(&self, shard: ShardId, is_replaceable: bool) {
         if let Some(state) = self.0.shared.shard(shard) {
             state
@@ -553,8 +554,8 @@ impl Journal {
         self.0.shared.clock.time_of_day()
     }
 
-    /// Sets how far the local clock is ahead of the slowest member's, which governs idempotency key expiry.
-    /// `awaits` suspends expiry while a member's time is unknown.
+    /// Sets how far the local clock is ahead of the slowest member's clock, by which idempotency keys expire.
+    /// Set `awaits` to suspend expiry while some member's time is unknown.
     pub fn set_clock_lead(&self, lead: Duration, awaits: bool) {
         self.0.shared.clock.set_lead(lead, awaits);
     }

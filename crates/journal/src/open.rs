@@ -109,7 +109,7 @@ fn open_or_set_aside(
         },
     };
     let kept = quarantine.path();
-    phalanx_base::error!(%reason, kept = %kept.display(), "the database is set aside; all replicas will be rebuilt");
+    phalanx_base::error!(%reason, kept = %kept.display(), "the database is set aside because it is damaged; all replicas will be rebuilt");
     quarantine
         .admit(&mut directory.marks)
         .map_err(|error| io(&kept, error))?;
@@ -219,7 +219,7 @@ pub(crate) fn check_shard(
     let votes = vote.as_ref().map_or(0, |row| row.number);
     if votes < mark.votes {
         let reason = format!(
-            "the last stored vote is number {votes}, but {} was synced",
+            "the last stored vote is number {votes}, but vote {} had already been synced",
             mark.votes
         );
         return Err(damage("the write-ahead log (votes)", reason));
@@ -259,7 +259,7 @@ pub(crate) fn check_shard(
         index: row.index,
         state: row.state,
     });
-    log.purged = read_note(disk, &rows::purged_key(id), "the purged mark")?;
+    log.purged = read_note(disk, &rows::purged_key(id), "the last purged log id")?;
     log.vote = vote.map(|row| row.vote);
     log.votes = votes;
     log.written_end = end;

@@ -1,12 +1,12 @@
 //! Carries out purge records on this node's replicas, one bounded step at a time.
 //!
 //! ```text
-//! scan each shard's log, overwriting rows -> one clean-up of the disk for all -> store "purged through"
+//! scan each shard's log, overwriting rows -> clean up the disk once for all shards -> store "purged through"
 //! ```
 //!
-//! Invariants: only entries that are committed, indexed and on disk are overwritten, so Raft never touches them
-//! again. Overwrites pass through the writer, in one batch with the progress that covers them. Progress in
-//! memory that depends on a write moves only after its fsync.
+//! Invariants: only entries that are committed, indexed and on disk are overwritten, so Raft never touches
+//! them again. Overwrites pass through the writer, in one batch with the progress that covers them. The
+//! in-memory progress advances only after the write that it depends on is synced.
 
 mod scan;
 
@@ -50,8 +50,8 @@ impl Journal {
     /// Whether the shard's purges up to `position` are complete, leaving no erased data in this journal's
     /// files.
     ///
-    /// True for a shard without a log, unless a discarded replica has left rows in the files. This call starts
-    /// their clean-up, because a node without a replica sees no purge record.
+    /// True for a shard without a log, unless a discarded replica has left rows in the files. In that case
+    /// this call requests a clean-up, because a node without a replica never sees the purge record.
     #[doc(hidden)]
     #[must_use]
     pub fn has_purged(&self, shard: ShardId, position: u64) -> bool {
@@ -77,14 +77,15 @@ impl Journal {
 pub(crate) struct Purger {
     /// Writes that are queued and not yet synced.
     writes: Arc<AtomicUsize>,
-    /// Keyed by replica and purge record position.
+    /// The cached scanner, with the replica and the purge record position that it was created for.
     scanner: Option<((ReplicaEpoch, u64), Scanner)>,
     unsaved_bytes: usize,
     /// Shards whose scan has failed. They are skipped until the others are done.
     failed: BTreeSet<ShardId>,
     /// Whether the files are known to hold no overwritten rows. False at startup.
     is_tidy: bool,
-    /// During a clean-up, each replica with the `purged` position to store on completion.
+    /// The replicas that the running clean-up covers, each with the `purged` position to store when it
+    /// completes.
     cleaning: Option<Vec<(ReplicaEpoch, u64)>>,
 }
 
@@ -123,7 +124,8 @@ impl Purger {
                     is_due |= !self.is_tidy && progress.scan.is_some();
                 }
                 Some(cursor) => return self.scan(shared, epoch, progress, cursor, max_bytes),
-                // An index rolled back by a crash still holds effects that the purge record removes.
+                // A crash has rolled the index back, so it still holds effects that the purge record removes.
+                // Wait for it to catch up.
                 None if indexed < progress.redacted && progress.redacted > progress.purged => {
                     wait("the replica is behind");
                 }
@@ -154,7 +156,8 @@ impl Purger {
         let wanted = (epoch, cursor.until.position);
         self.scanner.take_if(|(made_for, _)| *made_for != wanted);
         if self.scanner.is_none() {
-            // Flush snapshot deletions: the scan skips deleted snapshots, and a crash would restore them.
+            // Make earlier snapshot deletions durable. The scan does not see deleted snapshots, so it would
+            // miss any that a crash brings back.
             shared.disk.flush().map_err(disk_failed)?;
         }
         let chunk = match self.read_chunk(shared, epoch, progress.purged, cursor, max_bytes) {
@@ -242,7 +245,8 @@ impl Purger {
         Ok(PurgeStep::Progress { bytes: 0 })
     }
 
-    /// Queues a batch together with the progress that it makes, and [advances](advance) once both are synced.
+    /// Queues `batch` and the new `progress` as one write. Once that is synced, [`advance`] updates the
+    /// progress in memory.
     fn store(
         &self,
         shared: &Arc<Shared>,

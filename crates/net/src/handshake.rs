@@ -54,11 +54,11 @@ pub const PROTOCOL_WITH_PINGS: u32 = 3;
 pub const PROTOCOL_WITH_REACH: u32 = 4;
 /// The first version that tells a caller which calls were not processed ([`Tag::GoAway`]).
 pub const PROTOCOL_WITH_GO_AWAY: u32 = 4;
-/// The first version in which a new connection is tried with a large packet ([`Tag::Echo`]).
+/// The first version in which a new connection is tested with a large packet ([`Tag::Echo`]).
 pub const PROTOCOL_WITH_ECHO: u32 = 5;
 /// The first version in which ping responses carry the wall-clock time.
 pub const PROTOCOL_WITH_TIME: u32 = 5;
-/// The first version in which a node asks another one on behalf of a third
+/// The first version in which a node can relay a request for another node
 /// ([`CallKind::Relay`](super::rpc::transport::CallKind::Relay)).
 pub const PROTOCOL_WITH_RELAY: u32 = 5;
 /// The first version whose nodes accept `+`, `|` and `=` in the id of an aggregate.
@@ -146,9 +146,9 @@ pub(crate) struct Caller {
 /// A node's settings that peers depend on, sent in the handshake frame's header. Older releases leave them at 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct AnnouncedSettings {
-    /// The duration of the leases it grants.
+    /// The duration of the leases that the node grants.
     lease_ms: u32,
-    /// Its replication factor.
+    /// The node's replication factor.
     copies: u8,
 }
 
@@ -182,7 +182,7 @@ pub(crate) struct Identity {
     pub(crate) members: RwLock<BTreeMap<NodeId, String>>,
     /// Former members.
     pub(crate) removed: RwLock<BTreeSet<NodeId>>,
-    /// A member has said that this node was removed.
+    /// Whether a member has reported that this node was removed from the cluster.
     cast_out: AtomicBool,
     /// Nodes known to have wiped data directories. Includes this node if a member reports so.
     emptied: RwLock<BTreeSet<NodeId>>,
@@ -383,8 +383,9 @@ impl Identity {
         self.founders.store(founders, Ordering::Release);
     }
 
-    /// Refuses the caller if both nodes founded a cluster and either did so alone. Their histories then differ, and
-    /// Raft would confuse the logs. `founders` is the caller's founder count.
+    /// Refuses the caller if both nodes bootstrapped a cluster and at least one of them did so alone. Their
+    /// histories then differ, and Raft would mix up their logs. `founders` is the number of nodes that
+    /// bootstrapped the caller's cluster.
     pub(crate) fn check_origin(&self, caller: Caller, founders: usize) -> Result<Caller, Refusal> {
         if founders.min(self.founders()) == 1 {
             let (node, me) = (caller.hello.from.node, self.me.node);
@@ -554,7 +555,8 @@ impl Identity {
 
     fn pin(&self, other: &Introduction, process: u64) -> Result<PresenceGuard, Refusal> {
         let (node, me) = (other.node, self.me.node);
-        // Check membership first: `Refusal::Stranger` stops wiped nodes from bootstrapping beside a restored node.
+        // Check membership first, so that a wiped node receives `Refusal::Stranger`. That stops it from
+        // bootstrapping a new cluster alongside a restored node.
         self.admits(node)?;
         self.check_timeline(other)?;
         let found = Uuid::from_bytes(other.incarnation);

@@ -36,7 +36,7 @@ pub type HttpClient<B> = Client<HttpsConnector<Connector>, B>;
 pub enum HttpClientError {
     #[error("failed to read the CA file {}: {source}", file.display())]
     UnreadableCa { file: PathBuf, source: io::Error },
-    #[error("the CA file {} holds no usable certificate in PEM", file.display())]
+    #[error("the CA file {} holds no usable certificate in PEM format", file.display())]
     MalformedCa { file: PathBuf },
     #[error("failed to set up TLS: {0}")]
     Tls(#[from] rustls::Error),

@@ -59,7 +59,7 @@ struct Slot {
     known: watch::Sender<LeaderInfo>,
     /// The leader in `known`, for lock-free reads; 0 for none.
     leader: AtomicU64,
-    /// The value of `news` at the last update.
+    /// The value of the cache's update counter when this shard was last updated.
     since: AtomicU64,
     /// Used to detect stale updates; locked while `known` changes.
     heard: Mutex<Heard>,
@@ -109,7 +109,7 @@ impl Voters {
 }
 
 impl LeaderCache {
-    /// The cache of node `me`, with `voters` by shard and no leaders yet.
+    /// Creates the cache for node `me`, with no known leaders. `voters` lists each shard's voters.
     #[must_use]
     pub fn new(me: NodeId, voters: Vec<Vec<NodeId>>) -> Self {
         let slot = |voters: Vec<NodeId>| Slot {
@@ -184,7 +184,8 @@ impl LeaderCache {
         })
     }
 
-    /// Whether only peers report the leader, as when the local group no longer receives messages.
+    /// Whether the leader is known only from peers' hints, for example because the local Raft group no longer
+    /// receives messages.
     #[must_use]
     pub fn is_hearsay(&self, shard: ShardId) -> bool {
         self.slot(shard).is_some_and(|slot| {
@@ -283,7 +284,7 @@ impl LeaderCache {
         }
     }
 
-    /// Whether the local replica lacks entries stored while this node was away.
+    /// Whether the local replica is missing entries that were written while this node was offline.
     #[must_use]
     pub fn is_behind(&self, shard: ShardId) -> bool {
         self.slot(shard)
@@ -321,7 +322,8 @@ impl LeaderCache {
         }
     }
 
-    /// Waits for a [miss](Self::note_miss) since the previous call. For one task only.
+    /// Waits until a [miss](Self::note_miss) has been recorded since the previous call. Supports only one
+    /// waiter.
     #[doc(hidden)]
     pub async fn missed(&self) {
         self.misses.notified().await;

@@ -64,7 +64,9 @@ pub fn tracer(settings: &Settings) -> Result<Option<Tracer>, OtlpError> {
     }
     let Some(export) = export else {
         if settings.tracing.enabled {
-            phalanx_base::info!("OTEL_SDK_DISABLED or OTEL_TRACES_EXPORTER turns tracing off");
+            phalanx_base::info!(
+                "tracing is turned off by OTEL_SDK_DISABLED or OTEL_TRACES_EXPORTER"
+            );
         }
         return Ok(None);
     };
@@ -133,9 +135,11 @@ fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
 struct CollectorClient {
     client: HttpClient<Full<Bytes>>,
     headers: HeaderMap,
-    /// Time for one request. Within it the exporter retries a few times, and then drops the batch.
+    /// The timeout for one request. The exporter retries a few times within this period, and then drops the
+    /// batch.
     timeout: Duration,
-    /// The SDK calls from a thread of its own, where hyper cannot run. `None` only in [`check`].
+    /// The runtime on which requests run, because the SDK calls from its own thread, where hyper cannot run.
+    /// It is `None` only in [`check`].
     runtime: Option<Handle>,
     failure_log: LogThrottle,
 }

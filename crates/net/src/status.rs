@@ -63,8 +63,8 @@ pub struct NodeView {
     pub shards: Vec<ShardView>,
     /// Whether its disk has no space for commands.
     pub full: bool,
-    /// The nodes that it can call, itself included; `None` from older releases. Reachability can be one-way, because
-    /// each node opens its own connections.
+    /// The nodes that the reporting node can call, including itself. Older releases do not report this.
+    /// Reachability can be one-way, because each node opens its own connections.
     pub reached: Option<Vec<NodeId>>,
 }
 
@@ -73,7 +73,7 @@ pub struct NodeView {
 pub struct LogEnd {
     /// The leader's term.
     pub term: u64,
-    /// Its last entry.
+    /// The index of the leader's last log entry.
     pub index: u64,
 }
 
@@ -89,7 +89,8 @@ impl ShardView {
 }
 
 impl NodeView {
-    /// Whether it can call `node`; true if unreported.
+    /// Whether the reporting node can call `node`. Assumes that it can if it did not report its reachable
+    /// peers.
     #[must_use]
     pub fn reaches(&self, node: NodeId) -> bool {
         self.reached.as_ref().is_none_or(|all| all.contains(&node))
@@ -232,7 +233,7 @@ pub enum StaysDrained {
         node: NodeId,
     },
     /// The node is shutting down.
-    #[error("node {node} is shutting down; it leads again when it is back")]
+    #[error("node {node} is shutting down; it can lead again after it restarts")]
     Stopping {
         /// The node.
         node: NodeId,
@@ -256,7 +257,7 @@ pub enum MembershipChangeOutcome {
     Done,
     /// The change is unfinished; the next call resumes it.
     Unfinished {
-        /// What it waits for.
+        /// What the change is waiting for.
         reason: String,
     },
     /// The leader is being removed, and must transfer leadership first.
@@ -277,7 +278,7 @@ pub struct MemberChange {
     pub standing: MembershipStatus,
 }
 
-/// Why a leader was not moved.
+/// Why a leadership transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MoveError {
     /// There is no such shard.
@@ -285,7 +286,7 @@ pub enum MoveError {
     NoShard {
         /// The shard.
         shard: u32,
-        /// How many there are.
+        /// The number of shards in the cluster.
         shards: u32,
     },
     /// There is no such member.
@@ -334,7 +335,7 @@ pub enum MoveError {
         /// The elected leader.
         leader: NodeId,
     },
-    /// The shard had no new leader in time.
+    /// No new leader was elected in time.
     #[error("node {to} did not take over shard {shard} in time")]
     TooSlow {
         /// The shard.
@@ -363,5 +364,5 @@ pub enum MembershipStatus {
     Removed,
 }
 
-/// The most entries that a new leader may lack when it is told to take over.
+/// The maximum lag, in entries, of a replica that is asked to take over as leader.
 pub const MAX_LAG: u64 = 256;

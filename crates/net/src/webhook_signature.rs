@@ -1,6 +1,7 @@
 //! Signs and verifies Standard Webhooks. Also verifies Stripe, GitHub and Shopify signatures.
 //!
-//! All use HMAC-SHA256. They differ in the key, in what precedes the body, and in how the tag is written.
+//! All use HMAC-SHA256. They differ in the key, in what precedes the body, and in how the signature is
+//! encoded.
 
 use std::path::PathBuf;
 
@@ -14,7 +15,7 @@ use ring::hmac;
 pub const ID: &str = "webhook-id";
 pub const TIMESTAMP: &str = "webhook-timestamp";
 pub const SIGNATURE: &str = "webhook-signature";
-/// Svix signs by the same rules, under these names.
+/// Svix uses the Standard Webhooks signature scheme, but with these header names.
 const SVIX_ID: &str = "svix-id";
 const SVIX_TIMESTAMP: &str = "svix-timestamp";
 const SVIX_SIGNATURE: &str = "svix-signature";
@@ -51,7 +52,8 @@ impl WebhookSecrets {
         secrets.collect::<Result<_, _>>().map(Self)
     }
 
-    /// The value of [`SIGNATURE`]: one signature for each secret, so that a receiver may know any of them.
+    /// Returns the value of the [`SIGNATURE`] header. It has one signature per secret, so the receiver needs
+    /// to know only one of the secrets.
     pub fn sign(&self, id: &str, timestamp: i64, body: &[u8]) -> String {
         let content = signed_content(id.as_bytes(), timestamp, body);
         let tags = self.0.iter().map(|it| hmac::sign(&it.current(), &content));

@@ -262,7 +262,7 @@ fn named_stores_are_checked_and_their_passwords_hidden() {
         assert!(stdout(&good).contains(line), "{}", stderr(&good));
     }
     for (variable, cause) in [
-        (("STORES__A__URL", url), "name one database"),
+        (("STORES__A__URL", url), "the same database"),
         (
             ("STORES__A__URL", "mysql://u:s3cret@h/d"),
             "`stores.a.url` cannot be used",
@@ -406,7 +406,7 @@ fn an_unknown_variable_is_refused_with_the_nearest_one() {
     assert_refused(
         &output,
         &[
-            "PHALANX__HTP__LISTEN: names no key",
+            "PHALANX__HTP__LISTEN: does not match any setting",
             "PHALANX__HTTP__LISTEN",
         ],
     );

@@ -252,7 +252,10 @@ fn mistakes_in_sinks_are_named_without_their_secrets() {
             "http://host:port",
         ),
         (&creds, "JWT and NKey seed"),
-        (&format!("{creds}\ntoken_file = {secret:?}"), "excludes"),
+        (
+            &format!("{creds}\ntoken_file = {secret:?}"),
+            "combined with",
+        ),
     ] {
         let (code, text) = check(&format!("[sinks.x]\n{keys}\n"));
         assert!(code == Some(2) && text.contains(words), "{keys}: {text}");

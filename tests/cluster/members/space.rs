@@ -114,7 +114,7 @@ fn a_cluster_whose_disks_are_all_full_can_stop_its_work_and_move_to_new_nodes() 
 
     let filler = vec![0; usize::try_from(disk.free_bytes() - RESERVE_BYTES / 2).unwrap()];
     std::fs::write(disk.path().join("filler"), filler).unwrap();
-    (1..=3).for_each(|node| cluster.wait_log(node, "the disk is full up to the reserve"));
+    (1..=3).for_each(|node| cluster.wait_log(node, "disk space is below the reserve"));
     let deposit = client::deposit("a", 5).key("deposit");
     assert_eq!(http.send(&deposit).status, 507);
 

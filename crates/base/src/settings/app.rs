@@ -114,7 +114,10 @@ fn explain(error: &figment::Error, found: Option<&Value>) -> AppSettingsError {
     let problem = match &error.kind {
         Kind::MissingField(name) => {
             key = join(&key, name);
-            format!("is missing; set it in the file, or {}", variable_of(&key))
+            format!(
+                "is missing; set it in the file, or set {}",
+                variable_of(&key)
+            )
         }
         Kind::UnknownField(_, known) => format!("is unknown; the keys are {}", known.join(", ")),
         Kind::UnknownVariant(_, known) => format!("must be {}", known.join(" or ")),

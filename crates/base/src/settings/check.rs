@@ -31,7 +31,7 @@ pub(crate) struct Layer {
     pub(super) warnings: Vec<String>,
 }
 
-/// Nests a section at its path, so one value can be test-deserialized.
+/// Wraps a section in its parent sections, so that a single value can be checked by deserializing it.
 type Wrap<'a> = &'a dyn Fn(Dict) -> Dict;
 
 impl Layer {
@@ -101,7 +101,7 @@ impl Layer {
                 return Some(self.accept(key, origin, list.into()));
             }
             (Value::Array(_, known), Node::Leaf(_) | Node::Section(_)) if !is_block_list(known) => {
-                "a list of values in brackets, with commas between"
+                "a list of values in brackets, separated by commas"
             }
             (Value::Array(..), Node::Leaf(_) | Node::Section(_)) => {
                 "a list of blocks, each headed by its name in double brackets"
@@ -211,7 +211,7 @@ impl Layer {
     }
 }
 
-/// Whether the blocks of a list may leave a key out.
+/// Whether the key `name` is optional in the blocks of `list`.
 fn is_optional(list: &str, name: &str) -> bool {
     list == "auth.issuers" && !IssuerSettings::REQUIRED_KEYS.contains(&name)
 }

@@ -16,8 +16,8 @@ use super::origin::Origin;
 pub enum SettingsError {
     /// The file does not exist.
     #[error(
-        "{path}: there is no such file; \
-         name an existing one, or start without a file to use the embedded defaults",
+        "{path}: there is no such file; specify an existing file, or start without a file to use \
+         the embedded defaults",
         path = .path.display()
     )]
     Missing {
@@ -54,7 +54,7 @@ pub enum SettingsError {
     #[error("{}", list(.0))]
     Invalid(Vec<Problem>),
     /// The built-in defaults do not match their types, which is a bug.
-    #[error("the embedded defaults are broken, please report this defect: {0}")]
+    #[error("the embedded defaults are invalid; please report this bug: {0}")]
     BrokenDefaults(#[source] Box<figment::Error>),
 }
 
@@ -132,7 +132,8 @@ impl fmt::Display for Problem {
             ProblemKind::UnknownVariable { nearest } => {
                 write!(
                     f,
-                    "{origin}: names no key; the nearest known one is {nearest} for `{key}`"
+                    "{origin}: does not match any setting; the nearest known variable is \
+                     {nearest} for `{key}`"
                 )
             }
             ProblemKind::WrongShape { expected } => {

@@ -16,9 +16,9 @@ use super::{
 
 /// The settings that [`Settings`] has no field for.
 ///
-/// Programs may write `Settings` and most of its sections as complete literals, so those cannot grow.
-/// Further keys are fields of this type, under the names that they have in the file. Get it from
-/// [`LoadedSettings::load`](super::LoadedSettings::load), or change the default, and pass it to
+/// Applications may construct `Settings` and most of its sections as struct literals, so adding fields to
+/// them would be a breaking change. Newer keys are fields of this type instead, named as in the file. Get a
+/// value from [`LoadedSettings::load`](super::LoadedSettings::load), or change the default, and pass it to
 /// `NodeBuilder::extra_settings`.
 // No `deny_unknown_fields`, here or in a section: it is read from values that hold the keys of `Settings` too.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

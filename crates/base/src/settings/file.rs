@@ -33,8 +33,9 @@ fn parse(path: &Path, text: &str) -> Result<Vec<(String, Tree)>, SettingsError> 
         let mut message = error.message().lines().collect::<Vec<_>>().join(", ");
         if let Some(character) = lookalike_in(text, line) {
             let code = u32::from(character);
-            message +=
-                &format!("; the line holds U+{code:04X}, replace it by a plain space or quote");
+            message += &format!(
+                "; the line contains U+{code:04X}; replace it with a plain space or quote"
+            );
         }
         SettingsError::Syntax {
             path: path.to_owned(),

@@ -364,7 +364,7 @@ fn refuse_if_any(problems: Vec<Problem>) -> Result<(), SettingsError> {
 }
 
 impl Violation {
-    /// A multi-key rule is reported at its first explicitly set key.
+    /// A rule that involves several keys is reported at the first of them that was set explicitly.
     fn into_problem(self, origin_of: impl Fn(&str) -> Origin) -> Problem {
         let set = self
             .keys

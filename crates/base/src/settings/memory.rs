@@ -62,7 +62,8 @@ fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
     .map(|(key, value, weight, floor)| Size { key, value, weight, floor })
 }
 
-/// Scales all default sizes by one factor, to fit beside the explicitly set ones.
+/// Scales all default sizes down by the same factor, so that they fit into the memory left by the explicitly
+/// set sizes.
 pub(super) fn fit(
     settings: &mut Settings,
     limit_bytes: u64,
@@ -86,7 +87,10 @@ pub(super) fn fit(
         }
     }
     let limit_text = format!("the cgroup's memory limit of {} MiB", mebibytes(limit));
-    let note = format!("lowered to fit {limit_text}: {}", lowered.join(", "));
+    let note = format!(
+        "defaults lowered to fit {limit_text}: {}",
+        lowered.join(", ")
+    );
     let needed = BASE_BYTES + total(&set) + total(&defaults);
     let warning = (needed > limit).then(|| {
         set.sort_by(|one, other| other.bytes().total_cmp(&one.bytes()));
@@ -96,8 +100,8 @@ pub(super) fn fit(
             set => format!(", or lower or remove {}", set.join(", ")),
         };
         format!(
-            "with full caches and buffers the node takes about {} MiB, and may be killed at {limit_text}; \
-             raise the limit{remedy}",
+            "with full caches and buffers the node uses about {} MiB, and may be killed at \
+             {limit_text}; raise the limit{remedy}",
             mebibytes(needed)
         )
     });

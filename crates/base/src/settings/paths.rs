@@ -56,12 +56,12 @@ pub(crate) fn values<'a>(
     ]
 }
 
-/// Why it is unclear which path is meant.
+/// Why a path is ambiguous.
 #[derive(Debug, Error)]
 pub(super) enum Ambiguous {
     #[error("starts or ends with a stray quote; remove it")]
     Quote,
-    #[error("holds a variable, and variables are not expanded; write the full path")]
+    #[error("holds a variable, but variables are not expanded; write the full path")]
     Variable,
     #[error("starts with `~`, but HOME is not set; write the full path")]
     NoHome,

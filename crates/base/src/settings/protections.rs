@@ -59,7 +59,7 @@ pub(super) fn check(variables: &[(OsString, OsString)], file: &mut Layer, enviro
                     refuse(environment, origin(), &empty, remedy);
                 }
             } else if !is_blank && is_misspelling(&name, key) {
-                let remedy = format!("name it {own}, or unset it");
+                let remedy = format!("rename it to {own}, or unset it");
                 refuse(environment, origin(), "the variable is ignored", &remedy);
             }
         }

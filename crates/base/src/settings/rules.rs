@@ -346,7 +346,7 @@ fn elections(settings: &Settings, found: &mut Vec<Violation>) {
     let least = ("raft.election_timeout_min_ms", raft.election_timeout_min_ms);
     let most = ("raft.election_timeout_max_ms", raft.election_timeout_max_ms);
     if heartbeat.1.saturating_mul(2) > least.1 {
-        found.push(pair(least, "must be at least two times", heartbeat));
+        found.push(pair(least, "must be at least twice", heartbeat));
     }
     if least.1 >= most.1 {
         found.push(pair(most, "must be more than", least));
@@ -405,7 +405,7 @@ fn admission(settings: &Settings, found: &mut Vec<Violation>) {
     if bytes.1 < body.1 {
         found.push(pair(
             bytes,
-            "must fit the largest request body, so be at least",
+            "must fit the largest request body, so it must be at least",
             body,
         ));
     }

@@ -105,8 +105,8 @@ impl Schema {
         self.nearest_of(key, |_, known| known == shape)
     }
 
-    /// The most similar name that `admits` accepts. The last component weighs most, so a key in the wrong section is
-    /// found; the section breaks ties.
+    /// Returns the known name most similar to `key`, among those that `admits` accepts. The last component
+    /// has the most weight, so that a key in the wrong section is still matched. The section breaks ties.
     pub(super) fn nearest_of(&self, key: &str, admits: impl Fn(&str, Shape) -> bool) -> String {
         let key = without_indexes(key);
         let (section, name) = split(&key);

@@ -65,7 +65,7 @@ fn section(
         .collect()
 }
 
-/// The value of an item that is neither table nor array. Dates stay text: no key has a date.
+/// Converts a scalar TOML item. Dates are kept as strings, because no setting is a date.
 fn leaf(item: &Item) -> Value {
     match item.as_value() {
         Some(toml_edit::Value::String(text)) => Value::from(text.value().clone()),
@@ -95,7 +95,7 @@ pub(crate) fn to_toml(value: &Value) -> toml_edit::Value {
     }
 }
 
-/// TOML integers end at `i64::MAX`; a number beyond it is written as text.
+/// TOML integers are limited to `i64::MAX`, so larger numbers are written as strings.
 fn number_to_toml(number: Num) -> toml_edit::Value {
     if let Some(float) = number.to_f64() {
         return float.into();

@@ -87,9 +87,10 @@ pub fn set_level(level: &str) -> Result<(), LoggingError> {
     Ok(())
 }
 
-/// openraft logs every election step at `info`, and every message to an unreachable node at `warn`; Phalanx logs what
-/// matters of both. At `info`, ractor keeps a span per resident aggregate and enters it per message, only to add the
-/// actor's id. Broker clients log every retry; the outbox reports their failures.
+/// Default log levels for noisy libraries. openraft logs every election step at `info`, and every message to
+/// an unreachable node at `warn`; Phalanx logs the important cases itself. At `info`, ractor keeps a span for
+/// each resident aggregate and enters it for every message, only to add the actor's id. Broker clients log
+/// every retry, although the outbox already reports their failures.
 const QUIET: &str = "openraft=error,ractor=warn,rskafka=off,async_nats=off";
 /// The fallback when `log.level` has only module directives, so fatal errors still appear.
 const BASE_LEVEL: &str = "error";

@@ -1,8 +1,8 @@
 //! Spans, on top of the OpenTelemetry SDK.
 //!
-//! There is no ambient context: a span's parent is the `traceparent` of the request, record or effect at
-//! hand, and the span replaces it with its own for whatever comes next. A trace that is not sampled
-//! has no spans, and its `traceparent` passes unchanged.
+//! There is no ambient context: a span's parent is the `traceparent` of the request, record or effect being
+//! processed, and the span passes its own `traceparent` on to the next step. A trace that is not sampled has
+//! no spans, and its `traceparent` passes unchanged.
 //!
 //! Invariant: starting or ending a span never waits. Ended spans enter the SDK's bounded queue, or are
 //! dropped if that is full.

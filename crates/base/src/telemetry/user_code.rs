@@ -85,7 +85,7 @@ impl Monitor {
         })
     }
 
-    /// Counts a failure, and logs it once a minute for each place and reason.
+    /// Counts a failure, and logs it at most once a minute for each combination of `place` and reason.
     pub fn report(&self, failure: Failure, place: &str, detail: &dyn Display) {
         let reason = failure.label();
         counter!(FAILURES, "name" => self.name, "reason" => reason).increment(1);

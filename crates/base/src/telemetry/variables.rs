@@ -141,7 +141,7 @@ impl Reader {
         (!is_set).then_some(value)
     }
 
-    /// A list `key=value,key=value` with percent-encoded parts, without the entries that `parse` refuses.
+    /// Parses a percent-encoded `key=value,key=value` list. Invalid entries are skipped with a warning.
     fn pairs<T>(&mut self, name: &str, parse: fn(String, String) -> Option<T>) -> Option<Vec<T>> {
         let decode = |it: &str| Some(percent_decode_str(it.trim()).decode_utf8().ok()?.into());
         let pair = |entry: &str| {

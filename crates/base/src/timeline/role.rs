@@ -112,7 +112,7 @@ impl Timeline {
     #[doc(hidden)]
     pub fn source_lag(&self, now_us: i64) -> Duration {
         let role = (self.mode() == Mode::Standby).then(|| self.role());
-        // A promotion may come between the two reads.
+        // Check the mode again, because the standby may have been promoted between the two reads.
         let role = role.filter(|it| it.mode == Mode::Standby);
         let lag_us = role.map_or(0, |it| now_us.saturating_sub(it.current_as_of_us));
         Duration::from_micros(u64::try_from(lag_us).unwrap_or(0))

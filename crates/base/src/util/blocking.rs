@@ -8,7 +8,7 @@ pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
         Ok(value) => value,
         Err(error) => match error.try_into_panic() {
             Ok(payload) => std::panic::resume_unwind(payload),
-            // The runtime is shutting down, and drops the caller next.
+            // The runtime is shutting down and is about to drop the calling task.
             Err(_cancelled) => std::future::pending().await,
         },
     }

@@ -1,4 +1,4 @@
-//! The core of a circuit breaker: when it opens, and when it is probed. Its user decides which failures count.
+//! Decides when a circuit breaker opens and when to probe it. The caller decides which failures count.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Circuit {
         self.next_probe = self.next_probe.map(|at| at.min(latest));
     }
 
-    /// Begins the next, longer pause. Does nothing while the circuit is closed.
+    /// Schedules the next probe, with exponential backoff. Does nothing while the circuit is closed.
     pub fn schedule_probe(&mut self, now: Instant, jitter: f64) {
         if self.failures >= FAILURES_TO_OPEN {
             self.probes = self.probes.saturating_add(1);

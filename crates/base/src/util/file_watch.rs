@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// New contents must be stable this long, to skip half-written files.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
 
-/// The files, and a hash of what they held when a change was last reported.
+/// Watches files by comparing a hash of their contents with the hash from the last reported change.
 #[derive(Debug, Clone)]
 pub struct FileWatch {
     files: Vec<PathBuf>,
@@ -27,7 +27,7 @@ impl FileWatch {
         Self { files, reported }
     }
 
-    /// Returns when a file has other contents, or has become unreadable or readable.
+    /// Waits until a file's contents change, or it becomes unreadable or readable again.
     pub async fn changed(&mut self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

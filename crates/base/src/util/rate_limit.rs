@@ -1,4 +1,4 @@
-//! A lock-free token bucket, and the pace of background work.
+//! A lock-free token bucket, and throttling for background work.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ impl Bucket {
         self.take_leaving(rate, 0, now_ns)
     }
 
-    /// Like [`Self::take`], but `reserve` tokens must remain. A full bucket always gives one.
+    /// Like [`Self::take`], but only if `reserve` tokens would remain. Always succeeds on a full bucket.
     pub fn take_leaving(&self, rate: u32, reserve: u64, now_ns: u64) -> Result<(), Duration> {
         let token = token_ns(rate);
         let reserved = reserve.saturating_mul(token).min(SECOND_NS - token);
@@ -47,7 +47,7 @@ impl Bucket {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, later);
     }
 
-    /// Returns a token that was taken at this rate.
+    /// Puts back a token that was taken at this rate.
     pub fn give_back(&self, rate: u32) {
         let earlier = |full_at: u64| Some(full_at.saturating_sub(token_ns(rate)));
         let _always_ok = self
@@ -56,7 +56,7 @@ impl Bucket {
     }
 }
 
-/// The time in which one token is refilled.
+/// The time it takes to refill one token.
 fn token_ns(rate: u32) -> u64 {
     (SECOND_NS / u64::from(rate.max(1))).max(1)
 }

@@ -28,7 +28,7 @@ pub enum SecretError {
 #[derive(Debug)]
 pub struct Expected(pub String);
 
-/// A file, and the last usable secret that it held.
+/// A secret read from a file. If the file becomes unusable, the last valid secret stays in use.
 pub struct SecretFile<T = String> {
     file: PathBuf,
     parse: fn(&str) -> Result<T, Expected>,
@@ -76,14 +76,15 @@ impl<T> SecretFile<T> {
         })
     }
 
-    /// The secret. It is the same `Arc` until the text changes, so `Arc::ptr_eq` tells when to log in again.
-    /// A file that has become unusable leaves the previous secret in use.
+    /// Returns the current secret. The `Arc` stays the same until the file's text changes, so callers can use
+    /// `Arc::ptr_eq` to decide when to log in again. If the file becomes unusable, returns the previous
+    /// secret.
     pub fn current(&self) -> Arc<T> {
         let mut state = self.state.lock();
         if state.read_at.elapsed() >= RELOAD_INTERVAL {
             let reloaded = self.reload(&mut state);
             if let (Err(error), false) = (&reloaded, state.is_failing) {
-                crate::warn!(%error, "keeping the previous secret");
+                crate::warn!(%error, "failed to reload a secret file; keeping the previous secret");
             }
             state.is_failing = reloaded.is_err();
             state.read_at = Instant::now();

@@ -24,7 +24,7 @@ thread_local! {
     static CAN_BLOCK_IN_PLACE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Restores the previous mode, also after a panic.
+/// Restores the previous mode when dropped, even during a panic.
 struct Restore(Mode);
 
 impl Drop for Restore {
@@ -51,8 +51,8 @@ pub fn mark_runtime_thread() {
     CAN_BLOCK_IN_PLACE.set(true);
 }
 
-/// Runs `read` for a synchronous caller: from memory, then on a miss under `block_in_place`. `read` must have
-/// no side effects.
+/// Runs `read` for a synchronous caller. Tries memory first, and retries under `block_in_place` on a cache
+/// miss. `read` must have no side effects.
 pub(crate) fn in_place<T>(read: impl Fn() -> T) -> T {
     if MODE.get() != Mode::Unspecified || !CAN_BLOCK_IN_PLACE.get() {
         return read();

@@ -2,15 +2,16 @@
 //!
 //! 1. A flush moves everything out of the write-ahead logs.
 //! 2. All three tables are compacted down to their last level, range by range. That drops the old versions,
-//!    and makes RocksDB count those of log rows as garbage of their blob files. A file of the log that overlaps
-//!    no other is left alone: the journal takes no RocksDB snapshots, so no file holds two versions of a row.
+//!    and makes RocksDB count old log rows as garbage in their blob files. A log table file that overlaps no
+//!    other is left alone: the journal takes no RocksDB snapshots, so no file holds two versions of a row.
 //! 3. The live rows of each blob file that has any garbage are copied, as in `reclaim`.
-//! 4. The directory is listed until the old files are gone: a reader can keep one for a while.
+//! 4. The directory is polled until the old files are gone, since a reader can delay their deletion.
 //!
-//! Nothing here knows what was erased. So the rows of truncated entries and of discarded replicas go too.
+//! This module does not know what was erased, so it also removes the rows of truncated entries and discarded
+//! replicas.
 //!
-//! Invariant: a manual compaction reports no outcome, so each stage checks that its files are gone. Nothing is
-//! stored. After a restart the tables are compacted again, but a blob file is copied only once.
+//! Invariant: a manual compaction reports no outcome, so each stage checks that its files are gone. Progress
+//! is not persisted. After a restart the tables are compacted again, but a blob file is copied only once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
@@ -25,16 +26,17 @@ use super::reclaim::{self, KeySpans, Reclaimer, files_of, key_range, merge_bytes
 use crate::format::disk::{Batch, Disk, DiskError, Durability, PurgeStep, Table};
 use crate::format::rows;
 
-/// No row has this key.
+/// A key that no row uses.
 const UNUSED_KEY: &[u8] = b"none";
 /// Sorts after every key that begins with a shard.
 const LAST_KEY: [u8; 5] = [u8::MAX; 5];
-/// Blob files are batched while free space is at least this multiple of their live bytes.
+/// Several blob files are copied in one batch, as long as the free space is at least this multiple of their
+/// live bytes.
 const ROOM_PER_COPY: u64 = 16;
-/// The most bytes that are copied before their old files are deleted.
+/// The maximum number of bytes to copy before the source files are deleted.
 const MAX_COPIED_BYTES: u64 = 1 << 30;
 
-/// Small files of the log share a compaction up to this size.
+/// Small log table files are compacted together, up to this total size.
 const MAX_RANGE_BYTES: u64 = 64 << 20;
 
 pub(super) struct Context<'a> {
@@ -79,15 +81,15 @@ struct Blobs {
 
 /// A file that should be gone is still part of the database.
 #[derive(Debug, thiserror::Error)]
-#[error("a compaction has left the file {0} in place; db/LOG has the cause")]
+#[error("compaction did not remove the file {0}; see db/LOG for the cause")]
 struct Survivor(String);
 
 #[derive(Debug)]
 pub(super) struct CleanUp {
-    /// The reclaimer's epoch when this clean-up began. A change invalidates it: discards add garbage, and shutdown
-    /// aborts compactions.
+    /// The reclaimer's epoch when this clean-up began. If the epoch changes, the clean-up is abandoned,
+    /// because discards add garbage, and shutdown aborts compactions.
     epoch: u64,
-    /// The newest write-ahead log's number at the start.
+    /// The number of the newest write-ahead log when the clean-up began.
     last_log: u64,
     ranges: VecDeque<KeyRange>,
     stage: Stage,
@@ -187,7 +189,8 @@ impl CleanUp {
 }
 
 impl Blobs {
-    /// `None` once all files are deleted. The caller compacts `ranges` before the next step.
+    /// Copies the next part of the blob files. Returns `None` once all of them are deleted. The caller must
+    /// compact `ranges` before the next step.
     fn step(
         &mut self,
         context: &Context<'_>,
@@ -220,7 +223,8 @@ impl Blobs {
         };
         Ok(Some(match self.begin(context, file, ends)? {
             None => PurgeStep::Progress { bytes: 0 },
-            // This file is blocked. Compact the already copied files now, which frees space.
+            // This file cannot be copied yet. Compact the files that were already copied, to free their
+            // space.
             Some(_) if !self.spans.is_empty() => self.queue_compactions(ranges),
             Some(obstacle) => {
                 self.pending.rotate_left(1);
@@ -229,7 +233,7 @@ impl Blobs {
         }))
     }
 
-    /// Starts copying the first pending file, or returns the obstacle.
+    /// Starts copying the first pending file, or returns the reason why it cannot.
     fn begin(
         &mut self,
         context: &Context<'_>,
@@ -248,7 +252,7 @@ impl Blobs {
         for record in &unsettled {
             // A row that Raft may still truncate cannot be copied, so its file cannot be deleted yet.
             if context.reclaimer.current(context.db, record)?.is_some() {
-                let reason = "a replica has entries that are not applied";
+                let reason = "a replica has entries that are not applied yet";
                 return Ok(Some(PurgeStep::Waiting { reason }));
             }
         }
@@ -306,7 +310,8 @@ impl Context<'_> {
         self.disk.flush()
     }
 
-    /// Merges the log's level 0 down if there is room. Its files span the shards, and so overlap all others.
+    /// Compacts the log's level-0 files if there is enough free space. They span all shards, so they overlap
+    /// all other files.
     fn split_flushed(&self) -> Result<(), DiskError> {
         let tables = self.db.live_files().map_err(DiskError::io)?;
         for file in files_of(&tables, Table::Log).filter(|file| file.level == 0) {
@@ -362,8 +367,9 @@ impl Context<'_> {
     }
 }
 
-/// One of the `old` files that may still hold old versions. A compaction can skip a file of the log that lies
-/// between two rewritten rows. Such a file ends up overlapping no other, so it holds only current rows.
+/// Returns a file from `old` that still exists and may hold old row versions. Log table files that overlap no
+/// other file are ignored. A compaction can skip such a file if it lies between two rewritten rows, but it
+/// holds only current rows.
 fn survivor<'a>(tables: &'a [LiveFile], old: &BTreeSet<String>) -> Option<&'a LiveFile> {
     let is_of_log = |file: &&LiveFile| file.column_family_name == Table::Log.name();
     let (log, others): (Vec<_>, Vec<_>) = tables.iter().partition(is_of_log);

@@ -1,8 +1,10 @@
-//! Keeps compaction away from table files that are known to be damaged, because it would stop all writes.
+//! Prevents compaction of table files that are known to be damaged, because a failed compaction stops all
+//! writes.
 //!
-//! A damaged file of the log gets the marker `DAMAGED-FILE`. While there is one, the log is not compacted, also
-//! after a restart. The discard of the file's replica deletes both. The marker holds the checksum of a corrupt
-//! file and nothing for an unreadable one, so a start notices a file that was put back or can be read again.
+//! Each damaged log table file gets a marker file, `DAMAGED-FILE`. While any marker exists, the log is not
+//! compacted, even after a restart. Discarding the replica deletes both the file and its marker. The marker
+//! holds a corrupt file's checksum, and is empty for an unreadable file. This lets startup detect that the
+//! file was restored or has become readable again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -118,7 +120,7 @@ fn mark(db: &DB, name: &str, reason: &str) {
 
 fn report(db: &DB, name: &str) {
     let marker = marker(db, name);
-    phalanx_base::error!(marker = %marker.display(), "a table file is damaged; compaction and purges wait until it is gone");
+    phalanx_base::error!(marker = %marker.display(), "a table file is damaged; compaction and purges are paused until it is restored or its replica is discarded");
 }
 
 fn is_still_damaged(db: &DB, name: &str) -> bool {

@@ -94,8 +94,8 @@ pub(super) fn drop_requested(
     if requested.is_empty() {
         return Ok(());
     }
-    // Without paranoid checks RocksDB tolerates table files that do not open, but it would also skip
-    // corrupt records of the write-ahead log. So that is checked first.
+    // With paranoid checks off, RocksDB tolerates table files that fail to open, but also skips corrupt
+    // records in the write-ahead log. So verify the rest of the database first.
     check_rest(options, dir, clock)?;
     let mut database = rocks_options::for_writing(options);
     database.set_paranoid_checks(false);

@@ -1,7 +1,7 @@
 //! The compaction filter that removes the index rows of expired idempotency keys.
 //!
-//! A compaction reads the clock once, after its input files are chosen. So a row is removed only if it
-//! had expired at a moment when it was already stored, and the other rows cost no clock reading.
+//! A compaction reads the clock once, after its input files are chosen. Every row is therefore compared with
+//! a time at which it was already stored, without the cost of reading the clock per row.
 
 use std::ffi::CStr;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl CompactionFilterFactory for ExpiryFilterFactory {
     }
 }
 
-/// The filter of one compaction. A damaged row stays, to be reported when it is read.
+/// The filter for one compaction. It keeps damaged rows, so that a later read reports them.
 pub(super) struct ExpiryFilter {
     now_us: i64,
 }

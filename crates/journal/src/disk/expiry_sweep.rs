@@ -1,7 +1,8 @@
 //! Removes expired idempotency keys from index ranges where no writes trigger compaction.
 //!
-//! Invariant: a range is compacted only if it holds a tenth as many dead rows as its largest file has rows. So
-//! what is rewritten is proportional to the keys that expire, whatever the size of the index.
+//! Invariant: a range is compacted only if its dead rows amount to at least a tenth of the rows in its
+//! largest file. The amount rewritten is therefore proportional to the number of expired keys, regardless of
+//! the index's size.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,5 @@
-//! The table files of the log. Below level 0 each holds one shard, so a replica's files can be deleted unread.
+//! Manages the log's table files. Below level 0, each file holds a single shard, so a replica's files can be
+//! deleted without reading them.
 //!
 //! Invariant: a file that refers to blobs is never deleted that way. RocksDB would not count its blobs as garbage,
 //! and a purge would then leave them on disk.
@@ -58,10 +59,12 @@ pub(super) fn owner(db: &DB, file: &LiveFile) -> Option<ShardId> {
     (file.level > 0 && &from[..] <= start && end <= &to[..]).then_some(shard)
 }
 
-/// A shard's key range after the last file that may refer to blobs. Valid while no blobs are written.
+/// The part of a shard's key range that lies after the last file that may refer to blobs. The result is valid
+/// only as long as no blobs are written.
 fn range_without_blobs(db: &DB, shard: ShardId) -> Result<(Vec<u8>, Vec<u8>), DiskError> {
     let (from, to) = rows::shard_range(shard);
-    // List the files first, so that one compacted in between counts as having blobs.
+    // List the files before reading the property, so that a file compacted in between is assumed to have
+    // blobs.
     let files = db.live_files().map_err(DiskError::io)?;
     let listing = db.property_value_cf(handle(db, Table::Log)?, "rocksdb.sstables");
     let listing = listing.map_err(DiskError::io)?.unwrap_or_default();

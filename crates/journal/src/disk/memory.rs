@@ -294,7 +294,7 @@ impl MemoryDisk {
         })
     }
 
-    /// The format file, made by `make` when there is none.
+    /// Returns the format file, creating it with `make` if there is none.
     pub(crate) fn format<E>(
         &self,
         make: impl FnOnce() -> Result<Vec<u8>, E>,

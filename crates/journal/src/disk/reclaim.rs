@@ -1,14 +1,14 @@
 //! Frees the disk space of discarded replicas, one bounded step at a time.
 //!
-//! A discard deletes the log's tables that hold only its shard, and writes range tombstones for the rest.
-//! Compacting the shard's ranges frees that, and turns its blobs into garbage.
+//! A discard deletes the log table files that hold only the discarded shard, and writes range tombstones for
+//! its other rows. Compacting the shard's key ranges frees those rows, and turns their blobs into garbage.
 //!
-//! Blob files come from earlier releases and from clusters of many shards. Each holds values of all shards and
-//! is deleted only when all are garbage. So the live rows of one file at a time are written again, unchanged,
-//! and a compaction of their keys drops the old versions.
+//! Blob files come from earlier releases and from clusters with many shards. Each holds values of all shards
+//! and is deleted only when all are garbage. So the live rows of one file at a time are written again,
+//! unchanged, and a compaction of their keys drops the old versions.
 //!
-//! RocksDB's own blob garbage collection is not used: a damaged value that it meets stops the whole
-//! database, and the space that it needs is not known beforehand.
+//! RocksDB's own blob garbage collection is not used: it stops the whole database if it encounters a damaged
+//! value, and the space that it needs is not known beforehand.
 //!
 //! Invariants: only rows that Raft can no longer change are written again, none while a purge overwrites rows,
 //! and none after its shard's discard has begun. They bypass the write-ahead log, because an old version stays
@@ -233,8 +233,8 @@ impl Reclaimer {
         Ok(records)
     }
 
-    /// The value of a record, unless its row was deleted or overwritten. Copying a later version would make
-    /// garbage in the file that holds it.
+    /// Returns a record's value, or `None` if its row was deleted or overwritten. A newer version must not be
+    /// copied, because that would create garbage in the blob file that holds it.
     pub(super) fn current<'a>(
         &self,
         db: &'a DB,
@@ -250,8 +250,9 @@ impl Reclaimer {
         Ok(value.filter(|value| record.holds(value)))
     }
 
-    /// Rewrites a prefix of `records` in one batch of about `max_bytes`. Returns the records consumed (all, if
-    /// the epoch has ended) and the bytes written.
+    /// Rewrites a prefix of `records` in one batch of about `max_bytes`. Returns the number of records
+    /// consumed and of bytes written. If `epoch` is no longer current, writes nothing and reports all records
+    /// as consumed.
     pub(super) fn copy(
         &self,
         db: &DB,
@@ -277,7 +278,7 @@ impl Reclaimer {
         }
     }
 
-    /// Runs `change` unless the epoch has ended. No discard begins meanwhile.
+    /// Runs `change` if `epoch` is still current. Holds the lock, so that no discard can begin meanwhile.
     fn update<T>(&self, epoch: u64, change: impl FnOnce(&mut State) -> T) -> Option<T> {
         let mut state = self.state.lock();
         (state.epoch == epoch).then(|| change(&mut state))
@@ -319,7 +320,7 @@ pub(super) fn compact(
     if errors() == before {
         return Ok(());
     }
-    let failed = std::io::Error::other("a compaction failed; db/LOG has the cause");
+    let failed = std::io::Error::other("a compaction failed; see db/LOG for the cause");
     Err(DiskError::io(failed))
 }
 

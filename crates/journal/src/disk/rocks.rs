@@ -239,7 +239,7 @@ impl RocksDisk {
             blocking::note_device_read();
             ReadOptions::default()
         };
-        // A replay or a scrub would push the index out of the cache.
+        // Keep log scans out of the block cache, or a replay or a scrub would evict the index.
         options.fill_cache(!(self.splits_log && scan.table == Table::Log));
         tune(&mut options);
         options.set_iterate_lower_bound(scan.from);
@@ -518,7 +518,7 @@ fn open_error(dir: &Path, shards: u32, error: &rocksdb::Error) -> OpenError {
     }
 }
 
-/// Whether an error of opening comes from the files' contents rather than from the system.
+/// Whether opening failed because of the files' contents rather than an operating system error.
 fn is_damage(kind: ErrorKind, text: &str) -> bool {
     /// OS messages for a file that is inaccessible, not damaged.
     const SYSTEM: [&str; 5] = [

@@ -3,14 +3,14 @@
 //! Invariants: the options bound memory use (the block cache and at most three write buffers per
 //! table), and none weakens the durability of a synced write.
 //!
-//! - The log lies in compressed tables of one shard each. Flushes are merged into level 1, where files
-//!   grow. From there they overlap nothing, and move down without being read.
+//! - The log is stored in compressed table files, each holding one shard. Flushes are merged into level 1,
+//!   where files grow. From there they overlap nothing, and move down without being read.
 //! - With many shards those files would be tiny. Log values then go to blob files, as in releases up
 //!   to 0.3.0, and only `reclaim` and `clean_up` move them again.
 //! - Compaction is leveled, with file and level sizes derived from the reserve, so that the merges
 //!   under way fit into it whatever the size of the database.
-//! - Whole-key filters of the index answer lookups of a new idempotency key from memory, and
-//!   stream-prefix filters those of a new aggregate.
+//! - The index's whole-key filters answer lookups for a new idempotency key from memory. Its stream-prefix
+//!   filters do the same for a new aggregate.
 //! - `TolerateCorruptedTailRecords`: a log with a truncated last write opens, a corrupt one does
 //!   not. Log files are not recycled, because a recycled file hides where it ends.
 
@@ -54,7 +54,7 @@ const MIN_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILE_BYTES: u64 = 64 << 20;
 /// Both the number of files in level 1 and the size ratio between levels.
 const LEVEL_FANOUT: u8 = 5;
-/// The most files in one merge. Two merges run at a time.
+/// The maximum number of files in one compaction. Two compactions can run at a time.
 const FILES_PER_MERGE: u64 = 8;
 const SMALL_WRITE_BUFFER_BYTES: usize = 1 << 20;
 const SNAPSHOT_WRITE_BUFFER_BYTES: usize = 8 << 20;
@@ -89,8 +89,8 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
     db
 }
 
-/// Options of a database that is opened for writing. RocksDB preallocates a write buffer's worth for its
-/// write-ahead log, and on a nearly full disk that takes the space which its other files need.
+/// Options for opening a database for writing. RocksDB normally preallocates a write buffer's worth of space
+/// for its write-ahead log. That is disabled on a nearly full disk, because its other files need the space.
 pub(crate) fn for_writing(options: &JournalOptions) -> Options {
     let mut db = database(options);
     if !is_nearly_full(options) {
@@ -180,8 +180,8 @@ fn log(options: &JournalOptions, cache: &Cache) -> Options {
     cf
 }
 
-/// Options for per-shard log tables. Even large rows stay inline, because a table that refers to blobs
-/// cannot be deleted unread.
+/// Options for per-shard log tables. Even large rows stay inline, because a table that refers to blobs cannot
+/// be deleted without reading it.
 fn split_log(mut cf: Options, options: &JournalOptions, cache: &Cache) -> Options {
     let mut cf = cf.get_options_from_string(SPLIT_BY_SHARD).unwrap_or(cf);
     // Compact each flushed file at once to split it by shard, unless the disk is nearly full.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// Frames do not cross the end of a block.
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
-/// What a file system writes at once.
+/// The size of a file system page, which is written as a unit.
 const PAGE_BYTES: usize = 4 << 10;
 /// The frame type in a zeroed header. It counts as blank only with length 0, so that a flipped type bit is not
 /// mistaken for the end.

@@ -290,7 +290,7 @@ pub enum PurgeStep {
     },
     /// The next step needs more free space.
     NoRoom {
-        /// How much more.
+        /// The additional space needed.
         missing_bytes: u64,
     },
 }
@@ -311,7 +311,7 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Visits rows in order until `visit` breaks.
     fn scan(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError>;
 
-    /// Like `scan`, but fails at a long run of deleted rows.
+    /// Like `scan`, but fails if it has to skip many consecutive deleted rows.
     fn scan_dense(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError> {
         self.scan(scan, visit)
     }
@@ -338,7 +338,7 @@ pub(crate) trait Disk: Debug + Send + Sync {
     }
 
     /// Takes one step towards freeing the space of discarded shards, using at most about `room_bytes`.
-    /// `settled_ends` gives the index below which each shard's log rows never change, or `None` while a
+    /// `settled_ends` returns the index below which each shard's log rows never change, or `None` while a
     /// shard is refused.
     fn reclaim(
         &self,

@@ -34,7 +34,7 @@ const COUNTS: u8 = 4;
 /// How many effects a shard has in each queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EffectCounts {
-    /// To be delivered at once.
+    /// The number of effects that are ready for immediate delivery.
     pub ready: u64,
     pub timers: u64,
     pub parked: u64,
@@ -130,7 +130,7 @@ impl EffectRange {
         }
     }
 
-    /// The part from `key` on.
+    /// Narrows the range to the keys from `key` onwards.
     pub fn starting_at(mut self, key: &[u8]) -> Self {
         if key > &self.from[..] {
             self.from = key.min(&self.to[..]).to_vec();
@@ -138,7 +138,7 @@ impl EffectRange {
         self
     }
 
-    /// The part before `key`.
+    /// Narrows the range to the keys before `key`.
     pub fn ending_at(mut self, key: &[u8]) -> Self {
         if key < &self.to[..] {
             self.to = key.to_vec();
@@ -167,8 +167,8 @@ fn lane_start(shard: ShardId, source: &StreamName, target: &StreamName) -> Vec<u
     key
 }
 
-/// A timer's queue time: its due time, or its creation time if later. So a reader never has to rewind past the
-/// time of its oldest unseen record.
+/// The time under which a timer is queued: the later of its due time and its creation time. A reader
+/// therefore never has to look further back than the time of the oldest record that it has not seen.
 pub fn queued_at_us(effect: &PendingEffect) -> Option<i64> {
     let timer = effect.delivery.timer.as_ref()?;
     Some(timer.due_us.max(effect.time_us))

@@ -81,7 +81,8 @@ pub(crate) struct Assembler {
 }
 
 impl Assembler {
-    /// Starts at `first_index`, and stops after `max_bytes` but at least one entry.
+    /// Creates an assembler that starts at `first_index`. It stops after `max_bytes`, but always reads at
+    /// least one entry.
     pub(crate) fn new(first_index: u64, max_bytes: usize) -> Self {
         Self {
             next_index: first_index,

@@ -94,8 +94,9 @@ pub(crate) struct ProgressRow {
     /// Purges up to this position have overwritten their rows, but old row versions may remain.
     pub(crate) redacted: u64,
     pub(crate) scan: Option<ScanCursor>,
-    /// Whether files may still hold rows of a discarded replica. A discard deletes this row, so a
-    /// missing row means `true` if a `note_key` row exists. That also covers discards by older releases.
+    /// Whether files may still hold rows of a discarded replica. A discard deletes the progress row and
+    /// leaves a `note_key` row, so that combination is read as `true`. That also covers discards by older
+    /// releases.
     pub(crate) has_leftovers: bool,
 }
 

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError, HEADER_LEN, ValueType};
 use phalanx_actors::names::{ShardId, StreamName};
 
-/// Version of everything in this file.
+/// The schema version of all row formats in this file.
 const SCHEMA: u16 = 1;
 
 const KIND_APPLIED: u8 = 0;
@@ -39,7 +39,7 @@ const KIND_DEDUP: u8 = 2;
 /// Bytes before the stream name in a key of the index table.
 const INDEX_HEAD: usize = 4;
 
-/// No type name begins with a lower byte; lower bytes start shard-level rows.
+/// The lowest byte that can begin a type name. Lower bytes are used for shard-level rows.
 const FIRST_NAME_BYTE: u8 = b' ';
 
 pub(crate) type LogKey = [u8; 16];
@@ -54,12 +54,12 @@ pub(crate) fn parse_log_key(key: &[u8]) -> Option<(ShardId, u64, u32)> {
     let packed = u128::from_be_bytes(key.try_into().ok()?);
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "each shift leaves the part alone"
+        reason = "each cast extracts one field of the key"
     )]
     Some(((packed >> 96) as u32, (packed >> 32) as u64, packed as u32))
 }
 
-/// Where a shard's rows of the index begin.
+/// The first possible key of a shard in the index table.
 pub(crate) fn shard_start(shard: ShardId) -> [u8; INDEX_HEAD] {
     shard.to_be_bytes()
 }

@@ -12,7 +12,8 @@ const MAX_RECORDS: usize = 64;
 /// The size limit of a multi-record run. It is small because an idempotency key lookup reads the whole run.
 const MAX_BYTES: usize = 16 << 10;
 
-/// The length of the first run among consecutive records of one entry; 0 only without records.
+/// Returns how many of `records` belong to the first run, which is at least one unless there are none. The
+/// records must be consecutive and from one log entry.
 pub(crate) fn leading_run<'a>(records: impl IntoIterator<Item = &'a Record>) -> usize {
     let mut records = records.into_iter();
     let Some(mut last) = records.next() else {

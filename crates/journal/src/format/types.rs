@@ -263,12 +263,12 @@ pub enum OpenError {
         data_dir: PathBuf,
         /// The lock file.
         lock: PathBuf,
-        /// `, process N` when it is known.
+        /// The text `, process N`, or empty if the lock holder is unknown.
         holder: String,
     },
     /// The directory was formatted with a different [`Identity`].
-    #[error("`{key}` is {configured}, but {} was formatted with {stored}; set it back, or name an empty \
-        directory in `node.data_dir`", data_dir.display())]
+    #[error("`{key}` is {configured}, but {} was formatted with {stored}; change it back, or set \
+     `node.data_dir` to an empty directory", data_dir.display())]
     Mismatch {
         /// The setting's name.
         key: &'static str,
@@ -306,11 +306,11 @@ pub enum OpenError {
         supported: u32,
     },
     /// A file that every shard needs is damaged: no shard can be served.
-    #[error("{} is damaged, which concerns shards {shards}: {reason}", file.display())]
+    #[error("{} is damaged, which affects shards {shards}: {reason}", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
-        /// Which shards.
+        /// The affected shards.
         shards: String,
         /// What a check found.
         reason: String,

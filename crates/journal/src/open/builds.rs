@@ -1,7 +1,7 @@
 //! Identifies the running binary, and records which binaries have opened a data directory.
 //!
-//! The file `builds` has one id to a line, oldest first. Without it, snapshots of other binaries are not used,
-//! so no failure here prevents a start.
+//! The file `builds` has one id per line, oldest first. If it is missing, snapshots written by other binaries
+//! are merely ignored, so errors here do not prevent startup.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -60,7 +60,9 @@ pub(super) fn record(data_dir: &Path) -> Builds {
     let builds = Builds::after(&before, *RUNNING);
     let now = builds.history();
     if now.len() < before.len() {
-        phalanx_base::info!("this is a rollback; snapshots of the later builds are not used");
+        phalanx_base::info!(
+            "detected a rollback to an earlier binary; snapshots written by later binaries are ignored"
+        );
     }
     if now != before {
         let lines: Vec<String> = now.iter().map(|id| format!("{id:016x}\n")).collect();

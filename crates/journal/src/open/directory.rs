@@ -53,8 +53,8 @@ pub(crate) struct Format {
     incarnation: [u8; 16],
 }
 
-/// Stored as one string: the name, then any boundaries as a line of JSON. A separate field would make older
-/// releases report corruption instead of a newer format.
+/// The cluster's name and boundaries. They are stored as one string, with any boundaries as a line of JSON
+/// after the name. A separate field would make older releases report corruption instead of a newer format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 struct Cluster {

@@ -54,7 +54,7 @@ impl Journal {
         self.0.format.is_gated.store(true, Ordering::Release);
     }
 
-    /// Raises the directory to at least this format. It syncs a file, once for each format.
+    /// Raises the directory's format to at least `version`. Syncs the format file if the version changes.
     pub fn raise_format(&self, version: u32) -> io::Result<()> {
         let format = &self.0.format;
         let _alone = format.raising.lock();
@@ -64,7 +64,7 @@ impl Journal {
         if let Some(directory) = &self.0.directory {
             directory.write_format(version)?;
             phalanx_base::info!(
-                "the data directory is at format {version}; earlier releases no longer open it"
+                "the data directory is at format {version}; earlier releases can no longer open it"
             );
         }
         format.current.store(version, Ordering::Release);

@@ -71,7 +71,7 @@ impl Quarantine {
     }
 }
 
-/// Notes for the next start that a database is damaged.
+/// Writes a marker file that tells the next startup that the database is damaged.
 pub(crate) fn mark_damaged(database: &Path, reason: &str) {
     if let Err(error) = replace_synced(&database.join(DAMAGE_MARKER), reason.as_bytes()) {
         phalanx_base::warn!(%error, "failed to record the damage for the next start");
@@ -85,6 +85,6 @@ pub(crate) fn recorded_damage(database: &Path) -> Option<String> {
 
 /// Removes the marker so that the database can be reused. Remaining damage will be detected again.
 pub(crate) fn clear_damage_marker(database: &Path) {
-    // The marker rarely exists.
+    // Ignore errors, since the marker usually does not exist.
     drop(fs::remove_file(database.join(DAMAGE_MARKER)));
 }

@@ -16,8 +16,8 @@ use crate::format::entries::open_run;
 use crate::format::erasure_rows::erasure_key;
 use crate::format::rows::{self, StreamRow};
 
-/// The log may extend past the high-water mark. There, this many consecutive unreadable entries end the
-/// search.
+/// The log may extend past the high-water mark. Beyond the mark, the search stops after this many consecutive
+/// unreadable entries.
 const MAX_UNREADABLE_TAIL: u64 = 4096;
 
 /// What a shard has lost.
@@ -25,8 +25,8 @@ const MAX_UNREADABLE_TAIL: u64 = 4096;
 pub struct Loss {
     /// The missing sequence numbers of each stream that is not erased.
     pub events: BTreeMap<StreamName, BTreeSet<u64>>,
-    /// Whether `events` may be incomplete: the index does not cover all damage, so other streams may lack
-    /// their newest events.
+    /// Whether `events` may be incomplete. If the index does not cover all damaged entries, streams that are
+    /// not listed may also have lost their newest events.
     pub has_unnamed: bool,
 }
 
@@ -42,7 +42,8 @@ pub struct Salvage<'a> {
 }
 
 impl Journal {
-    /// Surveys a shard of a stopped node, even a refused one. `None` if there is no replica.
+    /// Scans a stopped node's shard for damage, even if the shard is out of service. Returns `None` if the
+    /// node has no replica of it.
     #[doc(hidden)]
     pub fn salvage(&self, shard: ShardId) -> Option<Salvage<'_>> {
         let marks = &self.0.directory.as_ref()?.marks.shards;
@@ -67,7 +68,8 @@ impl Journal {
 }
 
 impl Salvage<'_> {
-    /// Visits every readable record in log order, with whether its stream is erased.
+    /// Calls `visit` for every readable record, in log order. Its second argument says whether the record's
+    /// stream is erased.
     pub fn read<E>(
         mut self,
         mut visit: impl FnMut(&Record, bool) -> Result<(), E>,
@@ -108,7 +110,7 @@ impl Salvage<'_> {
         }
     }
 
-    /// Looks up the rows of the damaged entries. Returns whether the index is intact.
+    /// Searches the index for the rows of the damaged entries. Returns whether the index is intact.
     fn survey_index(&mut self) -> bool {
         let (from, to) = rows::shard_range(self.shard);
         let scan = Scan {
@@ -161,7 +163,7 @@ impl Salvage<'_> {
         (records, is_whole)
     }
 
-    /// The records of a row. An entry's first row also gives the entry's number of records.
+    /// Reads the records in a row. For an entry's first row, also returns the number of records in the entry.
     fn row(&self, index: u64, slot: u32) -> Option<(Vec<Record>, Option<u32>)> {
         let key = rows::log_key(self.shard, index, slot);
         let (mut run, mut total) = (self.disk.get(Table::Log, &key).ok()??, None);

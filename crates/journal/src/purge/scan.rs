@@ -59,7 +59,8 @@ pub(super) struct Scanner {
 }
 
 impl Scanner {
-    /// For the purge records at `after < position <= through`, which must be indexed.
+    /// Creates a scanner for the purge records at `after < position <= through`. They must already be
+    /// indexed.
     pub(super) fn new(
         disk: &dyn Disk,
         shard: ShardId,
@@ -98,7 +99,7 @@ impl Scanner {
             to: &rows::log_key(self.shard, chunk.next, 0),
             within_stream: false,
         };
-        // The rows are redacted afterwards: a disk may hold a lock while it scans.
+        // Collect the rows now and redact them afterwards, because the disk may hold a lock during a scan.
         let mut read = Vec::new();
         let scanned = disk.scan(scan, &mut |key, value| {
             let place = rows::parse_log_key(key);
@@ -174,8 +175,8 @@ impl Scanner {
         Ok(Some(redacted.bytes))
     }
 
-    /// Deletes the snapshots of a purge record's streams. Indexing their tombstones already did, but a crash
-    /// can undo just that deletion.
+    /// Deletes the snapshots of the streams that a purge record lists. They were already deleted when the
+    /// tombstones were indexed, but a crash can undo that deletion while keeping the index rows.
     fn delete_listed_snapshots(
         &self,
         disk: &dyn Disk,

@@ -1,7 +1,9 @@
-//! Decides what becomes of a replica in which a read has found damage, and remembers that damage.
+//! Records damage that a read has found, and decides whether the replica stays in service.
 //!
-//! Refusing the shard hands it to another voter and starts the repair. Invariant: a read never refuses the only
-//! replica, which would turn one unreadable row into an outage, and neither does a read within [`peeking`].
+//! Refusing the shard (taking it out of service) hands it to another voter and starts the repair.
+//!
+//! Invariant: a read never refuses a shard's only replica, because one unreadable row would then cause an
+//! outage. A read within [`peeking`] never refuses any replica.
 
 use std::sync::atomic::Ordering;
 
@@ -29,7 +31,7 @@ fn is_peeking() -> bool {
     IS_PEEKING.try_with(|it| *it).unwrap_or(false)
 }
 
-/// Carries [`peeking`] to the thread that runs `read`.
+/// Wraps `read` so that the caller's [`peeking`] scope also applies on the thread that runs it.
 pub(super) fn in_current_scope<T>(read: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let is_peeking = is_peeking();
     move || IS_PEEKING.sync_scope(is_peeking, read)
@@ -71,14 +73,14 @@ impl Shard {
 }
 
 impl Journal {
-    /// Damage that was found in the local replica since the start, whether or not the shard is refused.
+    /// Damage found in the local replica since startup, whether or not the shard was taken out of service.
     #[doc(hidden)]
     pub fn known_damage(&self, shard: ShardId) -> Option<JournalError> {
         let state = self.0.shared.shard(shard)?;
         state.fault().or_else(|| state.damage.lock().clone())
     }
 
-    /// Notes whether this node is the shard's only voter.
+    /// Records whether this node is the shard's only voter.
     #[doc(hidden)]
     pub fn set_only_replica(&self, shard: ShardId, is_only: bool) {
         if let Some(state) = self.0.shared.shard(shard) {

@@ -20,7 +20,7 @@ use crate::write::shard::{EffectNews, Shard};
 
 const WHAT: &str = "the index of effects";
 
-/// Bytes of commands after which a page ends.
+/// A page ends once its commands total this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The page size when visiting a whole range.
@@ -59,7 +59,8 @@ impl Journal {
         Some(self.0.shared.shard(shard)?.effect_news.subscribe())
     }
 
-    /// Summarises the effect records committed since the last call. Only for the shard's dispatcher.
+    /// Summarises the effect records committed since the last call. This resets the summary, so only the
+    /// shard's dispatcher may call it.
     pub fn take_effect_news(&self, shard: ShardId) -> EffectNews {
         let mut taken = EffectNews::NONE;
         if let Some(shard) = self.0.shared.shard(shard) {
@@ -119,8 +120,8 @@ impl Journal {
         self.effect_row(shard, &effect_rows::timer_name_key(shard, source, name))
     }
 
-    /// The first effects of a range: at most `limit`, and about a megabyte. Skipped effects count towards
-    /// `limit`, but are not read.
+    /// Reads effects from the start of a range, up to `limit` effects or about a megabyte. Those that match
+    /// `skip` count towards `limit`, but are not read.
     pub fn effects(
         &self,
         range: &EffectRange,
@@ -139,7 +140,8 @@ impl Journal {
             to: &range.to,
             within_stream: range.is_of_stream,
         };
-        // The effects are read afterwards: a disk may hold a lock while it scans.
+        // Collect the ids now and read the effects afterwards, because the disk may hold a lock during a
+        // scan.
         let mut rows: Vec<(Vec<u8>, EffectId)> = Vec::new();
         let mut damage = None;
         let scanned = shared.disk.scan(scan, &mut |key, value| {

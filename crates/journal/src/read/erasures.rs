@@ -1,4 +1,4 @@
-//! Answers which streams are erased, and loads a shard's erasures at the start.
+//! Looks up erased streams, and loads a shard's erasure state at startup.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -70,7 +70,8 @@ impl Journal {
         row.map_err(|error| shard.corrupt(WHAT, error))
     }
 
-    /// At most `limit` erased streams that no purge record lists yet, by name, starting after `after`.
+    /// Returns up to `limit` erased streams that are not in any purge record yet, ordered by name and
+    /// starting after `after`.
     pub fn awaiting_purge(
         &self,
         shard: ShardId,
@@ -91,7 +92,8 @@ impl Journal {
         Ok(found)
     }
 
-    /// Each erased stream of a shard, with the position of its tombstone. For tests: it reads every row about them.
+    /// Each erased stream of a shard, with the position of its tombstone. Only for tests, because it reads
+    /// all erasure rows.
     ///
     /// # Errors
     /// When the shard is refused or a row is damaged.
@@ -153,7 +155,8 @@ pub(crate) fn load(disk: &dyn Disk, shard: ShardId) -> Result<ErasureState, Read
     Ok(state)
 }
 
-/// Corrupt progress counts as none: every step of a purge can be repeated.
+/// Reads the purge progress. A corrupt row is treated as no progress, which is safe because every purge step
+/// can be repeated.
 fn read_progress(disk: &dyn Disk, shard: ShardId) -> Result<ProgressRow, ReadError> {
     let get = |key: &[u8]| disk.get(Table::Meta, key).map_err(ReadError::Disk);
     let stored = get(&erasure_rows::progress_key(shard))?;
@@ -187,7 +190,7 @@ fn visit_awaiting(
     let (from, to) = erasure_rows::awaiting_range(shard, after);
     visit_rows(disk, &from, &to, |key, (position, time_us): (u64, i64)| {
         let stream = erasure_rows::parse_awaiting_key(key);
-        let unnamed = || ReadError::Damage(Damage::new(WHAT, "a key names no stream"));
+        let unnamed = || ReadError::Damage(Damage::new(WHAT, "a key has no valid stream name"));
         Ok(visit(ErasedStream {
             stream: stream.ok_or_else(unnamed)?,
             position,

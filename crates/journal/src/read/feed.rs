@@ -245,7 +245,7 @@ impl Shared {
         Ok(records)
     }
 
-    /// The first entry of `first..=applied` that reaches beyond `position`.
+    /// Finds the first entry in `first..=applied` that has an event after `position`.
     pub(super) fn find_position(
         &self,
         shard: &Shard,

@@ -9,8 +9,8 @@ use crate::format::rows;
 use crate::write::shared::Shared;
 
 impl Shared {
-    /// See [`phalanx_actors::replay::ports::Journal::fetch_key_hashes`]. On an error, returns `None`; the
-    /// fallback lookups report it.
+    /// See [`phalanx_actors::replay::ports::Journal::fetch_key_hashes`]. Returns `None` on an error. The
+    /// caller then falls back to individual lookups, which report the error.
     pub(super) fn key_hashes(
         &self,
         shard: ShardId,

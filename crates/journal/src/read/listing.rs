@@ -13,9 +13,9 @@ use crate::write::shard::Shard;
 const WHAT: &str = "the index";
 
 impl Journal {
-    /// At most `limit` streams of a type whose ids begin with `prefix` and follow `after`, in the
-    /// byte order of their ids, each with its last sequence number. Each costs two seeks. Erased streams
-    /// are left out.
+    /// Lists up to `limit` streams of one type, each with its last sequence number. Only ids that begin with
+    /// `prefix` and sort after `after` are included, in byte order. Erased streams are omitted. Each stream
+    /// costs two seeks.
     pub fn list_streams(
         &self,
         shard: ShardId,

@@ -25,7 +25,8 @@ const GENERAL_THREADS: usize = 32;
 /// A separate limit for Raft's reads, which must not queue behind aggregate loading.
 const RAFT_THREADS: usize = 8;
 
-/// Limits the blocking threads that read. Callers wait in order; their own limits bound that queue.
+/// Limits the number of blocking threads used for reads. Callers wait in FIFO order. The queue is bounded by
+/// the callers' own concurrency limits.
 #[derive(Debug)]
 pub(crate) struct ReadPool {
     general: Arc<Semaphore>,

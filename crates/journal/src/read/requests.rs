@@ -29,8 +29,8 @@ impl Journal {
         })
     }
 
-    /// Whether the stream has a receipt. Ignores erasure receipts, or a second cascading erasure would erase a
-    /// never-used id.
+    /// Whether the stream has a receipt. Receipts of erasures do not count, because a second cascading
+    /// erasure would then erase an id that was never used.
     pub(super) fn has_receipt(
         &self,
         shard: ShardId,

@@ -43,7 +43,7 @@ impl ReadError {
         error
     }
 
-    /// The error, without refusing the shard.
+    /// Converts the error without taking the shard out of service.
     fn describe(&self, shard: ShardId) -> JournalError {
         let (what, reason) = match self {
             Self::Damage(damage) => (damage.what.clone(), damage.reason.clone()),
@@ -115,8 +115,8 @@ impl Journal {
         }
     }
 
-    /// Like `scrub_log`, for the index and snapshots. The disk records their damage, and the shard stays served.
-    /// After an error the cursor is at the next table.
+    /// Like `scrub_log`, but for the index and snapshot tables. Any damage is recorded by the disk, and the
+    /// shard stays in service. After an error, the cursor moves on to the next table.
     pub fn scrub_derived(
         &self,
         shard: ShardId,

@@ -1,8 +1,8 @@
 //! Lets a lagging reader skip log entries that lack the aggregate types it wants.
 //!
-//! The index orders streams by type and names the entry of each record, so nothing is stored for this. Entries are
-//! read whole, which keeps transactions together. Invariant: only indexed entries are skipped, and never the
-//! last of them, so the cursor always follows a returned record.
+//! The index orders streams by type and points to each record's log entry, so no extra data is needed.
+//! Entries are read whole, which keeps transactions together. Invariant: only indexed entries are skipped,
+//! and never the last of them, so the cursor always follows a returned record.
 
 use std::ops::ControlFlow;
 
@@ -39,7 +39,7 @@ impl Shared {
         behind >= least && cursor.selection().is_none()
     }
 
-    /// The indexed entries after the cursor that have these types or a purge record.
+    /// Selects the indexed entries after the cursor that contain one of `types` or a purge record.
     pub(super) fn select(
         &self,
         cursor: &FeedCursor,

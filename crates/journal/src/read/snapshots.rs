@@ -15,7 +15,7 @@ use crate::write::due_snapshots::DueSnapshots;
 use crate::write::shard::Shard;
 use crate::write::shared::Shared;
 
-/// Index rows that one step of a search looks at.
+/// The maximum number of index rows that one search step reads.
 const SEARCH_ROWS: usize = 4096;
 
 /// One step of the search for long streams.
@@ -33,7 +33,8 @@ impl Journal {
         &self.0.shared.due_snapshots
     }
 
-    /// Searches a part of the index for a stream of at least `events` events. An empty `from` is the start.
+    /// Searches the next part of the index for a stream with at least `events` events. Pass an empty `from`
+    /// to start at the beginning.
     pub fn find_long_stream(
         &self,
         shard: ShardId,
@@ -113,7 +114,7 @@ impl Shared {
                 return Err(JournalError::Io(error.into_source()));
             }
             Err(damage) => {
-                phalanx_base::warn!(shard, %stream, %damage, "past snapshots cannot be read and are not used");
+                phalanx_base::warn!(shard, %stream, %damage, "failed to read past snapshots; ignoring them");
                 return Ok(None);
             }
         };

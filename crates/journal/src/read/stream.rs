@@ -21,7 +21,7 @@ use crate::write::shared::Shared;
 
 /// Rows per multi-get: enough to amortize the call, few enough to bound memory.
 const LOOKUP_BATCH_ROWS: usize = 16;
-/// From this many adjacent rows on, a scan beats point lookups.
+/// The minimum number of adjacent rows for which a scan is faster than point lookups.
 const MIN_SCAN_ROWS: usize = 4;
 
 /// A stream row with the sequence number from its key.
@@ -43,7 +43,7 @@ impl Located {
             .saturating_add(u64::from(self.row.event_count))
     }
 
-    /// Whether no other row lies between the two in the log.
+    /// Whether `next` directly follows this row in the log.
     fn adjoins(&self, next: &Self) -> bool {
         let (row, next) = (self.row, next.row);
         if next.index == row.index {
@@ -143,7 +143,7 @@ impl Shared {
                 .disk
                 .last(scan)
                 .map_err(|e| shard.read_failed(what(), e))?;
-            // Without such a row, the stream is empty, or has a gap that the check below reports.
+            // If no row was found, the stream is either empty or has a gap, which the check below reports.
             if let Some((key, value)) = last {
                 let row = Located::parse(&key, &value).map_err(|e| shard.corrupt(what(), e))?;
                 let covers = row.next_sequence() > from;
@@ -193,8 +193,8 @@ impl Shared {
         }
     }
 
-    /// Reads the log rows for a non-empty prefix of `located`: adjacent rows by a scan that stops after
-    /// `max_bytes`, others by key.
+    /// Reads the log rows for a non-empty prefix of `located`. Adjacent rows are read with a scan that stops
+    /// after `max_bytes`, and scattered rows are looked up by key.
     fn fetch(
         &self,
         shard: &Shard,
@@ -331,7 +331,7 @@ impl Shared {
             Err(error) => error.to_string(),
         };
         // A snapshot is a cache: replaying the stream gives the same state.
-        phalanx_base::warn!(shard = shard.id, %stream, %damage, "a snapshot is damaged and not used");
+        phalanx_base::warn!(shard = shard.id, %stream, %damage, "a snapshot is damaged; ignoring it");
         Ok(None)
     }
 }
@@ -397,7 +397,7 @@ fn open_run(
     if run.is_empty() && sequence == located.next_sequence() {
         Ok(())
     } else {
-        Err(shard.corrupt(located.log_row(), "it does not end where its index says"))
+        Err(shard.corrupt(located.log_row(), "its length does not match the index"))
     }
 }
 

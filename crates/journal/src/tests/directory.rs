@@ -28,7 +28,7 @@ fn another_owner_is_refused_by_the_name_of_the_setting() {
         let shards = with(&bench, |identity| identity.shards = 8);
         let path = bench.path();
         let path = path.display();
-        let mend = "; set it back, or name an empty directory in `node.data_dir`";
+        let mend = "; change it back, or set `node.data_dir` to an empty directory";
         assert_eq!(
             name.to_string(),
             format!("`cluster.name` is \"prod\", but {path} was formatted with \"test\"{mend}")

@@ -10,7 +10,8 @@ use crate::format::disk::Disk;
 
 /// The longest time between free-space checks.
 const INTERVAL_NS: u64 = 100_000_000;
-/// Also check after writing this many bytes, or `1 / INTERVAL_OF_RESERVE` of the reserve if less.
+/// Free space is also checked after this many bytes have been written, or after `1 / INTERVAL_OF_RESERVE` of
+/// the disk reserve if that is less.
 const INTERVAL_BYTES: usize = 8 << 20;
 const INTERVAL_OF_RESERVE: u64 = 16;
 
@@ -19,7 +20,7 @@ const INTERVAL_OF_RESERVE: u64 = 16;
 pub(crate) struct Fullness {
     /// Less than the reserve is free.
     pub(crate) full: AtomicBool,
-    /// Set when under a quarter of the reserve is free; cleared at half.
+    /// Set when free space falls below a quarter of the reserve, and cleared when it is back at half.
     pub(crate) spent: AtomicBool,
 }
 
@@ -71,8 +72,8 @@ impl DiskMonitor {
             if is_spent {
                 phalanx_base::error!(
                     free,
-                    "most of the reserve is used up; replication is paused for shards that can do \
-                     without this replica"
+                    "most of the reserve is used up; replication is paused for shards that can \
+                     run without this replica"
                 );
             } else {
                 phalanx_base::info!(
@@ -90,7 +91,7 @@ impl DiskMonitor {
                 phalanx_base::error!(
                     free,
                     reserve,
-                    "the disk is full up to the reserve; commands are refused"
+                    "free disk space is below the reserve; commands are refused until space is freed"
                 );
             } else {
                 phalanx_base::info!(free, reserve, "there is space again; commands are accepted");
@@ -98,7 +99,8 @@ impl DiskMonitor {
         }
     }
 
-    /// Once full, an eighth more must be free, to avoid flapping.
+    /// The free space below which the disk counts as full. While it is full, the threshold is an eighth
+    /// higher, to avoid flapping.
     fn threshold(&self, was_full: bool) -> u64 {
         let margin = if was_full { self.reserve_bytes / 8 } else { 0 };
         self.reserve_bytes.saturating_add(margin)

@@ -1,4 +1,5 @@
-//! The streams that have passed a multiple of the snapshot interval, as the indexer notices them.
+//! Tracks which streams are due for a snapshot. The indexer adds a stream when its length passes a multiple
+//! of the snapshot interval.
 //!
 //! Invariant: a stream is listed only after its index rows are visible.
 
@@ -33,7 +34,7 @@ pub struct DueSnapshots {
 }
 
 impl DueSnapshots {
-    /// Sets the snapshot interval, which starts the collection.
+    /// Sets the snapshot interval, and starts tracking which streams are due for a snapshot.
     pub fn set_interval(&self, events: u64) {
         self.interval.store(events, Ordering::SeqCst);
     }

@@ -1,7 +1,7 @@
 //! Keeps the index rows of pending effects in step with committed records.
 //!
-//! Unlike other index rows, these are read before they are changed. That is repeatable because the
-//! table recovers from a crash consistent with its applied mark.
+//! Unlike other index rows, these are read before they are changed. Reapplying records after a crash is still
+//! safe, because the recovered table always matches its applied mark.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -80,8 +80,9 @@ impl<'a> EffectIndex<'a> {
         Ok(())
     }
 
-    /// Adds an effect, replacing any timer of that name. A continued cron timer keeps its id, due time and thus
-    /// idempotency key, so a due, in-flight or just-delivered occurrence runs exactly once.
+    /// Adds an effect, replacing any timer with the same name. If it continues an existing cron timer, that
+    /// timer keeps its id and due time, and therefore its idempotency key. An occurrence that is due, in
+    /// flight or just delivered thus runs exactly once.
     fn set(&mut self, effect: PendingEffect) -> Result<()> {
         if let Some(timer) = &effect.delivery.timer
             && let Some(mut pending) = self.cancel(&effect.id.source, &timer.name)?

@@ -1,4 +1,4 @@
-//! Derives the index rows of erased streams, and finds the snapshots that must go with them.
+//! Derives the index rows of erased streams, and finds the snapshots that must be deleted with them.
 //!
 //! Invariant: after a purge record, its streams have the same rows whether they were indexed from their
 //! records or from stubs.
@@ -90,8 +90,8 @@ pub(crate) fn is_erased(
     Ok(disk.get(Table::Index, &key)?.is_some())
 }
 
-/// Adds the deletion of all of a stream's snapshots to a batch. A range tombstone for each stream would slow
-/// down every read of the table.
+/// Adds deletions for all of a stream's snapshots to a batch. They are deleted one by one, because a range
+/// tombstone per stream would slow down every read of the table.
 pub(crate) fn delete_snapshots(
     batch: &mut Batch,
     disk: &dyn Disk,

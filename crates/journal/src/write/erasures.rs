@@ -21,9 +21,10 @@ use crate::format::types::AppliedRecord;
 /// The sentinel position of a stream that no purge record lists yet.
 const UNLISTED: u64 = u64::MAX;
 
-/// Streams by a hash of their names, each with the position of the purge record that lists it.
+/// Maps the hash of a stream's name to the position of the purge record that lists the stream.
 ///
-/// The hash has 128 bits and random keys: clients choose ids, and a collision would redact another stream.
+/// It uses a randomly keyed 128-bit hash, because clients choose the ids and a collision would redact the
+/// wrong stream.
 #[derive(Debug, Default)]
 pub(crate) struct StreamSet {
     hashers: [RandomState; 2],
@@ -56,7 +57,7 @@ impl StreamSet {
 pub struct PurgeProgress {
     /// Erased streams that no purge record lists.
     pub awaiting: u64,
-    /// Streams listed by a purge record, but not yet purged here.
+    /// The number of streams that a purge record lists but this replica has not purged yet.
     pub purging: u64,
     /// Position of the newest completed purge record.
     pub(crate) purged_through: u64,
@@ -112,7 +113,7 @@ pub(crate) struct Erasures {
     is_hiding: AtomicBool,
     /// Whether the shard has ever had an erasure.
     has_any: AtomicBool,
-    /// Counts how often streams stopped being hidden.
+    /// Incremented whenever a completed purge removes streams from the hidden set.
     releases: AtomicU64,
     /// Position number of the newest applied record that concerns erasure.
     pub(crate) newest: watch::Sender<u64>,
@@ -215,7 +216,8 @@ impl Erasures {
         self.state.read().progress
     }
 
-    /// Stops hiding the streams that are purged now. The log's cache must not hold their old records.
+    /// Updates the purge progress, and stops hiding the streams that are now purged. Their old records must
+    /// already have been evicted from the log cache.
     pub(crate) fn set_progress(&self, progress: ProgressRow) {
         self.change(|state| {
             if progress.purged > state.progress.purged {

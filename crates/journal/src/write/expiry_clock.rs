@@ -57,8 +57,8 @@ impl ExpiryClock {
         self.clock.now()
     }
 
-    /// Sets how far the local clock is ahead of the slowest known member's. `awaits` suspends key expiry while
-    /// a member's time is unknown; jumps are still tracked.
+    /// Sets how far the local clock is ahead of the slowest known member's clock. Set `awaits` to suspend key
+    /// expiry while some member's time is unknown. Clock jumps are still tracked meanwhile.
     pub(crate) fn set_lead(&self, lead: Duration, awaits: bool) {
         let mut state = self.state.lock();
         (state.lead, state.awaits) = (lead, awaits);

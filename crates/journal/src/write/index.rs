@@ -104,7 +104,7 @@ pub(crate) fn fill(
         .collect())
 }
 
-/// A failed lookup counts as erased: snapshots are only a cache.
+/// If the lookup fails, assumes that the stream is erased. That is safe because snapshots are only a cache.
 fn may_be_erased(shared: &Shared, shard: ShardId, stream: &StreamName) -> bool {
     let is_erased = |shard: &Shard| erasure_index::is_erased(&*shared.disk, shard, stream);
     !matches!(shared.shard(shard).map(is_erased), Some(Ok(false)))
@@ -167,7 +167,8 @@ fn refuse(shared: &Shared, shard: ShardId, error: EffectIndexError) -> Result<()
     }
 }
 
-/// The position after the records; `None`, with the shard refused, when they leave a gap.
+/// Returns the position after `records`. If they leave a gap, takes the shard out of service and returns
+/// `None`.
 fn follow(
     shared: &Shared,
     shard: ShardId,
@@ -232,7 +233,8 @@ fn put_runs(
                 continue;
             }
             let is_lasting = record.flags & FLAG_LASTING_KEY != 0;
-            // Receipts and transaction headers hold another stream's idempotency key.
+            // A receipt or transaction header carries another stream's idempotency key, so index the key
+            // under that stream.
             match record.flags & FLAG_EFFECTS != 0 {
                 true => {
                     rows::dedup_key(key, shard, &effects::home_stream(record)?, record.key_hash)

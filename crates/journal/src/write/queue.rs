@@ -24,7 +24,7 @@ const INDEX_RECORDS: usize = 512;
 /// A write that needs an fsync.
 pub(crate) struct LogWork {
     pub(crate) shard: ShardId,
-    /// The log's count of truncations when this was queued.
+    /// The log's truncation count when this work was queued.
     pub(crate) truncations: u64,
     pub(crate) kind: LogWorkKind,
     pub(crate) done: Done,
@@ -32,7 +32,7 @@ pub(crate) struct LogWork {
 
 #[derive(Debug)]
 pub(crate) enum LogWorkKind {
-    /// Entries, not empty.
+    /// Appends one or more entries.
     Append(Vec<PositionedEntry>),
     /// A vote and its number.
     Vote(u64, Bytes),
@@ -46,7 +46,8 @@ pub(crate) enum LogWorkKind {
     },
     /// Deletes a damaged shard's rows, and stores the retained state.
     Discard(RetainedState),
-    /// Rows that a purge has redacted, and its progress. Refused if that replica is no longer served.
+    /// Writes the rows that a purge has redacted, together with the purge's progress. Fails if the replica is
+    /// no longer in service.
     Overwrite(ReplicaEpoch, Batch),
 }
 
@@ -54,7 +55,7 @@ pub(crate) enum LogWorkKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReplicaEpoch {
     pub(crate) shard: ShardId,
-    /// The shard's discards since the journal opened.
+    /// How many times the shard has been discarded since the journal was opened.
     pub(crate) number: u64,
 }
 
@@ -87,7 +88,7 @@ impl IndexWork {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum WriterStatus {
-    /// Will check the queue before it waits.
+    /// The writer is working, and will check the queue before it waits again.
     #[default]
     Busy,
     /// Waits briefly, then checks for index work without a wake-up.
@@ -105,7 +106,7 @@ struct State {
     /// When the oldest item in `index` was queued.
     index_since: Option<Instant>,
     writer: WriterStatus,
-    /// Readers waiting for the index.
+    /// The number of readers waiting for the index.
     waiting: usize,
     /// When a reader last began waiting.
     last_waiter_at: Option<Instant>,
@@ -161,7 +162,7 @@ pub(crate) struct WaitPolicy {
 }
 
 impl Queue {
-    /// Queues log work; gives it back when the queue is closed.
+    /// Queues log work. If the queue is closed, returns the work as the error.
     pub(crate) fn push_log(&self, work: LogWork) -> Result<(), LogWork> {
         let mut state = self.state.lock();
         if state.closed {

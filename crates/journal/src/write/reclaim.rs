@@ -10,7 +10,8 @@ use crate::Journal;
 use crate::format::disk::{DiskError, ReclaimStep, Swept};
 use crate::format::types::{Done, RetainedState, StorageFailure};
 
-/// Reclaiming leaves an eighth of the reserve free, so it can still run when replication pauses at a quarter.
+/// Reclaiming may use all but an eighth of the disk reserve. Replication pauses when a quarter is left, so
+/// reclaiming still has room at that point.
 const HEADROOM_DIVISOR: u64 = 8;
 
 impl Journal {
@@ -22,9 +23,9 @@ impl Journal {
         }
     }
 
-    /// Deletes everything of a damaged shard except `kept`. Once `done` reports success, the shard is blank and
-    /// writable. The caller must ensure that no membership still relies on this replica. A crash meanwhile
-    /// leaves the shard damaged.
+    /// Deletes all of a damaged shard's data except `kept`. Once `done` reports success, the shard is blank
+    /// and writable. The caller must ensure that no membership still relies on this replica. A crash
+    /// meanwhile leaves the shard damaged.
     ///
     /// `done` fails if the shard is not damaged. It also fails, leaving the shard refused, if damage prevents
     /// verifying the deletion.
@@ -56,13 +57,14 @@ impl Journal {
         }
     }
 
-    /// Why a shard is refused, unless it is only [released](Self::release).
+    /// Why a shard is out of service. Returns `None` if it is healthy or was merely
+    /// [released](Self::release).
     pub fn fault(&self, shard: ShardId) -> Option<JournalError> {
         self.0.shared.shard(shard)?.fault()
     }
 
-    /// Takes one blocking step towards freeing the space of discarded replicas. Does nothing while a
-    /// shard is refused or a purge overwrites rows. An error refuses no shard.
+    /// Takes one blocking step towards freeing the space of discarded replicas. Does nothing while a shard is
+    /// refused or a purge overwrites rows. Errors do not take any shard out of service.
     pub fn reclaim(&self) -> Result<ReclaimStep, JournalError> {
         let shared = &self.0.shared;
         let purger = self.0.purger.lock();
@@ -75,12 +77,13 @@ impl Journal {
         shared.disk.reclaim(room, &ends).map_err(failed)
     }
 
-    /// Takes one blocking step of a pass that removes expired idempotency keys. A pass begins with an empty
-    /// `from` and ends with `None`; damage ends it early. An error refuses no shard.
+    /// Runs one blocking step of a sweep that removes expired idempotency keys. Pass an empty `from` to
+    /// start. Returns `None` when the sweep is complete, or was ended early by damage. Errors do not take any
+    /// shard out of service.
     #[doc(hidden)]
     pub fn sweep_keys(&self, from: &[u8]) -> Result<Option<Swept>, JournalError> {
         let shared = &self.0.shared;
-        // Exclude purging and reclaiming, which would compete for the free space.
+        // Hold the lock to keep purging and reclaiming from competing for the free space.
         let _in_turn = self.0.purger.lock();
         if shared.settled_ends().is_none() {
             return Ok(None);
@@ -93,7 +96,7 @@ impl Journal {
 }
 
 impl Shared {
-    /// The space that rewriting files may take.
+    /// The disk space available for rewriting files.
     pub(crate) fn room_bytes(&self) -> Result<u64, DiskError> {
         let free = self.disk.free_bytes()?;
         Ok(free.saturating_sub(self.reserve_bytes / HEADROOM_DIVISOR))

@@ -46,7 +46,7 @@ pub(crate) struct Shard {
     is_released: AtomicBool,
     /// Whether most of the shard's voters are out of space.
     pub(crate) is_short: AtomicBool,
-    /// Whether the shard can do without this replica during a rebuild.
+    /// Whether the shard can keep running while this replica is rebuilt.
     pub(crate) is_replaceable: AtomicBool,
     /// Whether its Raft group may go on using the log and the vote after the shard is refused.
     pub(crate) keeps_voting: AtomicBool,
@@ -148,7 +148,8 @@ impl Shard {
         self.is_released.store(false, Ordering::Relaxed);
     }
 
-    /// Why the shard is out of service, unless `release` is the cause.
+    /// Why the shard is out of service. Returns `None` if it is healthy, or was taken out of service by
+    /// `release`.
     pub(crate) fn fault(&self) -> Option<JournalError> {
         let refused = self.refused.read();
         let is_released = self.is_released.load(Ordering::Relaxed);
@@ -296,7 +297,7 @@ impl LogState {
         self.truncations += 1;
     }
 
-    /// Notes that entries below `end` are on disk, unless they were truncated meanwhile.
+    /// Records that entries below `end` are on disk, unless they were truncated meanwhile.
     pub(crate) fn written(&mut self, end: u64, truncations: u64) {
         if truncations == self.truncations {
             self.written_end = self.written_end.max(end);

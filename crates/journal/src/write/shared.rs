@@ -56,14 +56,14 @@ impl Shared {
         self.shards.get(usize::try_from(shard).ok()?)
     }
 
-    /// The shard if it may be read.
+    /// Returns the shard, or an error if it is out of service.
     pub(crate) fn readable(&self, shard: ShardId) -> Result<&Shard, JournalError> {
         let found = self.replicated(shard)?;
         found.health()?;
         Ok(found)
     }
 
-    /// The shard if its Raft group may use the log and the vote.
+    /// Returns the shard, or an error if its Raft group must not use the log and the vote.
     pub(crate) fn replicated(&self, shard: ShardId) -> Result<&Shard, JournalError> {
         let found = self.shard(shard).ok_or_else(|| {
             JournalError::Io(Arc::new(NoSuchShard {

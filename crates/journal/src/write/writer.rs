@@ -44,7 +44,8 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Once a sync takes this long, the standby thread takes over writing.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(10);
-/// Replaces `SLOW_SYNC_THRESHOLD` while loading aggregates wait for index rows, which need no sync.
+/// Used instead of `SLOW_SYNC_THRESHOLD` while aggregates are waiting for the index in order to load. Index
+/// rows can be written without waiting for the sync.
 const URGENT_SYNC_THRESHOLD: Duration = Duration::from_millis(1);
 /// How long the urgent threshold applies after a reader begins waiting for the index.
 const URGENT_PERIOD: Duration = Duration::from_millis(200);
@@ -427,7 +428,10 @@ impl Writer {
                 Err(DiskError::NoSpace(reason)) if !shared.queue.is_closed() => {
                     shared.fullness.full.store(true, Ordering::Relaxed);
                     if !std::mem::replace(&mut waited, true) {
-                        phalanx_base::error!(reason, "no space for tables; writes are waiting");
+                        phalanx_base::error!(
+                            reason,
+                            "no space for table files on the disk; writes are waiting until space is freed"
+                        );
                     }
                     std::thread::sleep(STALL_POLL_INTERVAL);
                 }
@@ -438,7 +442,7 @@ impl Writer {
                     return Err(error);
                 }
                 Ok(()) => {
-                    // With a reserve, the disk monitor clears the flag.
+                    // If a disk reserve is configured, the disk monitor clears the `full` flag instead.
                     if waited && shared.reserve_bytes == 0 {
                         shared.fullness.full.store(false, Ordering::Relaxed);
                         phalanx_base::info!("there is space again; commands are accepted");

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use crate::NodeId;
 
-/// The process number of releases that send none.
+/// The process number assumed for older releases, which do not send one.
 const UNKNOWN: u64 = 0;
 
 /// Tracks the connected process of each peer, and reports of a duplicate of this node.
@@ -30,7 +30,8 @@ const UNKNOWN: u64 = 0;
 pub(crate) struct DuplicateDetector {
     me: u64,
     connected: Mutex<HashMap<NodeId, (u64, Weak<()>)>>,
-    /// How many lanes had their last attempt refused as a duplicate.
+    /// The number of lanes on which the last connection attempt was refused because this node has a
+    /// duplicate.
     reported: watch::Sender<usize>,
 }
 

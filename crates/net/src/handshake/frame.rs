@@ -43,7 +43,8 @@ pub enum Tag {
     /// This call and later ones are not processed; earlier ones are still answered. Like HTTP/2's GOAWAY (RFC 9113,
     /// 6.8).
     GoAway = 8,
-    /// Returned unchanged, to show that packets of its size pass in both directions.
+    /// The peer sends this frame back unchanged, which proves that packets of this size get through in both
+    /// directions.
     Echo = 9,
 }
 
@@ -139,7 +140,7 @@ impl Decoder for FrameDecoder {
 
 pub(crate) fn decode(from: &mut impl Buf) -> Result<Frame, Status> {
     if from.remaining() < HEADER_LEN {
-        return Err(Status::data_loss("a frame is cut short"));
+        return Err(Status::data_loss("a frame is truncated"));
     }
     let tag = from.get_u8();
     let Some(tag) = Tag::from_byte(tag) else {

@@ -23,6 +23,6 @@ pub struct PeerAddresses {
 pub struct PeerAddress {
     /// `host:port`.
     pub address: String,
-    /// The incarnation that it has announced.
+    /// The incarnation that the member has announced.
     pub incarnation: Option<Uuid>,
 }

@@ -12,12 +12,13 @@ use crate::tls::lacks;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The handshake message is malformed.
-    #[error("the other side does not speak the protocol of Phalanx nodes: {0}")]
+    #[error("the other side does not speak the Phalanx cluster protocol: {0}")]
     Unreadable(String),
     /// The versions do not overlap.
     #[error(
-        "node {node} speaks versions {theirs_min} to {theirs_max} of the protocol between nodes, and node {me} \
-         versions {ours_min} to {ours_max}; upgrade via a release that speaks both"
+        "node {node} speaks versions {theirs_min} to {theirs_max} of the protocol between nodes, \
+         but node {me} speaks versions {ours_min} to {ours_max}; upgrade via a release that \
+         speaks both"
     )]
     Protocol {
         /// The other node.
@@ -35,8 +36,8 @@ pub enum Refusal {
     },
     /// The peer chose the wrong protocol version.
     #[error(
-        "node {node} chose version {chosen} of the protocol between nodes, where the newest that \
-         both speak is {newest}; one of the two releases is defective"
+        "node {node} chose version {chosen} of the cluster protocol, but the newest version that \
+         both nodes support is {newest}; one of the two releases has a bug"
     )]
     Chosen {
         /// The other node.
@@ -48,8 +49,8 @@ pub enum Refusal {
     },
     /// The cluster name, boundaries or timeline differ.
     #[error(
-        "node {node} belongs to the cluster {theirs:?}, and node {me} to {ours:?}; \
-         cluster.name must be the same, or the address of a peer is wrong{}{}",
+        "node {node} belongs to the cluster {theirs:?}, but node {me} belongs to {ours:?}; \
+         cluster.name must be the same on every node, so check it and the peer addresses{}{}",
         boundaries_hint(theirs, ours),
         timeline_hint(theirs, ours)
     )]
@@ -102,8 +103,8 @@ pub enum Refusal {
     },
     /// The address belongs to another node.
     #[error(
-        "the caller wanted node {wanted} and reached node {me}; \
-         correct the address of node {wanted} in [[cluster.peers]], or let it leave if it was added by mistake"
+        "the caller expected node {wanted} but reached node {me}; correct the address of node \
+         {wanted} in [[cluster.peers]], or remove that node if it was added by mistake"
     )]
     Misdirected {
         /// The intended node.
@@ -124,8 +125,8 @@ pub enum Refusal {
     },
     /// The peer is not a known member.
     #[error(
-        "node {node} is not a member known to node {me}; let it join (phalanx cluster join), or, before the cluster \
-         is bootstrapped, name it in [[cluster.peers]] there"
+        "node {node} is not a member known to node {me}; add it with `phalanx cluster join` or, \
+         if the cluster is not bootstrapped yet, list it in [[cluster.peers]] on node {me}"
     )]
     Stranger {
         /// The other node.
@@ -196,7 +197,8 @@ fn timeline_hint(theirs: &str, ours: &str) -> &'static str {
         return "";
     }
     ". The number after `@` is the timeline of a restored cluster: a new node with an empty data \
-     directory adopts it when a member first calls, and a node with data of another timeline cannot join"
+     directory adopts it when a member first connects, and a node with data from another timeline \
+     cannot join"
 }
 
 impl Refusal {

@@ -43,7 +43,9 @@ impl ServerCertVerifier for CaFile {
     ) -> Result<ServerCertVerified, Error> {
         match trust::of_file(&self.path) {
             Ok(verifier) => *self.last_usable.lock() = Arc::new(verifier),
-            Err(error) => phalanx_base::warn!(%error, "keeping the previous CAs"),
+            Err(error) => {
+                phalanx_base::warn!(%error, "failed to reload the CA file; keeping the previous CAs")
+            }
         }
         self.verifier()
             .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)

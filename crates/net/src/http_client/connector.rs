@@ -37,7 +37,7 @@ enum ProxyError {
     Unreachable(#[source] BoxError),
     #[error("the proxy answered {0} to CONNECT")]
     Refused(StatusCode),
-    #[error("the proxy gave no usable answer to CONNECT")]
+    #[error("the proxy sent no valid response to CONNECT")]
     Broken(#[from] hyper::Error),
 }
 
@@ -107,7 +107,7 @@ async fn tunnel(
         return Err(ProxyError::Refused(response.status()).into());
     }
     let tunnel = hyper::upgrade::on(response).await;
-    // No buffered server bytes are lost here: in TLS the client speaks first.
+    // Dropping the read buffer loses nothing, because a TLS server sends no data before the client does.
     let parts = tunnel.map_err(ProxyError::from)?.downcast::<Tcp>();
     Ok(parts
         .map_err(|_| io::Error::other("the tunnel is not TCP"))?

@@ -35,7 +35,7 @@ pub struct Calls {
 #[derive(Debug, Default)]
 struct Table {
     last_id: u64,
-    /// The newest call whose frame was handed to the connection.
+    /// The id of the newest call whose frame was handed to the connection.
     left: u64,
     /// Pending calls, with their request sizes.
     waiting: HashMap<u64, (oneshot::Sender<Answer>, usize)>,
@@ -76,7 +76,7 @@ impl Calls {
 
     /// Queues a control frame.
     pub(crate) fn send_control(&self, frame: Frame) {
-        // A full queue means a dead connection, which its keepalive will find.
+        // If the queue is full, the connection is dead, and the keepalive will detect that.
         let _full = self.queue.try_send(frame);
     }
 
@@ -109,7 +109,7 @@ impl Calls {
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             payload,
         };
-        // Under the lock, so that the order of ids is the order of frames.
+        // Send while holding the lock, so that frames are queued in id order.
         self.queue.try_send(frame).map_err(|unsent| match unsent {
             TrySendError::Full(_) => CallError::Busy {
                 to,
@@ -150,7 +150,8 @@ impl Calls {
         let _gone = waiting.send(answer);
     }
 
-    /// Fails the calls from `first` on, which the peer ignores, and refuses new ones.
+    /// Handles a `GoAway`: fails the calls from id `first` onwards, which the peer will not process, and
+    /// refuses new calls.
     pub(crate) fn go_away(&self, first: u64, reason: &str) {
         let mut table = self.table.lock();
         table.ended.get_or_insert_with(|| reason.to_owned());
@@ -163,7 +164,7 @@ impl Calls {
         }
     }
 
-    /// Ends every call: the connection is gone.
+    /// Fails all calls because the connection has closed.
     pub fn end(&self, reason: &str) {
         let (waiting, left) = {
             let mut table = self.table.lock();

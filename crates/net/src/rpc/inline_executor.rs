@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Polling passes before yielding to other tasks.
+/// The maximum number of polling passes before yielding to other tasks.
 const MAX_POLLS: usize = 8;
 
 /// Queues the futures of one connection. Cheap to clone.
@@ -77,7 +77,7 @@ impl CoalescingWaker {
         Poll::Pending
     }
 
-    /// Ready once a wake-up has arrived since the last pass began.
+    /// Returns `Ready` if a wake-up has arrived since the last polling pass began.
     fn poll_notified(&self, context: &Context<'_>) -> Poll<()> {
         self.task.register(context.waker());
         match self.state.load(Ordering::Acquire) {
@@ -131,8 +131,8 @@ impl TaskSet {
                     return done;
                 }
                 poll_fn(|context| coalescer.poll_notified(context)).await;
-                // Tokio runs a task right after the one that woke it, which would cost one write per frame. Let other
-                // ready tasks queue their frames first.
+                // Tokio runs a task right after the one that woke it, so each frame would get its own write.
+                // Yield to let other ready tasks queue their frames first.
                 tokio::task::yield_now().await;
             }
         }

@@ -47,7 +47,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_millis(5120);
 /// The pause after a refusal, which only an operator can resolve.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
-/// The DNS timeout without a cached result; resolvers try the next server after five seconds.
+/// The DNS timeout when there is no cached result. It is long because resolvers wait five seconds before
+/// trying the next server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Logged after falling back to small TCP segments. A stalled peer can also trigger the fallback.
@@ -88,7 +89,7 @@ impl LaneError {
 
 fn broken(what: &str) -> impl FnOnce(&dyn std::error::Error) -> LaneError + '_ {
     move |error| {
-        // The cause says more than the wrapper.
+        // Report the root cause, which is more informative than the errors that wrap it.
         let mut cause = error;
         while let Some(deeper) = cause.source() {
             cause = deeper;
@@ -191,7 +192,7 @@ impl LaneLink {
                 if let LaneState::Open(calls) = before {
                     calls.end(&reason);
                 }
-                phalanx_base::error!(peer = to, ?lane, %reason, "a peer connection is not allowed");
+                phalanx_base::error!(peer = to, ?lane, %reason, "a peer connection was refused");
                 LaneState::Refused(reason)
             }
             (
@@ -330,7 +331,7 @@ impl LaneLink {
         let unproven = identity.prove(self.to, proof).err();
         calls.send_control(match &unproven {
             None => identity.introduction(Tag::Hello, hello),
-            // Tell the peer why it gets no `Hello`.
+            // Send a refusal instead of the `Hello`, so that the peer learns the reason.
             Some(refusal) => Frame::plain(Tag::Refusal, 0, refusal.to_string()),
         });
         let limit = Some(options.max_message_bytes);
@@ -349,7 +350,7 @@ impl LaneLink {
             Ok(Ok(frames)) => frames,
             Ok(Err(error)) => return error,
             Err(_) => {
-                return LaneError::Broken("the peer does not answer the handshake".to_owned());
+                return LaneError::Broken("the peer did not answer the handshake".to_owned());
             }
         };
         self.duplicate_flag.note(false);
@@ -421,7 +422,7 @@ impl LaneLink {
                 Err(LaneError::refused(&frame))
             }
             Some(_) => Err(LaneError::Refused(
-                "the peer does not speak the protocol of Phalanx nodes".to_owned(),
+                "the peer does not speak the Phalanx cluster protocol".to_owned(),
             )),
             None => Err(LaneError::Broken(
                 "the peer closed the connection before the handshake".to_owned(),
@@ -452,8 +453,8 @@ async fn open_stream(
     let status = response.status();
     if status != StatusCode::OK {
         return Err(LaneError::Refused(format!(
-            "the address answers with status {status}; it is not where a Phalanx node listens for \
-             members (cluster.listen)"
+            "the address responded with HTTP status {status}; check that it is the \
+             cluster.listen address of a Phalanx node"
         )));
     }
     Ok(Streaming::new_response(

@@ -75,7 +75,8 @@ impl MtuProbe {
         attempt.is_small
     }
 
-    /// Ends an attempt. An echo outstanding for less than `patience` proves nothing: the peer may have died.
+    /// Ends a connection attempt. An unanswered echo counts as a stall only after `patience`. If the
+    /// connection ends sooner, the peer may simply have died.
     pub(crate) fn end(&self, patience: Duration) {
         let mut attempt = self.0.lock();
         let is_lost = attempt

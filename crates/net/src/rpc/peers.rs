@@ -46,8 +46,8 @@ pub trait Peers: Debug + Send + Sync + 'static {
         0
     }
 
-    /// Begins a call. Calls that are begun one after another on one lane reach the peer's service
-    /// in that order, unless the connection is lost in between.
+    /// Starts a call. Calls on the same lane reach the peer's service in the order in which they were
+    /// started, unless the connection is lost in between.
     ///
     /// # Errors
     /// [`CallError::NotSent`] and [`CallError::Busy`].

@@ -111,8 +111,8 @@ fn brief(text: &str) -> String {
 }
 
 impl Server {
-    /// Accepts connections until dropped. Boxing makes the future compile in this crate, which is optimised for
-    /// speed.
+    /// Accepts connections until dropped. The future is boxed so that it is compiled as part of this crate,
+    /// which is optimised for speed.
     #[inline(never)]
     pub(crate) fn run(self, listener: TcpListener) -> BoxFuture<'static, ()> {
         Box::pin(self.accept_all(listener))
@@ -297,7 +297,7 @@ impl Server {
             Err(refusal) => {
                 let text = brief(&refusal.to_string());
                 if self.throttle.is_news(&text) {
-                    phalanx_base::error!(refusal = %text, "refused the connection of a peer");
+                    phalanx_base::error!(refusal = %text, "refused a connection from a peer");
                 }
                 let frame = self.identity.refusal_frame(&refusal, text);
                 let _gone = out.send(frame).await;
@@ -366,7 +366,7 @@ impl Server {
                 }
                 Ok(Some(_)) | Ok(None) => return,
                 Err(status) => {
-                    // An oversized message also blocks the peer's other messages.
+                    // Log an oversized message as an error, because it also blocks the peer's other messages.
                     if status.code() == Code::OutOfRange && self.throttle.is_news(TOO_LONG) {
                         phalanx_base::error!(peer = from, reason = status.message(), "{TOO_LONG}");
                     }
@@ -400,7 +400,7 @@ impl Server {
         let busy = |reason: String| Call::Said(Frame::plain(Tag::Busy, id, reason));
         let Some(kind) = CallKind::from_byte(frame.kind) else {
             return busy(format!(
-                "this release does not know calls of kind {}",
+                "this release does not support calls of kind {}",
                 frame.kind
             ));
         };
@@ -434,7 +434,7 @@ impl Server {
         let timeout = Duration::from_millis(u64::from(frame.timeout_ms));
         let answer = async move {
             let answer = tokio::time::timeout(timeout, answer).await;
-            // After the timeout, the caller has given up.
+            // Send no response after the timeout, because the caller has given up.
             answer.ok().map(|said| answered(id, said))
         };
         Call::Begun(if kind.is_brief() {

@@ -35,8 +35,8 @@ use crate::handshake::peer_addresses::PeerAddresses;
 use crate::handshake::{AnnouncedSettings, Identity, Introduction, protocol_range};
 use crate::tls::Security;
 
-/// Which connection a call takes, so that large messages never delay small ones that others wait
-/// for.
+/// Selects one of the connections to a peer. Separate connections keep large messages from delaying small,
+/// urgent ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Lane {
@@ -68,7 +68,7 @@ pub enum CallKind {
     Drain = 7,
     /// Ask a shard's leader to change its voters.
     Reshape = 8,
-    /// Long-poll a node's replicas and their positions.
+    /// Long-poll a node for the replicas that it holds and their positions.
     Copies = 9,
     /// Read a shard's committed records from any replica.
     Records = 10,
@@ -130,7 +130,7 @@ impl CallKind {
         )
     }
 
-    /// Whether raft answers it, and not the router.
+    /// Whether the call is handled by Raft rather than by the router.
     #[must_use]
     pub fn is_raft(self) -> bool {
         self as u8 >= Self::Vote as u8
@@ -178,7 +178,7 @@ pub enum PeerState {
     Refused(String),
     /// No connection.
     Unreachable {
-        /// Since when.
+        /// When the peer became unreachable.
         since: Instant,
         /// The last failure.
         reason: String,
@@ -187,8 +187,8 @@ pub enum PeerState {
 
 /// Answers the calls of peers.
 pub trait Service: fmt::Debug + Send + Sync + 'static {
-    /// Answers one call. It is called in the order in which the calls of one lane arrive, and must
-    /// not block; the futures run side by side.
+    /// Handles one call. Calls on the same lane are passed to this method in arrival order. It must not
+    /// block; the returned futures run concurrently.
     fn handle(
         &self,
         from: NodeId,
@@ -202,11 +202,11 @@ pub trait Service: fmt::Debug + Send + Sync + 'static {
 pub struct Services {
     /// Calls for which [`CallKind::is_raft`] holds.
     pub raft: Arc<dyn Service>,
-    /// All others.
+    /// Handles all calls that are not Raft's.
     pub command: Arc<dyn Service>,
 }
 
-/// Why a suspected duplicate process refuses calls.
+/// The error for calls that are refused because this process may be a duplicate.
 pub(crate) const TWIN_WAITS: &str =
     "calls are paused: a member is connected to another process of this node";
 
@@ -237,21 +237,21 @@ pub struct TransportIdentity {
     pub node: NodeId,
     /// Its cluster.
     pub cluster: String,
-    /// The cluster's shards.
+    /// The number of shards in the cluster.
     pub shards: u32,
-    /// Its data directory's incarnation.
+    /// The incarnation of this node's data directory.
     pub incarnation: Uuid,
     /// This process's unique, nonzero number.
     pub process: u64,
     /// Where peers' incarnations are stored.
     pub data_dir: PathBuf,
-    /// The other members as they are known at the start.
+    /// The other members known at startup.
     pub contacts: PeerAddresses,
     /// How connections are secured before the handshake.
     pub security: Security,
-    /// The duration of the leases it grants.
+    /// The duration of the leases that this node grants.
     pub lease: Duration,
-    /// Its replication factor.
+    /// This node's replication factor.
     pub copies: usize,
 }
 
@@ -311,8 +311,8 @@ impl Transport {
         )
     }
 
-    /// As [`Self::start`]. Peers that cannot read the data format in `format_version` are refused.
-    /// So are peers on another timeline or with other boundaries.
+    /// Like [`Self::start`], but also refuses peers that cannot read the data format in `format_version`, are
+    /// on another timeline, or have different boundaries.
     pub fn start_gated(
         who: TransportIdentity,
         options: TransportOptions,
@@ -418,8 +418,8 @@ impl Transport {
         self.0.identity.is_emptied(node)
     }
 
-    /// Returns once members have reported a duplicate of this node for too long to be a crashed process's stale
-    /// connections. This process must then exit. Safe to cancel.
+    /// Returns once members have been reporting a duplicate of this node for so long that stale connections
+    /// of a crashed process cannot be the cause. This process must then exit. Safe to cancel.
     pub async fn displaced(&self) {
         let options = &self.0.options;
         // By then the connections of a dead predecessor have timed out, so a duplicate that remains is alive.
@@ -495,8 +495,8 @@ impl Transport {
         Some(state)
     }
 
-    /// Begins a call. Calls that are begun one after another on one lane reach the peer's service
-    /// in that order, unless the connection is lost in between.
+    /// Starts a call. Calls on the same lane reach the peer's service in the order in which they were
+    /// started, unless the connection is lost in between.
     ///
     /// # Errors
     /// [`CallError::NotSent`] and [`CallError::Busy`].
@@ -512,7 +512,7 @@ impl Transport {
         let most = self.0.options.max_message_bytes - HEADER_LEN;
         if request.len() > most {
             return Err(not_sent(format!(
-                "the message has {} bytes; transport.max_message_bytes allows {most}",
+                "the message is {} bytes; transport.max_message_bytes allows {most}",
                 request.len()
             )));
         }

@@ -10,12 +10,12 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
 use super::SecurityError;
 
-/// For a TLS peer of a plaintext node.
-pub(crate) const SPEAKS_TLS: &str = "speaks TLS, and this node does not: \
-     set the section transport.tls on every member or on none";
-/// For a plaintext peer of a TLS node.
-pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node requires it: set the section \
-     transport.tls on every member or on none";
+/// The message for a peer that uses TLS while this node uses plaintext.
+pub(crate) const SPEAKS_TLS: &str =
+    "speaks TLS, and this node does not: configure transport.tls on every member or on none";
+/// The message for a peer that uses plaintext while this node uses TLS.
+pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node requires it: configure transport.tls on every member or on \
+ none";
 
 /// Classifies a connection error as a refusal, by either side, or a failure.
 pub(crate) fn classify(error: io::Error) -> SecurityError {
@@ -33,10 +33,12 @@ pub(crate) fn refusal(error: &io::Error) -> Option<String> {
             certificate(error)
         )),
         Error::NoCertificatesPresented => {
-            Some("presents no certificate: set the section transport.tls there".to_owned())
+            Some("presents no certificate: configure transport.tls on that node".to_owned())
         }
         Error::InvalidMessage(_) => Some(SPEAKS_PLAINTEXT.to_owned()),
-        Error::PeerIncompatible(why) => Some(format!("does not speak TLS 1.3 as needed: {why:?}")),
+        Error::PeerIncompatible(why) => Some(format!(
+            "does not support the required TLS 1.3 features: {why:?}"
+        )),
         Error::AlertReceived(alert) => {
             let said = alert_of_peer(*alert)?;
             Some(format!("refuses the certificate of this node: {said}"))
@@ -53,20 +55,20 @@ pub(crate) fn certificate(error: &Error) -> String {
     match why {
         // A bad signature indicates another CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not signed by any CA in `transport.tls.ca_file`: sign the certificates of all members by one CA, or \
-             add the other CA to that file"
+            "is not signed by any CA in `transport.tls.ca_file`: sign the certificates of all \
+             members with the same CA, or add the other CA to that file"
                 .to_owned()
         }
         CertificateError::ExpiredContext { not_after, .. } => {
             format!("expired at {}: renew it", moment(not_after.as_secs()))
         }
         CertificateError::NotValidYetContext { not_before, .. } => format!(
-            "is not valid before {}: set the clock, or make it valid earlier",
+            "is not valid before {}: check the clock, or reissue it with an earlier start date",
             moment(not_before.as_secs())
         ),
         CertificateError::InvalidPurposeContext { .. } | CertificateError::InvalidPurpose => {
-            "is not for both server and client use: its extended key usage must have serverAuth \
-             and clientAuth"
+            "is not valid for both server and client use: its extended key usage must have \
+             serverAuth and clientAuth"
                 .to_owned()
         }
         why => format!("cannot be accepted: {why}"),
@@ -85,15 +87,17 @@ pub(crate) fn lacks(name: &str, carried: &[String]) -> String {
     } else {
         ""
     };
-    format!("carries {carried} and not {name}: make one with exactly this DNS name{hint}")
+    format!(
+        "carries {carried} and not {name}: issue a certificate with exactly this DNS name{hint}"
+    )
 }
 
 /// Why the peer refuses; `None` for alerts that say nothing about certificates.
 fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it is not signed by any CA in `transport.tls.ca_file` there: sign the certificates of all members by \
-             one CA, or add the other CA to that file"
+            "it is not signed by any CA in `transport.tls.ca_file` on that node: sign the \
+             certificates of all members with the same CA, or add the other CA to that file"
         }
         AlertDescription::CertificateExpired => {
             "it has expired, or is not valid yet, by that node's clock: renew it"

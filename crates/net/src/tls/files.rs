@@ -209,11 +209,11 @@ pub(super) fn certificates(
 pub(super) fn malformed(key: &'static str, file: &Path, error: &pem::Error) -> TlsError {
     let what = match error {
         pem::Error::NoItemsFound if key.ends_with("private_key_file") => {
-            "holds no private key that can be used; it must be PEM and have no password"
+            "holds no private key that can be used; the key must be in PEM format and have no password"
         }
-        pem::Error::NoItemsFound => "holds no certificate in PEM",
+        pem::Error::NoItemsFound => "holds no certificate in PEM format",
         pem::Error::MissingSectionEnd { .. } => "is cut short: a section has no END line",
-        pem::Error::IllegalSectionStart { .. } => "has a BEGIN line that is not PEM",
+        pem::Error::IllegalSectionStart { .. } => "has a malformed BEGIN line",
         _ => "is not PEM",
     };
     TlsError::Malformed {

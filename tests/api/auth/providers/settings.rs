@@ -52,7 +52,7 @@ fn a_mistake_in_a_block_is_named() {
         (
             "jwks_url = 'https://id.invalid/keys'\njwks_file = 'mixed.json'",
             2,
-            "exclude each other",
+            "are mutually exclusive",
         ),
         (
             "token_file = 'word'\njwks_file = 'mixed.json'",

@@ -68,7 +68,7 @@ fn an_empty_variable_is_no_secret() {
 
     let message = loaded.extra.app.get::<Shop>().unwrap_err().to_string();
 
-    let expected = "`app.secret` is missing; set it in the file, or PHALANX__APP__SECRET";
+    let expected = "`app.secret` is missing; set it in the file, or set PHALANX__APP__SECRET";
     assert_eq!(message, expected);
 }
 

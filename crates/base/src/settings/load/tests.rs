@@ -247,14 +247,14 @@ fn everything_wrong_is_reported_at_once_in_the_order_of_the_file() {
     );
 
     let starts = [
-        "node.toml:2: `raft.election_timeout_min_ms` = 400 must be at least two times \
+        "node.toml:2: `raft.election_timeout_min_ms` = 400 must be at least twice \
          `raft.heartbeat_interval_ms` = 500",
         "node.toml:4: unknown key `http.listn`",
         "node.toml:5: bad value \"big\" for `http.max_body_bytes`",
         "node.toml:7: `cluster.name` = \"No\"",
         "node.toml:10: `cluster.peers[0].address` = \"b\" must be host:port",
-        "environment variable PHALANX__HTTP__LISTN: names no key; \
-         the nearest known one is PHALANX__HTTP__LISTEN",
+        "environment variable PHALANX__HTTP__LISTN: does not match any setting; \
+         the nearest known variable is PHALANX__HTTP__LISTEN",
         "environment variable PHALANX__NODE__ID: bad value \"x\" for `node.id`",
     ];
     assert_eq!(all.len(), starts.len(), "{all:#?}");
@@ -289,7 +289,7 @@ fn variables_that_name_no_key_are_refused() {
         let problem = only_problem("", &[(variable, "1")]);
 
         let start = format!(
-            "environment variable {variable}: names no key; the nearest known one is {nearest} "
+            "environment variable {variable}: does not match any setting; the nearest known variable is {nearest} "
         );
         assert!(problem.starts_with(&start), "{problem}\n{start}");
     }
@@ -313,7 +313,7 @@ fn a_variable_that_is_not_text_is_refused() {
     assert!(
         error
             .to_string()
-            .contains("the nearest known one is PHALANX__NODE__ZONE"),
+            .contains("the nearest known variable is PHALANX__NODE__ZONE"),
         "{error}"
     );
 }
@@ -366,7 +366,7 @@ fn a_file_that_is_missing_or_unreadable_is_named() {
     assert!(
         missing
             .to_string()
-            .contains("no.toml: there is no such file; name an"),
+            .contains("no.toml: there is no such file; specify an"),
         "{missing}"
     );
     assert!(

@@ -49,12 +49,12 @@ fn issuer_rules(issuer: &IssuerSettings) -> Vec<(&'static str, bool, &'static st
         (
             "allowed_roles",
             are_named(issuer.allowed_roles.as_deref().unwrap_or_default()),
-            "must not hold an empty name",
+            "must not contain an empty name",
         ),
         (
             "default_roles",
             are_named(&issuer.default_roles),
-            "must not hold an empty name",
+            "must not contain an empty name",
         ),
         (
             "url",
@@ -69,7 +69,7 @@ fn issuer_rules(issuer: &IssuerSettings) -> Vec<(&'static str, bool, &'static st
         (
             "jwks_url",
             fetches || jwks_url.is_empty(),
-            "and `jwks_file` exclude each other",
+            "and `jwks_file` are mutually exclusive",
         ),
         (
             "token_file",
@@ -84,12 +84,13 @@ fn issuer_rules(issuer: &IssuerSettings) -> Vec<(&'static str, bool, &'static st
         (
             "proxy",
             proxy.as_deref().is_none_or(is_proxy),
-            "must be http://host:port, without a user or password; a login goes into `proxy_login_file`",
+            "must be http://host:port, without a user or password; put the credentials in \
+             `proxy_login_file`",
         ),
         (
             "proxy",
             !is_plain || proxy.as_deref().is_none_or(is_protected_url),
-            "would carry the keys over the network in plain text; fetch them from an https:// URL",
+            "would send the keys over the network in plain text; fetch them from an https:// URL",
         ),
         (
             "proxy_login_file",

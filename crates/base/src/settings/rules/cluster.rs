@@ -43,7 +43,7 @@ pub(crate) fn check_boundaries(boundaries: &Boundaries, found: &mut Vec<Violatio
         }
         for kind in types {
             if !is_valid(kind) {
-                refuse(&format!("lists {kind:?}, but a type must have {FORM}"));
+                refuse(&format!("lists {kind:?}, but a type name must be {FORM}"));
             } else if let Some(other) = owners.insert(kind, name) {
                 refuse(&format!(
                     "lists {kind:?}, which is already in the boundary `{other}`; merge the two"
@@ -69,8 +69,8 @@ fn advertised(cluster: &ClusterSettings, found: &mut Vec<Violation>) {
     let keys = ["cluster.advertise", "cluster.listen", "cluster.peers"];
     if !cluster.advertise.is_empty() && !is_host_port(&cluster.advertise) {
         let rule = format!(
-            "`cluster.advertise` = {:?} must be empty or host:port that others can reach: an IPv6 \
-             address in brackets, and no wildcard",
+            "`cluster.advertise` = {:?} must be empty or a host:port that other nodes can reach; \
+             put IPv6 addresses in brackets, and do not use a wildcard address",
             cluster.advertise
         );
         found.push(Violation::new(&["cluster.advertise"], rule));
@@ -78,8 +78,8 @@ fn advertised(cluster: &ClusterSettings, found: &mut Vec<Violation>) {
     let reachable = !cluster.listen.ip().is_unspecified() && cluster.listen.port() != 0;
     if cluster.advertise.is_empty() && !cluster.peers.is_empty() && !reachable {
         let rule = format!(
-            "`cluster.advertise` must name an address that peers can reach, as `cluster.listen` = \
-             {} is not one",
+            "`cluster.advertise` must name an address that peers can reach, because they cannot \
+             connect to `cluster.listen` = {}",
             cluster.listen
         );
         found.push(Violation::new(&keys, rule));
@@ -96,7 +96,8 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
     let mut addresses =
         HashMap::from([(settings.cluster.advertised_address(), own_key.to_owned())]);
     for (index, peer) in settings.cluster.peers.iter().enumerate() {
-        // Skip this node's own entry. The same id with another address fails below: `node.id` was probably forgotten.
+        // Skip this node's own entry. An entry with the same id but another address is rejected below, since
+        // it probably means that `node.id` was not set.
         if peer.id == settings.node.id && peer.address == settings.cluster.advertised_address() {
             continue;
         }
@@ -108,8 +109,8 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
         }
         if !is_host_port(&peer.address) {
             let rule = format!(
-                "`{address_key}` = {:?} must be host:port that others can reach: an IPv6 \
-                 address in brackets, and no wildcard",
+                "`{address_key}` = {:?} must be host:port and reachable by other nodes; put IPv6 \
+                 addresses in brackets, and do not use a wildcard address",
                 peer.address
             );
             found.push(Violation::new(&[&address_key], rule));
@@ -119,8 +120,8 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-/// A loopback-only node with an apparently remote peer. Not a violation: earlier releases accepted it, and a proxy or
-/// loopback alias can make it work.
+/// A node that uses a loopback address although a peer appears to be remote. This is not a rule violation,
+/// because earlier releases accepted it and a proxy or loopback alias can make it work.
 #[derive(Debug)]
 pub struct LoopbackMember {
     pub key: &'static str,
@@ -149,8 +150,8 @@ impl LoopbackMember {
         Some(Self {
             key,
             message: format!(
-                "`{key}` = {value} is on loopback, which node {id} at {address} cannot reach from \
-                 another machine; name an address of this machine that the peers reach"
+                "`{key}` = {value} is on loopback, which node {id} at {address} cannot reach \
+                 from another machine; use an address of this machine that the peers can reach"
             ),
             is_certain: announces_loopback && elsewhere.is_some(),
         })

@@ -23,7 +23,8 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
         };
         let in_name = |b: u8| b.is_ascii_alphanumeric() || b"_-".contains(&b);
         if !(1..=64).contains(&name.len()) || !name.bytes().all(in_name) {
-            let rule = "is in a sink whose name is not 1 to 64 characters of A-Z a-z 0-9 _ -";
+            let rule =
+                "belongs to a sink with an invalid name; use 1 to 64 characters of A-Z a-z 0-9 _ -";
             broken("kind", rule);
         }
         let Some(kind) = sink.kind else {
@@ -84,7 +85,7 @@ pub(super) fn check_endpoints(extra: &ExtraSettings, found: &mut Vec<Violation>)
             (
                 "url",
                 (1..=64).contains(&name.len()) && name.bytes().all(in_name),
-                "is in an endpoint whose name is not 1 to 64 characters of a-z 0-9 _ -",
+                "belongs to an endpoint with an invalid name; use 1 to 64 characters of a-z 0-9 _ -",
             ),
             ("url", !endpoint.url.is_empty(), "must be set"),
         ];
@@ -138,7 +139,7 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
         (
             "subject",
             sink.subject.is_empty() || sink.subject.split('.').all(is_token),
-            "must be words with dots between them, without spaces or wildcards",
+            "must be dot-separated words, without spaces or wildcards",
         ),
         (
             "password_file",
@@ -153,12 +154,12 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
         (
             "token_file",
             !has_user || sink.token_file.is_none(),
-            "and `username` exclude each other",
+            "and `username` are mutually exclusive",
         ),
         (
             "credentials_file",
             sink.credentials_file.is_none() || !(has_user || sink.token_file.is_some()),
-            "excludes `username` and `token_file`",
+            "cannot be combined with `username` or `token_file`",
         ),
         (
             "ca_file",

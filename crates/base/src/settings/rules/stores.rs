@@ -14,7 +14,9 @@ pub(super) fn check(extra: &ExtraSettings, found: &mut Vec<Violation>) {
     for (name, store) in &extra.stores {
         let [url, nodes] = ["url", "nodes"].map(|key| format!("stores.{name}.{key}"));
         if name == DEFAULT_STORE {
-            let rule = format!("the store `{name}` is set by `projections.store` and `node.roles`");
+            let rule = format!(
+                "the store `{name}` cannot be configured here; it is set by `projections.store` and `node.roles`"
+            );
             found.push(Violation::new(&[&url, &nodes], rule));
         } else if !is_store_name(name) {
             let rule = format!("the name of the store {name:?} must be {STORE_NAME_RULE}");
@@ -25,7 +27,7 @@ pub(super) fn check(extra: &ExtraSettings, found: &mut Vec<Violation>) {
             found.push(Violation::new(&[&url], rule));
         }
         if store.nodes.contains(&0) {
-            let rule = format!("`{nodes}` lists node ids, which start at 1");
+            let rule = format!("`{nodes}` must not contain 0; node ids start at 1");
             found.push(Violation::new(&[&nodes], rule));
         }
     }
@@ -46,7 +48,9 @@ pub(crate) fn conflicts(settings: &Settings, extra: &ExtraSettings) -> Vec<Viola
             address.database().map(str::to_owned),
         );
         if let Some(other) = databases.insert(database, key.clone()) {
-            let rule = format!("`{key}` and `{other}` name one database; each store needs its own");
+            let rule = format!(
+                "`{key}` and `{other}` refer to the same database; each store needs its own"
+            );
             found.push(Violation::new(&[&key, &other], rule));
         }
     }

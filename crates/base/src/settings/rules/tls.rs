@@ -29,8 +29,9 @@ pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     let is_number = name.chars().all(|letter| letter.is_ascii_digit());
     if name.len() > 63 || name.starts_with('-') || name.ends_with('-') || is_number {
         let rule = format!(
-            "`cluster.name` = {name:?} must have at most 63 characters, neither begin nor end with \
-             - and not be a number, as it is part of the names in certificates (`{with}` is set)"
+            "`cluster.name` = {name:?} must have at most 63 characters, must not begin or end \
+             with `-`, and must not be a number, because it is part of the DNS names in \
+             certificates (`{with}` is set)"
         );
         found.push(Violation::new(&["cluster.name", with], rule));
     }

@@ -56,7 +56,7 @@ pub struct IssuerSettings {
     ///
     /// Default true.
     pub split_roles: bool,
-    /// The only roles that the roles claim can give; with an empty list it gives none.
+    /// The roles that the roles claim may grant. If the list is empty, it grants none.
     ///
     /// Default `None`: every role of the policy.
     #[serde(skip_serializing_if = "Option::is_none")]

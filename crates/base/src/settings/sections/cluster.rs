@@ -83,7 +83,7 @@ impl ClusterSettings {
     }
 }
 
-/// How many pulls of subscriptions may wait on a node at once.
+/// The maximum number of subscription pulls that may be waiting on one node.
 #[must_use]
 pub fn max_waiting_pulls(shards: u32) -> usize {
     /// The total call budget. Each waiting pull needs one call per shard.

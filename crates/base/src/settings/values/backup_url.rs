@@ -17,13 +17,16 @@ pub enum BackupUrl {
 pub enum BackupUrlError {
     #[error("must be file:///directory or s3://bucket/prefix")]
     Scheme,
-    #[error("must name an absolute directory in UTF-8, with three slashes: file:///var/backups")]
+    #[error(
+        "must be an absolute directory path in UTF-8, with three slashes, as in file:///var/backups"
+    )]
     Directory,
     #[error(
-        "must start with a bucket name of a-z 0-9 . _ -; put S3 keys in backup.credentials_file"
+        "must start with a bucket name consisting of a-z 0-9 . _ -; put S3 keys in \
+         backup.credentials_file"
     )]
     Bucket,
-    #[error("takes no query; see backup.endpoint and backup.region")]
+    #[error("must not have a query; use backup.endpoint and backup.region")]
     Query,
 }
 

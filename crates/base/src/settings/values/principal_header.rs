@@ -26,7 +26,7 @@ pub fn principal_header(name: &str) -> Result<Option<HeaderName>, &'static str> 
     if name.is_empty() {
         return Ok(None);
     }
-    let parsed = HeaderName::try_from(name).map_err(|_| "is not the name of a header")?;
+    let parsed = HeaderName::try_from(name).map_err(|_| "is not a valid header name")?;
     let lower = parsed.as_str();
     let taken = RESERVED.contains(&lower)
         || ["content-", "accept", "phalanx-", "sec-"]

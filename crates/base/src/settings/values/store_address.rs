@@ -73,7 +73,7 @@ impl StoreAddress {
         PostgresUrl::parse(text).ok()?.password_file
     }
 
-    /// Warnings about unhonoured parts of the setting or `PG*` environment variables.
+    /// Warnings about parts of the setting or of the `PG*` environment variables that are not enforced.
     #[doc(hidden)]
     pub fn warnings(text: &str) -> Vec<String> {
         if text == "sqlite" {

@@ -7,7 +7,7 @@ use thiserror::Error;
 /// Why a text is not an origin or a host name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum InvalidOrigin {
-    #[error("has a wildcard; list each one in full")]
+    #[error("has a wildcard; list each name explicitly")]
     Wildcard,
     #[error("must start with a scheme, as in https://app.example.com")]
     NoScheme,

@@ -26,7 +26,7 @@ use crate::write::shard::LogState;
 use crate::write::shared::Shared;
 
 impl Writer {
-    /// Deletes everything of a damaged shard except `kept`, on the writer's thread.
+    /// Deletes all of a damaged shard's data except `kept`. Runs on the writer's thread.
     pub(super) fn discard(
         &self,
         shared: &Shared,
@@ -134,7 +134,7 @@ fn verify_blank(disk: &dyn Disk, shard: ShardId, votes: u64) -> Result<LogState,
         scanned.map_err(ReadError::Disk)?;
         if left {
             let what = format!("the table {}", table.name());
-            return Err(damage(what, "rows of the shard are left"));
+            return Err(damage(what, "some of the shard's rows were not deleted"));
         }
     }
     let expected = ShardMark {

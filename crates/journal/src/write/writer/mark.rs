@@ -80,7 +80,8 @@ impl MarkWriter {
         if !self.is_dirty() {
             return Ok(());
         }
-        // Skipping is safe: the lock's holder calls this function next.
+        // If the lock is taken, skipping is safe, because the thread that holds it calls this function
+        // afterwards.
         let Some(mut state) = self.state.try_lock() else {
             return Ok(());
         };

@@ -536,7 +536,7 @@ async fn a_peer_that_is_added_later_is_connected_to_in_both_directions() {
     let first = two.transport.address_of(1).unwrap();
     let three = side(3, three, (1, first), |_| ());
     until("a stranger is refused", || {
-        refused(&three, 1).is_some_and(|reason| reason.contains("let it join"))
+        refused(&three, 1).is_some_and(|reason| reason.contains("phalanx cluster join"))
     })
     .await;
     let mut all = contacts([(2, one.transport.address_of(2).unwrap()), (3, address)]);

@@ -1,6 +1,6 @@
 //! Turns a PostgreSQL URL and the `PG*` environment variables into sqlx's options, by libpq's rules.
 //!
-//! sqlx knows few of the parameters that providers put into URLs, and reads `sslmode` more weakly than
+//! sqlx knows few of the parameters that providers put into URLs, and interprets `sslmode` less strictly than
 //! libpq. Invariant: no error or warning contains a value from the URL.
 
 use std::net::IpAddr;
@@ -33,7 +33,7 @@ const APPLIED: [&str; 6] = [
     "sslrootcert",
 ];
 
-/// Parameters that only go into the choice of the TLS mode.
+/// Parameters that only affect the TLS mode.
 const TLS_MODE: [&str; 4] = ["requiressl", "ssl", "sslaccept", "sslmode"];
 
 /// Tuning and labelling parameters of other clients, which are safe to ignore.
@@ -82,7 +82,7 @@ const UNENFORCED: [Unenforced; 11] = [
         name: "connect_timeout",
         variable: Some("PGCONNECT_TIMEOUT"),
         satisfied: &["5"],
-        instead: "an attempt to connect ends after 5 seconds and is repeated",
+        instead: "connection attempts time out after 5 seconds and are retried",
     },
     Unenforced {
         name: "gssencmode",
@@ -130,13 +130,13 @@ const UNENFORCED: [Unenforced; 11] = [
         name: "sslsni",
         variable: Some("PGSSLSNI"),
         satisfied: &["1"],
-        instead: "the host's name is always sent",
+        instead: "the host name is always sent",
     },
     Unenforced {
         name: "target_session_attrs",
         variable: Some("PGTARGETSESSIONATTRS"),
         satisfied: &["any"],
-        instead: "the one host of the URL is used, and must be the primary",
+        instead: "only the URL's host is used, and it must be the primary",
     },
 ];
 
@@ -172,7 +172,7 @@ const REFUSED: [(&str, &str); 8] = [
     ),
     (
         "sslpassword",
-        "`sslpassword` is not supported; name an unencrypted key in sslkey",
+        "`sslpassword` is not supported; set sslkey to an unencrypted key",
     ),
 ];
 
@@ -189,10 +189,10 @@ pub(super) fn is_known(name: &str) -> bool {
         || REFUSED.iter().any(|(refused, _)| *refused == name)
 }
 
-/// Connection options, and warnings about unhonoured parameters.
+/// Connection options, and warnings about parameters that are not enforced.
 pub(crate) struct PostgresUrl {
     pub(super) options: PgConnectOptions,
-    /// Where the password is, if the options have none.
+    /// The file in which to look up the password, if the options have none.
     pub(super) password_file: Option<PasswordFile>,
     pub(super) warnings: Vec<String>,
 }
@@ -327,7 +327,7 @@ impl<'a> Parameters<'a> {
         }
         if let Some(port) = self.get("port", None).filter(|port| !port.is_empty()) {
             options = options.port(port.parse().map_err(|_| {
-                "its port is not a number up to 65535; if the password has a `/`, write %2F for it"
+                "its port is not a number up to 65535; if the password contains a `/`, write it as %2F"
             })?);
         }
         if let Some(address) = self.get("hostaddr", None).filter(|a| !a.is_empty()) {
@@ -365,7 +365,7 @@ impl<'a> Parameters<'a> {
         UNENFORCED.iter().filter_map(warning).collect()
     }
 
-    /// The mode that `sslmode` names, raised to what other parameters imply.
+    /// Returns the mode from `sslmode`, or a stricter one if other parameters require it.
     fn ssl_mode(&self) -> Result<PgSslMode, &'static str> {
         let mode = self.get("sslmode", Some("PGSSLMODE"));
         let mode = match mode.map(|mode| mode.to_ascii_lowercase()).as_deref() {

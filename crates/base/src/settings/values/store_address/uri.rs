@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 const BAD_HOST: &str = "its host has a `[` without a `]`, or something other than a port after it";
 const BAD_ENCODING: &str = "it has a percent-encoded value that is not UTF-8";
 pub(super) const SEVERAL_HOSTS: &str =
-    "it lists several hosts; write one name that resolves to the primary";
+    "it lists several hosts; use a single name that resolves to the primary";
 
 /// The text before the parameters, and the parameters.
 pub(super) fn split_query(text: &str) -> (&str, &str) {
