@@ -407,7 +407,7 @@ impl Journal {
             return;
         }
         log.applied = Some(applied.clone());
-        if state.erasures.note(&records) {
+        if state.erasures.track(&records) {
             shared.purge_wanted.notify_one();
         }
         if let Some(record) = shard::last_phase_change(&records) {
@@ -526,7 +526,7 @@ impl Journal {
     pub fn must_spare(&self, shard: ShardId) -> bool {
         let shared = &self.0.shared;
         let state = shared.shard(shard);
-        shared.fullness.spent.load(Ordering::Relaxed)
+        shared.space_flags.reserve_low.load(Ordering::Relaxed)
             && state.is_some_and(|state| state.is_replaceable.load(Ordering::Relaxed))
     }
 

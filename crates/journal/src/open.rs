@@ -38,7 +38,7 @@ use super::format::rows::{self, AppliedRow, StreamRow, VoteRow};
 use super::format::types::{Applied, AppliedRecord, JournalOptions, LogPayload, OpenError};
 use super::read::erasures;
 use super::read::log::{ReadError, read_rows};
-use super::write::disk_monitor::Fullness;
+use super::write::disk_monitor::SpaceFlags;
 use super::write::due_snapshots::DueSnapshots;
 use super::write::expiry_clock::ExpiryClock;
 use super::write::index;
@@ -69,7 +69,7 @@ pub(crate) fn open_rocks(
     clock: &Arc<dyn Clock>,
 ) -> Result<Opened, OpenError> {
     let mut directory = Directory::open(&options.data_dir, &options.identity, boundaries)?;
-    let disk = open_or_set_aside(options, &mut directory, clock)?;
+    let disk = open_or_quarantine(options, &mut directory, clock)?;
     Ok(Opened {
         disk: Box::new(disk),
         marks: directory.marks.clone(),
@@ -81,7 +81,7 @@ pub(crate) fn open_rocks(
 }
 
 /// Opens the database. If it is damaged and peers can rebuild it, quarantines it and opens an empty one.
-fn open_or_set_aside(
+fn open_or_quarantine(
     options: &JournalOptions,
     directory: &mut Directory,
     clock: &Arc<dyn Clock>,
@@ -177,7 +177,7 @@ pub(crate) fn build(
         queue: Queue::default(),
         due_snapshots: DueSnapshots::default(),
         purge_wanted: Notify::new(),
-        fullness: Fullness::default(),
+        space_flags: SpaceFlags::default(),
         reserve_bytes: options.reserve_free_bytes,
         fatal: options.fatal.clone(),
         log_cache_bytes: options.log_cache_bytes_per_shard,

@@ -83,7 +83,7 @@ pub(crate) struct Purger {
     /// Shards whose scan has failed. They are skipped until the others are done.
     failed: BTreeSet<ShardId>,
     /// Whether the files are known to hold no overwritten rows. False at startup.
-    is_tidy: bool,
+    is_cleaned_up: bool,
     /// The replicas that the running clean-up covers, each with the `purged` position to store when it
     /// completes.
     cleaning: Option<Vec<(ReplicaEpoch, u64)>>,
@@ -121,7 +121,7 @@ impl Purger {
                 Some(_) if shared.is_full() => {
                     wait("the disk is full");
                     // The scan itself may have filled the disk, since old row versions remain.
-                    is_due |= !self.is_tidy && progress.scan.is_some();
+                    is_due |= !self.is_cleaned_up && progress.scan.is_some();
                 }
                 Some(cursor) => return self.scan(shared, epoch, progress, cursor, max_bytes),
                 // A crash has rolled the index back, so it still holds effects that the purge record removes.
@@ -180,7 +180,7 @@ impl Purger {
         }
         let bytes = (chunk.read_bytes + chunk.batch.bytes()) as u64;
         self.unsaved_bytes += chunk.read_bytes;
-        self.is_tidy &= chunk.batch.is_empty();
+        self.is_cleaned_up &= chunk.batch.is_empty();
         if chunk.batch.is_empty()
             && progress.scan.is_some()
             && self.unsaved_bytes < SAVE_INTERVAL_BYTES
@@ -225,7 +225,7 @@ impl Purger {
             unfinished => return Ok(unfinished),
         }
         let replicas = self.cleaning.take().unwrap_or_default();
-        self.is_tidy = true;
+        self.is_cleaned_up = true;
         crash_point!("journal::purge_cleaned");
         for (epoch, purged) in replicas {
             let Some(shard) = shared.shard(epoch.shard) else {

@@ -183,11 +183,11 @@ pub(crate) struct Identity {
     /// Former members.
     pub(crate) removed: RwLock<BTreeSet<NodeId>>,
     /// Whether a member has reported that this node was removed from the cluster.
-    cast_out: AtomicBool,
+    reported_removed: AtomicBool,
     /// Nodes known to have wiped data directories. Includes this node if a member reports so.
     emptied: RwLock<BTreeSet<NodeId>>,
     /// Peers that have ever refused this node as unknown.
-    strange_to: RwLock<BTreeSet<NodeId>>,
+    refused_as_unknown_by: RwLock<BTreeSet<NodeId>>,
     /// Whether this node knows that the cluster is bootstrapped.
     founded: AtomicBool,
     /// This node had a log when it started.
@@ -247,9 +247,9 @@ impl Identity {
             peer_protocols: RwLock::default(),
             members: RwLock::default(),
             removed: RwLock::default(),
-            cast_out: AtomicBool::new(false),
+            reported_removed: AtomicBool::new(false),
             emptied: RwLock::default(),
-            strange_to: RwLock::default(),
+            refused_as_unknown_by: RwLock::default(),
             founders: AtomicUsize::new(0),
             founded: AtomicBool::new(false),
             has_history: AtomicBool::new(false),
@@ -330,9 +330,9 @@ impl Identity {
         }
         match code {
             UNKNOWN_NODE => {
-                self.strange_to.write().insert(by);
+                self.refused_as_unknown_by.write().insert(by);
             }
-            REMOVED => self.cast_out.store(true, Ordering::Release),
+            REMOVED => self.reported_removed.store(true, Ordering::Release),
             EMPTIED => {
                 self.emptied.write().insert(self.me.node);
             }
@@ -347,7 +347,7 @@ impl Identity {
 
     /// Whether a peer has ever refused this node as unknown.
     pub(crate) fn is_strange_to(&self, node: NodeId) -> bool {
-        self.strange_to.read().contains(&node)
+        self.refused_as_unknown_by.read().contains(&node)
     }
 
     /// Records that the cluster has been bootstrapped.
@@ -396,7 +396,7 @@ impl Identity {
 
     /// Whether a peer or the membership reports this node as removed.
     pub(crate) fn is_cast_out(&self) -> bool {
-        self.cast_out.load(Ordering::Acquire) || self.removed.read().contains(&self.me.node)
+        self.reported_removed.load(Ordering::Acquire) || self.removed.read().contains(&self.me.node)
     }
 
     /// Validates an inbound connection's [`Hello`] and process number.
@@ -411,7 +411,7 @@ impl Identity {
         // The checks that all releases share come first: in an unknown version the other fields may mean
         // anything.
         let protocol = self.check(&hello.from)?;
-        self.prove(hello.from.node, proof)?;
+        self.check_certificate(hello.from.node, proof)?;
         if hello.to != self.me.node {
             return Err(Refusal::Misdirected {
                 wanted: hello.to,
@@ -441,7 +441,7 @@ impl Identity {
     }
 
     /// Checks that the peer's certificate names `node`.
-    pub(crate) fn prove(&self, node: NodeId, proof: &Proof) -> Result<(), Refusal> {
+    pub(crate) fn check_certificate(&self, node: NodeId, proof: &Proof) -> Result<(), Refusal> {
         let expected = member_name(node, &self.me.cluster);
         let carried = match (&self.security, proof) {
             (Security::Plaintext, _) => return Ok(()),

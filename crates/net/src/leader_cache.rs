@@ -48,7 +48,7 @@ pub struct LeaderCache {
     shards: Vec<Slot>,
     silent: RwLock<BTreeSet<NodeId>>,
     /// Counts updates across all shards.
-    news: AtomicU64,
+    update_count: AtomicU64,
     changes: metrics::Counter,
     /// Wakes the leader discovery.
     misses: Notify,
@@ -60,9 +60,9 @@ struct Slot {
     /// The leader in `known`, for lock-free reads; 0 for none.
     leader: AtomicU64,
     /// The value of the cache's update counter when this shard was last updated.
-    since: AtomicU64,
+    last_update: AtomicU64,
     /// Used to detect stale updates; locked while `known` changes.
-    heard: Mutex<Heard>,
+    observed: Mutex<Observed>,
     voters: RwLock<Voters>,
     /// This node leads, but no majority answers it.
     cut_off: AtomicBool,
@@ -77,7 +77,7 @@ struct Slot {
 }
 
 #[derive(Debug, Default)]
-struct Heard {
+struct Observed {
     /// The newest term.
     term: u64,
     /// The newest term with a known leader.
@@ -86,9 +86,9 @@ struct Heard {
     own: LeaderInfo,
 }
 
-impl Heard {
+impl Observed {
     /// Whether a leader of `term` supersedes `old`.
-    fn is_news(&self, old: LeaderInfo, term: u64) -> bool {
+    fn supersedes(&self, old: LeaderInfo, term: u64) -> bool {
         term > old.term || old.leader.is_none() && term >= self.led
     }
 }
@@ -115,8 +115,8 @@ impl LeaderCache {
         let slot = |voters: Vec<NodeId>| Slot {
             known: watch::Sender::new(LeaderInfo::default()),
             leader: AtomicU64::new(0),
-            since: AtomicU64::new(0),
-            heard: Mutex::default(),
+            last_update: AtomicU64::new(0),
+            observed: Mutex::default(),
             voters: RwLock::new(Voters::new(vec![voters.into_iter().collect()])),
             cut_off: AtomicBool::new(false),
             behind: AtomicBool::new(false),
@@ -128,7 +128,7 @@ impl LeaderCache {
             me,
             shards: voters.into_iter().map(slot).collect(),
             silent: RwLock::default(),
-            news: AtomicU64::new(0),
+            update_count: AtomicU64::new(0),
             changes: super::metrics::leader_changes(),
             misses: Notify::new(),
         }
@@ -162,25 +162,25 @@ impl LeaderCache {
     /// The newest known term, with or without a leader.
     #[must_use]
     pub fn newest_term(&self, shard: ShardId) -> u64 {
-        self.slot(shard).map_or(0, |slot| slot.heard.lock().term)
+        self.slot(shard).map_or(0, |slot| slot.observed.lock().term)
     }
 
     /// Records the local Raft group's report, which may also clear the leader.
     pub fn report(&self, shard: ShardId, known: LeaderInfo) {
-        self.update(shard, |old, heard| {
-            heard.own = known;
-            let is_news = known.leader.is_some() && heard.is_news(old, known.term);
-            (known.term >= old.term || is_news).then_some(known)
+        self.update(shard, |old, observed| {
+            observed.own = known;
+            let supersedes = known.leader.is_some() && observed.supersedes(old, known.term);
+            (known.term >= old.term || supersedes).then_some(known)
         });
     }
 
     /// Records a peer's hint. Returns whether the cache changed.
     pub fn hear(&self, shard: ShardId, led: LeaderHint) -> bool {
         let (term, leader) = (led.term, Some(led.node));
-        self.update(shard, |old, heard| {
+        self.update(shard, |old, observed| {
             // Ignore a hint naming this node as leader if a later term is known.
-            let is_deposed = led.node == self.me && term < heard.term;
-            (heard.is_news(old, term) && !is_deposed).then_some(LeaderInfo { term, leader })
+            let is_deposed = led.node == self.me && term < observed.term;
+            (observed.supersedes(old, term) && !is_deposed).then_some(LeaderInfo { term, leader })
         })
     }
 
@@ -190,32 +190,32 @@ impl LeaderCache {
     pub fn is_hearsay(&self, shard: ShardId) -> bool {
         self.slot(shard).is_some_and(|slot| {
             let known = slot.known.borrow();
-            known.leader.is_some() && slot.heard.lock().own != *known
+            known.leader.is_some() && slot.observed.lock().own != *known
         })
     }
 
     fn update(
         &self,
         shard: ShardId,
-        news: impl FnOnce(LeaderInfo, &mut Heard) -> Option<LeaderInfo>,
+        decide: impl FnOnce(LeaderInfo, &mut Observed) -> Option<LeaderInfo>,
     ) -> bool {
         let Some(slot) = self.slot(shard) else {
             return false;
         };
         slot.known.send_if_modified(|known| {
-            let mut heard = slot.heard.lock();
-            let new = news(*known, &mut heard).unwrap_or(*known);
+            let mut observed = slot.observed.lock();
+            let new = decide(*known, &mut observed).unwrap_or(*known);
             if new == *known {
                 return false;
             }
-            heard.term = heard.term.max(new.term);
+            observed.term = observed.term.max(new.term);
             if new.leader.is_some() {
-                heard.led = new.term;
+                observed.led = new.term;
                 self.changes.increment(1);
             }
             *known = new;
-            let number = self.news.fetch_add(1, Ordering::Relaxed);
-            slot.since.store(number, Ordering::Relaxed);
+            let number = self.update_count.fetch_add(1, Ordering::Relaxed);
+            slot.last_update.store(number, Ordering::Relaxed);
             slot.leader
                 .store(new.leader.unwrap_or_default(), Ordering::Release);
             true
@@ -374,7 +374,7 @@ impl LeaderCache {
         let shards = (0..).zip(&self.shards);
         let led = shards.filter(|(_, slot)| slot.leader.load(Ordering::Acquire) == node);
         let mut led: Vec<_> = led.collect();
-        led.sort_by_cached_key(|(_, slot)| slot.since.load(Ordering::Relaxed));
+        led.sort_by_cached_key(|(_, slot)| slot.last_update.load(Ordering::Relaxed));
         led.into_iter().map(|(shard, _)| shard).collect()
     }
 }

@@ -38,9 +38,9 @@ pub const TLS_HANDSHAKE: u8 = 0x16;
 /// First byte of a TLS alert record.
 const TLS_ALERT: u8 = 0x15;
 /// The fatal TLS alert "unexpected message", sent to a plaintext peer.
-const NOT_IN_PLAINTEXT: [u8; 7] = [TLS_ALERT, 3, 3, 0, 2, 2, 10];
+const UNEXPECTED_MESSAGE_ALERT: [u8; 7] = [TLS_ALERT, 3, 3, 0, 2, 2, 10];
 /// An empty HTTP/2 SETTINGS frame, which a plaintext node sends to a TLS peer.
-const NOT_IN_TLS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+const EMPTY_SETTINGS_FRAME: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// How long a refused connection is kept, so that its other side can read why.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limits lingering connections; further ones close immediately.
@@ -114,12 +114,12 @@ impl Security {
         let speaks_tls = first == [TLS_HANDSHAKE];
         match self {
             Self::Plaintext if speaks_tls => {
-                tokio::spawn(linger(socket, &NOT_IN_TLS));
+                tokio::spawn(linger(socket, &EMPTY_SETTINGS_FRAME));
                 Err(SecurityError::Refused(diagnostics::SPEAKS_TLS.to_owned()))
             }
             Self::Plaintext => Ok(Socket::accepted(socket)),
             Self::Tls(_) if !speaks_tls => {
-                tokio::spawn(linger(socket, &NOT_IN_PLAINTEXT));
+                tokio::spawn(linger(socket, &UNEXPECTED_MESSAGE_ALERT));
                 Err(SecurityError::Refused(
                     diagnostics::SPEAKS_PLAINTEXT.to_owned(),
                 ))

@@ -82,7 +82,7 @@ struct Blobs {
 /// A file that should be gone is still part of the database.
 #[derive(Debug, thiserror::Error)]
 #[error("compaction did not remove the file {0}; see db/LOG for the cause")]
-struct Survivor(String);
+struct FileNotRemoved(String);
 
 #[derive(Debug)]
 pub(super) struct CleanUp {
@@ -117,7 +117,7 @@ pub(super) fn step(
         return Ok(PurgeStep::Progress { bytes: 0 });
     };
     let step = begun.step(context, &ends);
-    let must_restart = matches!(&step, Err(DiskError::Io(source)) if source.is::<Survivor>());
+    let must_restart = matches!(&step, Err(DiskError::Io(source)) if source.is::<FileNotRemoved>());
     if must_restart || matches!(step, Ok(PurgeStep::Idle)) {
         *under_way = None;
     }
@@ -164,8 +164,8 @@ impl CleanUp {
             Stage::Tables(old) => {
                 context.split_flushed()?;
                 let tables = context.db.live_files().map_err(DiskError::io)?;
-                if let Some(file) = survivor(&tables, old) {
-                    return Err(DiskError::io(Survivor(file.name.clone())));
+                if let Some(file) = find_stale_file(&tables, old) {
+                    return Err(DiskError::io(FileNotRemoved(file.name.clone())));
                 }
                 crash_point!("journal::purge_compacted");
                 let files = reclaim::blob_files(context.db)?.into_iter();
@@ -205,7 +205,10 @@ impl Blobs {
         let find = |number: &u64| files.iter().find(|file| file.number == *number);
         if self.spans.is_empty() {
             if let Some(file) = self.copied.iter().find_map(find) {
-                return Err(DiskError::io(Survivor(format!("{:06}.blob", file.number))));
+                return Err(DiskError::io(FileNotRemoved(format!(
+                    "{:06}.blob",
+                    file.number
+                ))));
             }
             (self.copied, self.copied_bytes) = (Vec::new(), 0);
         }
@@ -370,7 +373,7 @@ impl Context<'_> {
 /// Returns a file from `old` that still exists and may hold old row versions. Log table files that overlap no
 /// other file are ignored. A compaction can skip such a file if it lies between two rewritten rows, but it
 /// holds only current rows.
-fn survivor<'a>(tables: &'a [LiveFile], old: &BTreeSet<String>) -> Option<&'a LiveFile> {
+fn find_stale_file<'a>(tables: &'a [LiveFile], old: &BTreeSet<String>) -> Option<&'a LiveFile> {
     let is_of_log = |file: &&LiveFile| file.column_family_name == Table::Log.name();
     let (log, others): (Vec<_>, Vec<_>) = tables.iter().partition(is_of_log);
     let mut suspects = overlapping(log).into_iter().flatten().chain(others);

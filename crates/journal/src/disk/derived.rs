@@ -71,7 +71,7 @@ pub(super) fn owner_of_named_file(db: &DB, message: &str) -> Option<Table> {
 }
 
 /// Checks that the database opens without its derived tables. Writes nothing.
-pub(super) fn check_rest(
+pub(super) fn check_base_tables(
     options: &JournalOptions,
     dir: &Path,
     clock: &Arc<dyn Clock>,
@@ -96,7 +96,7 @@ pub(super) fn drop_requested(
     }
     // With paranoid checks off, RocksDB tolerates table files that fail to open, but also skips corrupt
     // records in the write-ahead log. So verify the rest of the database first.
-    check_rest(options, dir, clock)?;
+    check_base_tables(options, dir, clock)?;
     let mut database = rocks_options::for_writing(options);
     database.set_paranoid_checks(false);
     let mut db = DB::open_cf_descriptors(&database, dir, rocks_options::tables(options, clock))?;

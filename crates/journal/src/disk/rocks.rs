@@ -47,7 +47,7 @@ pub(crate) struct RocksDisk {
     mark: File,
     logged: WriteOptions,
     lazy: WriteOptions,
-    from_anywhere: ReadOptions,
+    blocking_read: ReadOptions,
     from_memory: ReadOptions,
     is_read_only: bool,
     splits_log: bool,
@@ -89,7 +89,8 @@ impl RocksDisk {
         };
         let db = match opened {
             Err(OpenError::Damaged { reason, .. })
-                if proves_damage(&reason) && derived::check_rest(options, &dir, clock).is_ok() =>
+                if proves_damage(&reason)
+                    && derived::check_base_tables(options, &dir, clock).is_ok() =>
             {
                 for table in derived::TABLES {
                     derived::note_damage(&dir, table, &reason);
@@ -113,7 +114,7 @@ impl RocksDisk {
             mark,
             logged,
             lazy,
-            from_anywhere: ReadOptions::default(),
+            blocking_read: ReadOptions::default(),
             from_memory: memory_only(),
             is_read_only: false,
             splits_log,
@@ -160,7 +161,7 @@ impl RocksDisk {
             mark,
             logged: WriteOptions::default(),
             lazy: WriteOptions::default(),
-            from_anywhere: ReadOptions::default(),
+            blocking_read: ReadOptions::default(),
             from_memory: memory_only(),
             is_read_only: true,
             splits_log: false,
@@ -300,7 +301,7 @@ impl Disk for RocksDisk {
             &self.from_memory
         } else {
             blocking::note_device_read();
-            &self.from_anywhere
+            &self.blocking_read
         };
         let value = self
             .db

@@ -78,7 +78,7 @@ enum Frame {
     /// A zeroed header.
     Blank,
     /// The end of the file, perhaps within a frame.
-    Cut,
+    EndOfFile,
 }
 
 fn frame_at(bytes: &[u8], at: usize) -> Frame {
@@ -88,7 +88,7 @@ fn frame_at(bytes: &[u8], at: usize) -> Frame {
         return Frame::Good(at + left);
     }
     let Some((header, rest)) = frame.split_first_chunk::<HEADER_BYTES>() else {
-        return Frame::Cut;
+        return Frame::EndOfFile;
     };
     let [c0, c1, c2, c3, l0, l1, kind] = *header;
     let length = usize::from(u16::from_le_bytes([l0, l1]));
@@ -99,7 +99,7 @@ fn frame_at(bytes: &[u8], at: usize) -> Frame {
         return Frame::Bad(at + left);
     }
     let Some(payload) = rest.get(..length) else {
-        return Frame::Cut;
+        return Frame::EndOfFile;
     };
     let next = at + HEADER_BYTES + length;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&[kind]), payload);
@@ -119,7 +119,7 @@ pub(crate) fn first_bad_frame(bytes: &[u8]) -> Option<usize> {
             Frame::Good(next) => at = next,
             Frame::Blank => at += BLOCK_BYTES - at % BLOCK_BYTES,
             Frame::Bad(_) => return Some(at),
-            Frame::Cut => return None,
+            Frame::EndOfFile => return None,
         }
     }
 }
@@ -153,7 +153,7 @@ fn first_torn_frame(bytes: &[u8]) -> Option<usize> {
             Frame::Good(next) => at = next,
             Frame::Bad(end) => break end,
             Frame::Blank => break at + HEADER_BYTES,
-            Frame::Cut => return None,
+            Frame::EndOfFile => return None,
         }
     };
     // Check the rest of the frame's first page, and each further page it touches.

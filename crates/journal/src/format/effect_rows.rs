@@ -98,7 +98,7 @@ impl EffectRange {
 
     /// The parked effects of one source for one target, in order.
     pub fn parked_between(shard: ShardId, source: &StreamName, target: &StreamName) -> Self {
-        let from = lane_start(shard, source, target);
+        let from = parked_prefix(shard, source, target);
         Self {
             to: [&from[..], &[u8::MAX]].concat(),
             from,
@@ -159,7 +159,7 @@ fn timer_start(shard: ShardId, time_us: i64) -> Vec<u8> {
     key
 }
 
-fn lane_start(shard: ShardId, source: &StreamName, target: &StreamName) -> Vec<u8> {
+fn parked_prefix(shard: ShardId, source: &StreamName, target: &StreamName) -> Vec<u8> {
     let mut key = queue_start(shard, PARKED);
     key.extend_from_slice(source.as_str().as_bytes());
     key.push(0);
@@ -178,7 +178,7 @@ pub fn queue_key(shard: ShardId, effect: &PendingEffect) -> Vec<u8> {
     let id = &effect.id;
     let (mut key, order) = match (&effect.parked, queued_at_us(effect)) {
         (Some(_), _) => {
-            let lane = lane_start(shard, &id.source, &effect.delivery.target);
+            let lane = parked_prefix(shard, &id.source, &effect.delivery.target);
             (lane, id.sequence)
         }
         (None, Some(time_us)) => (timer_start(shard, time_us), effect.position),

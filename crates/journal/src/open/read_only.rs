@@ -154,7 +154,7 @@ impl Shared {
             }
         }
         let next_index = last.index + 1;
-        shard.erasures.note(&records);
+        shard.erasures.track(&records);
         let work = [IndexWork::Apply(shard.epoch(), records, mark)];
         let mut batch = Batch::default();
         let indexed = index::fill(&mut batch, self, &work)

@@ -16,7 +16,7 @@ use crate::format::disk::{Scan, Table};
 use crate::format::effect_rows::{self, EffectCounts, EffectRange};
 use crate::format::rows;
 use crate::format::types::AppliedRecord;
-use crate::write::shard::{EffectNews, Shard};
+use crate::write::shard::{EffectSummary, Shard};
 
 const WHAT: &str = "the index of effects";
 
@@ -44,10 +44,10 @@ impl Shard {
         if with_effects.peek().is_none() {
             return;
         }
-        self.effect_news.send_modify(|news| {
+        self.effect_summary.send_modify(|summary| {
             for record in with_effects {
-                news.position = record.last_position();
-                news.oldest_time_us = news.oldest_time_us.min(record.time_us);
+                summary.position = record.last_position();
+                summary.oldest_time_us = summary.oldest_time_us.min(record.time_us);
             }
         });
     }
@@ -55,17 +55,17 @@ impl Shard {
 
 impl Journal {
     /// Changes whenever a record that concerns effects is committed.
-    pub fn watch_effects(&self, shard: ShardId) -> Option<watch::Receiver<EffectNews>> {
-        Some(self.0.shared.shard(shard)?.effect_news.subscribe())
+    pub fn watch_effects(&self, shard: ShardId) -> Option<watch::Receiver<EffectSummary>> {
+        Some(self.0.shared.shard(shard)?.effect_summary.subscribe())
     }
 
     /// Summarises the effect records committed since the last call. This resets the summary, so only the
     /// shard's dispatcher may call it.
-    pub fn take_effect_news(&self, shard: ShardId) -> EffectNews {
-        let mut taken = EffectNews::NONE;
+    pub fn take_effect_news(&self, shard: ShardId) -> EffectSummary {
+        let mut taken = EffectSummary::NONE;
         if let Some(shard) = self.0.shared.shard(shard) {
-            shard.effect_news.send_if_modified(|news| {
-                taken = std::mem::replace(news, EffectNews::NONE);
+            shard.effect_summary.send_if_modified(|summary| {
+                taken = std::mem::replace(summary, EffectSummary::NONE);
                 false
             });
         }

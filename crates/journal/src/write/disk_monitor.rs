@@ -17,11 +17,11 @@ const INTERVAL_OF_RESERVE: u64 = 16;
 
 /// Free-space flags, shared with the journal's callers.
 #[derive(Debug, Default)]
-pub(crate) struct Fullness {
+pub(crate) struct SpaceFlags {
     /// Less than the reserve is free.
     pub(crate) full: AtomicBool,
     /// Set when free space falls below a quarter of the reserve, and cleared when it is back at half.
-    pub(crate) spent: AtomicBool,
+    pub(crate) reserve_low: AtomicBool,
 }
 
 /// Decides when to check free space and whether the journal counts as full.
@@ -46,7 +46,7 @@ impl DiskMonitor {
     }
 
     /// Checks free space if due, and updates the flags.
-    pub(crate) fn check(&mut self, disk: &dyn Disk, now_ns: u64, fullness: &Fullness) {
+    pub(crate) fn check(&mut self, disk: &dyn Disk, now_ns: u64, space_flags: &SpaceFlags) {
         let due = self
             .checked_ns
             .is_none_or(|at| now_ns.saturating_sub(at) >= INTERVAL_NS);
@@ -64,11 +64,11 @@ impl DiskMonitor {
                 return;
             }
         };
-        let was_spent = fullness.spent.load(Ordering::Relaxed);
+        let was_spent = space_flags.reserve_low.load(Ordering::Relaxed);
         let left = self.reserve_bytes / if was_spent { 2 } else { 4 };
         let is_spent = free < left;
         if is_spent != was_spent {
-            fullness.spent.store(is_spent, Ordering::Relaxed);
+            space_flags.reserve_low.store(is_spent, Ordering::Relaxed);
             if is_spent {
                 phalanx_base::error!(
                     free,
@@ -82,10 +82,10 @@ impl DiskMonitor {
                 );
             }
         }
-        let was_full = fullness.full.load(Ordering::Relaxed);
+        let was_full = space_flags.full.load(Ordering::Relaxed);
         let is_full = free < self.threshold(was_full);
         if is_full != was_full {
-            fullness.full.store(is_full, Ordering::Relaxed);
+            space_flags.full.store(is_full, Ordering::Relaxed);
             let reserve = self.reserve_bytes;
             if is_full {
                 phalanx_base::error!(

@@ -40,7 +40,7 @@ impl DueSnapshots {
     }
 
     /// Collects due streams from index work that was just written.
-    pub(super) fn note(&self, work: &[IndexWork]) {
+    pub(super) fn track(&self, work: &[IndexWork]) {
         let interval = self.interval.load(Ordering::SeqCst);
         if interval == 0 {
             return;

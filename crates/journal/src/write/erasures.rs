@@ -140,7 +140,7 @@ impl Erasures {
     }
 
     /// Applies committed records. Returns whether a purge record is among them.
-    pub(crate) fn note(&self, records: &[AppliedRecord]) -> bool {
+    pub(crate) fn track(&self, records: &[AppliedRecord]) -> bool {
         let mut has_purge = false;
         for AppliedRecord { record, index, .. } in records {
             let Some(marker) = Marker::of(record) else {

@@ -44,7 +44,7 @@ pub(crate) fn fill(
                 let Some(before) = before.or_else(|| shared.indexed(*shard)) else {
                     continue;
                 };
-                let Some(position) = follow(shared, *shard, before, records) else {
+                let Some(position) = position_after(shared, *shard, before, records) else {
                     continue;
                 };
                 if let Err(error) = index_effects(&mut effects, shared, *shard, before, records) {
@@ -169,7 +169,7 @@ fn refuse(shared: &Shared, shard: ShardId, error: EffectIndexError) -> Result<()
 
 /// Returns the position after `records`. If they leave a gap, takes the shard out of service and returns
 /// `None`.
-fn follow(
+fn position_after(
     shared: &Shared,
     shard: ShardId,
     position: u64,

@@ -92,7 +92,7 @@ enum WriterStatus {
     #[default]
     Busy,
     /// Waits briefly, then checks for index work without a wake-up.
-    Napping,
+    Polling,
     /// Waits until it is woken.
     Sleeping,
 }
@@ -156,7 +156,7 @@ impl Taken {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WaitPolicy {
     /// Index work is expected soon.
-    pub(crate) nap: bool,
+    pub(crate) expects_index_work: bool,
     /// The timeout if no work arrives.
     pub(crate) at_most: Option<Duration>,
 }
@@ -188,7 +188,7 @@ impl Queue {
         state.index_since.get_or_insert_with(Instant::now);
         let wake = match state.writer {
             WriterStatus::Busy => false,
-            WriterStatus::Napping => state.waiting > 0 || state.index_records >= INDEX_RECORDS,
+            WriterStatus::Polling => state.waiting > 0 || state.index_records >= INDEX_RECORDS,
             WriterStatus::Sleeping => true,
         };
         if wake {
@@ -232,7 +232,7 @@ impl Queue {
     /// Waits for due work and dequeues it. Returns whether the queue is closed.
     pub(crate) fn take(&self, taken: &mut Taken, wait_policy: WaitPolicy) -> bool {
         let mut state = self.state.lock();
-        let mut nap = wait_policy.nap;
+        let mut expects_index_work = wait_policy.expects_index_work;
         let mut deadline_passed = false;
         loop {
             let due = state.is_index_due();
@@ -243,13 +243,13 @@ impl Queue {
                 }
                 return state.closed;
             }
-            nap |= !state.index.is_empty();
-            state.writer = if nap {
-                WriterStatus::Napping
+            expects_index_work |= !state.index.is_empty();
+            state.writer = if expects_index_work {
+                WriterStatus::Polling
             } else {
                 WriterStatus::Sleeping
             };
-            let wait = if nap {
+            let wait = if expects_index_work {
                 let age = state.index_since.map_or(Duration::ZERO, |i| i.elapsed());
                 Some(INDEX_DELAY.saturating_sub(age))
             } else {
@@ -264,8 +264,8 @@ impl Queue {
             };
             state.writer = WriterStatus::Busy;
             if timed_out {
-                deadline_passed = !nap;
-                nap = false;
+                deadline_passed = !expects_index_work;
+                expects_index_work = false;
             }
         }
     }

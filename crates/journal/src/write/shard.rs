@@ -33,7 +33,7 @@ pub(crate) struct Shard {
     /// Position number of the last event known to be committed. It leads `indexed`, and never decreases, except
     /// to 0 on release or reset.
     pub(crate) committed: watch::Sender<u64>,
-    pub(crate) effect_news: watch::Sender<EffectNews>,
+    pub(crate) effect_summary: watch::Sender<EffectSummary>,
     pub(crate) erasures: Erasures,
     /// The newest applied phase change. Its row in the index may lag.
     pub(crate) phase_change: Mutex<Option<Record>>,
@@ -64,7 +64,7 @@ impl Shard {
             log: Mutex::new(log),
             indexed: watch::Sender::new(indexed),
             committed: watch::Sender::new(indexed),
-            effect_news: watch::Sender::new(EffectNews::NONE),
+            effect_summary: watch::Sender::new(EffectSummary::NONE),
             erasures: Erasures::default(),
             phase_change: Mutex::default(),
             discards: AtomicU64::new(0),
@@ -120,7 +120,7 @@ impl Shard {
         self.discards.fetch_add(1, Ordering::AcqRel);
         self.indexed.send_replace(0);
         self.committed.send_replace(0);
-        self.effect_news.send_replace(EffectNews::NONE);
+        self.effect_summary.send_replace(EffectSummary::NONE);
         *self.damage.lock() = None;
         let mut refused = self.refused.write();
         *refused = None;
@@ -204,14 +204,14 @@ pub(crate) fn last_phase_change(records: &[AppliedRecord]) -> Option<&Record> {
 
 /// A summary of committed records that concern effects.
 #[derive(Debug, Clone, Copy)]
-pub struct EffectNews {
+pub struct EffectSummary {
     /// Position of the newest record's last event.
     pub position: u64,
     /// The earliest record time. No timer from these records is queued earlier.
     pub oldest_time_us: i64,
 }
 
-impl EffectNews {
+impl EffectSummary {
     pub(crate) const NONE: Self = Self {
         position: 0,
         oldest_time_us: i64::MAX,

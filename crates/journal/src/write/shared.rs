@@ -11,7 +11,7 @@ use phalanx_actors::replay::builds::Builds;
 use phalanx_actors::replay::ports::JournalError;
 use tokio::sync::Notify;
 
-use super::disk_monitor::Fullness;
+use super::disk_monitor::SpaceFlags;
 use super::due_snapshots::DueSnapshots;
 use super::expiry_clock::ExpiryClock;
 use super::queue::{Queue, Taken};
@@ -32,7 +32,7 @@ pub(crate) struct Shared {
     pub(crate) due_snapshots: DueSnapshots,
     /// Wakes the task that purges.
     pub(crate) purge_wanted: Notify,
-    pub(crate) fullness: Fullness,
+    pub(crate) space_flags: SpaceFlags,
     /// Free space below which commands are refused.
     pub(crate) reserve_bytes: u64,
     pub(crate) fatal: FatalHook,
@@ -81,7 +81,7 @@ impl Shared {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.fullness.full.load(Ordering::Relaxed)
+        self.space_flags.full.load(Ordering::Relaxed)
     }
 
     /// Drains the queue on this thread, if the disk is inline and not stepped.
@@ -95,7 +95,7 @@ impl Shared {
     pub(crate) fn drain(&self) {
         let mut taken = Taken::default();
         while self.queue.take_inline(&mut taken) {
-            self.writer.cycle(self, &mut taken);
+            self.writer.run_inline(self, &mut taken);
             self.queue.drained_inline();
         }
     }

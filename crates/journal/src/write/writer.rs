@@ -118,14 +118,16 @@ impl Writer {
     /// The main writer thread: works until the queue is closed and empty.
     pub(crate) fn run(&self, shared: &Shared) {
         self.look_for_space(shared);
-        while self.turn(shared, None) {}
+        while self.run_once(shared, None) {}
         self.written.lock().ended = true;
         self.wake_standby.notify_one();
     }
 
     /// The standby thread: writes during slow syncs.
     pub(crate) fn run_standby(&self, shared: &Shared) {
-        while self.wait_for_long_sync(shared) && self.turn(shared, Some(URGENT_SYNC_THRESHOLD)) {}
+        while self.wait_for_long_sync(shared) && self.run_once(shared, Some(URGENT_SYNC_THRESHOLD))
+        {
+        }
     }
 
     /// Waits for a slow sync. Returns `false` once the main writer thread has ended.
@@ -162,12 +164,12 @@ impl Writer {
 
     /// Waits up to `at_most` for work, writes it, and syncs it unless the other thread is syncing. Returns
     /// `false` once the queue is closed and empty.
-    fn turn(&self, shared: &Shared, at_most: Option<Duration>) -> bool {
+    fn run_once(&self, shared: &Shared, at_most: Option<Duration>) -> bool {
         let mut writing = self.writing.lock();
-        // The previous turn may have deferred index work in order to sync.
+        // The previous iteration may have deferred index work in order to sync.
         self.write_index(shared, &mut writing);
         let mut wait_policy = self.wait_policy(shared, &writing);
-        wait_policy.nap &= at_most.is_none();
+        wait_policy.expects_index_work &= at_most.is_none();
         wait_policy.at_most = at_most.or(wait_policy.at_most);
         let closed = shared.queue.take(&mut writing.taken, wait_policy);
         if closed && writing.taken.is_empty() {
@@ -183,7 +185,7 @@ impl Writer {
     }
 
     /// Writes and syncs `taken` on the caller's thread.
-    pub(crate) fn cycle(&self, shared: &Shared, taken: &mut Taken) {
+    pub(crate) fn run_inline(&self, shared: &Shared, taken: &mut Taken) {
         let mut writing = self.writing.lock();
         std::mem::swap(&mut writing.taken, taken);
         let syncs = self.write_log(shared, &mut writing);
@@ -209,7 +211,7 @@ impl Writer {
         let poll = (shared.reserve_bytes > 0).then_some(SPACE_POLL_INTERVAL);
         let dirty = self.mark.is_dirty();
         WaitPolicy {
-            nap: writing.wrote_log,
+            expects_index_work: writing.wrote_log,
             at_most: poll.or(dirty.then_some(MARK_SYNC_INTERVAL)),
         }
     }
@@ -218,13 +220,13 @@ impl Writer {
     pub(crate) fn look_for_space(&self, shared: &Shared) {
         let now = shared.clock.monotonic_ns();
         let mut writing = self.writing.lock();
-        writing.space.check(&*shared.disk, now, &shared.fullness);
+        writing.space.check(&*shared.disk, now, &shared.space_flags);
     }
 
     /// Writes the dequeued log work; `true` if the caller must sync.
     fn write_log(&self, shared: &Shared, writing: &mut Writing) -> bool {
         let now = shared.clock.monotonic_ns();
-        writing.space.check(&*shared.disk, now, &shared.fullness);
+        writing.space.check(&*shared.disk, now, &shared.space_flags);
         let mut log = std::mem::take(&mut writing.taken.log);
         writing.wrote_log = !log.is_empty();
         for work in log.drain(..) {
@@ -303,7 +305,7 @@ impl Writer {
         from: u64,
         until: u64,
     ) -> Result<(), DiskError> {
-        self.settle(shared, writing);
+        self.write_and_wait(shared, writing);
         if self.has_failed() {
             return Ok(());
         }
@@ -328,7 +330,7 @@ impl Writer {
     }
 
     /// Writes the current batch, and waits until everything is synced.
-    fn settle(&self, shared: &Shared, writing: &mut Writing) {
+    fn write_and_wait(&self, shared: &Shared, writing: &mut Writing) {
         if self.write_batch(shared, writing) {
             self.sync(shared);
         }
@@ -426,7 +428,7 @@ impl Writer {
         loop {
             match shared.disk.write(batch, durability) {
                 Err(DiskError::NoSpace(reason)) if !shared.queue.is_closed() => {
-                    shared.fullness.full.store(true, Ordering::Relaxed);
+                    shared.space_flags.full.store(true, Ordering::Relaxed);
                     if !std::mem::replace(&mut waited, true) {
                         phalanx_base::error!(
                             reason,
@@ -444,7 +446,7 @@ impl Writer {
                 Ok(()) => {
                     // If a disk reserve is configured, the disk monitor clears the `full` flag instead.
                     if waited && shared.reserve_bytes == 0 {
-                        shared.fullness.full.store(false, Ordering::Relaxed);
+                        shared.space_flags.full.store(false, Ordering::Relaxed);
                         phalanx_base::info!("there is space again; commands are accepted");
                     }
                     return Ok(());
@@ -491,7 +493,7 @@ impl Writer {
             shard.log.lock().evict(shared.log_cache_bytes);
             shard.indexed.send_replace(position);
         }
-        shared.due_snapshots.note(&taken.index);
+        shared.due_snapshots.track(&taken.index);
         taken.index.clear();
     }
 

@@ -114,7 +114,7 @@ pub(crate) struct DuplicateFlag {
 }
 
 impl DuplicateFlag {
-    pub(crate) fn note(&self, reported: bool) {
+    pub(crate) fn set(&self, reported: bool) {
         if self.reported.swap(reported, Ordering::AcqRel) == reported {
             return;
         }
@@ -126,7 +126,7 @@ impl DuplicateFlag {
 
 impl Drop for DuplicateFlag {
     fn drop(&mut self) {
-        self.note(false);
+        self.set(false);
     }
 }
 
@@ -168,16 +168,16 @@ mod tests {
             ended.is_ok()
         };
         assert!(!is_displaced(60 * second).await);
-        lanes[0].note(true);
+        lanes[0].set(true);
         assert!(duplicates.is_reported());
         assert!(!is_displaced(9 * second).await);
-        lanes[0].note(false);
+        lanes[0].set(false);
         assert!(!duplicates.is_reported());
         assert!(!is_displaced(60 * second).await);
-        lanes[0].note(true);
+        lanes[0].set(true);
         assert!(!is_displaced(6 * second).await);
-        lanes[1].note(true);
-        lanes[0].note(false);
+        lanes[1].set(true);
+        lanes[0].set(false);
         assert!(duplicates.is_reported());
         assert!(is_displaced(5 * second).await);
         drop(lanes);

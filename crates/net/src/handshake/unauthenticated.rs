@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 /// The limit on concurrent unauthenticated connections.
 pub(crate) const MAX_CONNECTIONS: usize = 256;
 /// Evicted connections that are still closing. At this limit, accepting pauses.
-const MAX_LEAVING: usize = 64;
+const MAX_CLOSING: usize = 64;
 /// Bytes allowed per connection before authentication; a `Hello` needs under 200.
 const MAX_BYTES: usize = 16 * 1024;
 
@@ -41,7 +41,7 @@ impl Default for UnauthenticatedConnections {
     fn default() -> Self {
         Self {
             waiting: Mutex::default(),
-            room: Arc::new(Semaphore::new(MAX_CONNECTIONS + MAX_LEAVING)),
+            room: Arc::new(Semaphore::new(MAX_CONNECTIONS + MAX_CLOSING)),
         }
     }
 }
@@ -127,13 +127,13 @@ impl Drop for ConnectionSlot {
 
 /// A request body, limited to [`MAX_BYTES`] until authentication.
 #[derive(Debug)]
-pub(crate) struct Guarded {
+pub(crate) struct LimitedBody {
     body: Incoming,
     slot: Arc<ConnectionSlot>,
     left: usize,
 }
 
-impl Guarded {
+impl LimitedBody {
     pub(crate) fn new(body: Incoming, slot: Arc<ConnectionSlot>) -> Self {
         Self {
             body,
@@ -143,7 +143,7 @@ impl Guarded {
     }
 }
 
-impl Body for Guarded {
+impl Body for LimitedBody {
     type Data = Bytes;
     type Error = Failure;
 

@@ -36,7 +36,7 @@ pub struct Calls {
 struct Table {
     last_id: u64,
     /// The id of the newest call whose frame was handed to the connection.
-    left: u64,
+    last_sent_id: u64,
     /// Pending calls, with their request sizes.
     waiting: HashMap<u64, (oneshot::Sender<Answer>, usize)>,
     /// The total request size.
@@ -166,15 +166,15 @@ impl Calls {
 
     /// Fails all calls because the connection has closed.
     pub fn end(&self, reason: &str) {
-        let (waiting, left) = {
+        let (waiting, last_sent_id) = {
             let mut table = self.table.lock();
             table.ended.get_or_insert_with(|| reason.to_owned());
             table.bytes = 0;
-            (std::mem::take(&mut table.waiting), table.left)
+            (std::mem::take(&mut table.waiting), table.last_sent_id)
         };
         for (id, (sender, _)) in waiting {
             let (to, reason) = (self.to, reason.to_owned());
-            let _gone = sender.send(Err(if id > left {
+            let _gone = sender.send(Err(if id > last_sent_id {
                 CallError::NotSent { to, reason }
             } else {
                 CallError::Unknown { to, reason }
@@ -205,7 +205,7 @@ impl Stream for Outgoing {
                 if !table.waiting.contains_key(&frame.id) {
                     continue;
                 }
-                table.left = frame.id;
+                table.last_sent_id = frame.id;
             }
             return Poll::Ready(Some(Ok(frame)));
         }

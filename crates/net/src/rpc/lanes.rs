@@ -70,7 +70,7 @@ enum LaneError {
     Refused(String),
     /// Refused because another process with this node's id is connected. That process may exit before the retry.
     #[error("{0}")]
-    Twin(String),
+    Duplicate(String),
     #[error("{0}")]
     Broken(String),
 }
@@ -80,7 +80,7 @@ impl LaneError {
     fn refused(frame: &Frame) -> Self {
         let reason = text(&frame.payload);
         if frame.id == DUPLICATE_NODE {
-            Self::Twin(reason)
+            Self::Duplicate(reason)
         } else {
             Self::Refused(reason)
         }
@@ -106,7 +106,7 @@ pub(crate) struct LaneLink {
     state: Mutex<LaneState>,
     duplicate_flag: DuplicateFlag,
     /// The peer's last successful DNS lookup.
-    meant: Mutex<Option<(String, Vec<SocketAddr>)>>,
+    resolved: Mutex<Option<(String, Vec<SocketAddr>)>>,
     segments: MtuProbe,
     /// The lane number sent in the `Hello`.
     announced: u8,
@@ -125,7 +125,7 @@ impl LaneLink {
             lane,
             state: Mutex::new(state),
             duplicate_flag,
-            meant: Mutex::default(),
+            resolved: Mutex::default(),
             segments: MtuProbe::default(),
             announced: lane as u8,
             met_other_cluster: AtomicBool::new(false),
@@ -151,7 +151,7 @@ impl LaneLink {
         let mut backoff = Backoff::new(MIN_BACKOFF, options.reconnect_max.min(MAX_BACKOFF));
         loop {
             let Some(address) = identity.members.read().get(&self.to).cloned() else {
-                self.note(LaneError::Refused("it is no longer a member".to_owned()));
+                self.record_failure(LaneError::Refused("it is no longer a member".to_owned()));
                 return;
             };
             let began = Instant::now();
@@ -161,9 +161,9 @@ impl LaneLink {
                 backoff.reset();
             }
             self.duplicate_flag
-                .note(matches!(ended, LaneError::Twin(_)));
+                .set(matches!(ended, LaneError::Duplicate(_)));
             let refused = matches!(ended, LaneError::Refused(_));
-            self.note(ended);
+            self.record_failure(ended);
             let pause = backoff.next_jittered();
             tokio::time::sleep(if refused { REFUSED_BACKOFF } else { pause }).await;
         }
@@ -183,7 +183,7 @@ impl LaneLink {
     }
 
     /// Updates the lane's state after a failure, logging only changes.
-    fn note(&self, ended: LaneError) {
+    fn record_failure(&self, ended: LaneError) {
         let (to, lane) = (self.to, self.lane);
         let mut state = self.state.lock();
         *state = match (ended, &*state) {
@@ -196,19 +196,19 @@ impl LaneLink {
                 LaneState::Refused(reason)
             }
             (
-                LaneError::Broken(reason) | LaneError::Twin(reason),
+                LaneError::Broken(reason) | LaneError::Duplicate(reason),
                 LaneState::Down { since, .. },
             ) => LaneState::Down {
                 since: *since,
                 reason,
             },
-            (LaneError::Broken(reason) | LaneError::Twin(reason), LaneState::Refused(_)) => {
+            (LaneError::Broken(reason) | LaneError::Duplicate(reason), LaneState::Refused(_)) => {
                 LaneState::Down {
                     since: Instant::now(),
                     reason,
                 }
             }
-            (LaneError::Broken(reason) | LaneError::Twin(reason), LaneState::Open(calls)) => {
+            (LaneError::Broken(reason) | LaneError::Duplicate(reason), LaneState::Open(calls)) => {
                 calls.end(&reason);
                 phalanx_base::warn!(peer = to, ?lane, %reason, "the connection is lost");
                 LaneState::Down {
@@ -223,7 +223,7 @@ impl LaneLink {
     /// cluster.
     async fn resolve(&self, address: &str, within: Duration) -> std::io::Result<Vec<SocketAddr>> {
         let mut lookup = std::pin::pin!(tokio::net::lookup_host(address));
-        let known = self.meant.lock().clone();
+        let known = self.resolved.lock().clone();
         let known = known.filter(|(name, _)| name == address);
         let within = if known.is_some() {
             within
@@ -237,7 +237,7 @@ impl LaneLink {
         ) {
             (Ok(found), _) => {
                 let found: Vec<SocketAddr> = found.collect();
-                *self.meant.lock() = Some((address.to_owned(), found.clone()));
+                *self.resolved.lock() = Some((address.to_owned(), found.clone()));
                 Ok(found)
             }
             (Err(_), Some((_, before))) => Ok(before),
@@ -252,12 +252,12 @@ impl LaneLink {
         address: &str,
         options: &TransportOptions,
     ) -> LaneError {
-        let meant = match self.resolve(address, options.connect_timeout).await {
-            Ok(meant) => meant,
+        let resolved = match self.resolve(address, options.connect_timeout).await {
+            Ok(resolved) => resolved,
             Err(error) => return broken(&format!("failed to resolve {address}"))(&error),
         };
         let dialled = tokio::time::timeout(options.connect_timeout, async {
-            let socket = dial(&self.segments, &meant, options.connect_timeout).await?;
+            let socket = dial(&self.segments, &resolved, options.connect_timeout).await?;
             let security = &identity.security;
             security
                 .connect(self.to, &identity.me.cluster, socket)
@@ -328,7 +328,7 @@ impl LaneLink {
             Ok(hello) => hello,
             Err(error) => return broken("failed to send the handshake")(&error),
         };
-        let unproven = identity.prove(self.to, proof).err();
+        let unproven = identity.check_certificate(self.to, proof).err();
         calls.send_control(match &unproven {
             None => identity.introduction(Tag::Hello, hello),
             // Send a refusal instead of the `Hello`, so that the peer learns the reason.
@@ -353,7 +353,7 @@ impl LaneLink {
                 return LaneError::Broken("the peer did not answer the handshake".to_owned());
             }
         };
-        self.duplicate_flag.note(false);
+        self.duplicate_flag.set(false);
         let protocol = identity.peer_protocols.read().get(&self.to).copied();
         calls.send_control(self.segments.echo());
         *self.state.lock() = LaneState::Open(Arc::clone(calls));

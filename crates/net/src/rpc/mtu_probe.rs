@@ -33,7 +33,7 @@ struct Attempt {
     bytes: u32,
     /// When the outstanding echo was sent.
     echo_since: Option<Instant>,
-    stood_still: bool,
+    has_stalled: bool,
 }
 
 impl MtuProbe {
@@ -57,7 +57,7 @@ impl MtuProbe {
     /// large packet.
     pub(crate) fn timed_out(&self) {
         let mut attempt = self.0.lock();
-        attempt.stood_still = attempt.bytes > 0;
+        attempt.has_stalled = attempt.bytes > 0;
     }
 
     /// A frame that fills a segment, to be sent now.
@@ -83,7 +83,7 @@ impl MtuProbe {
             .echo_since
             .is_some_and(|at| at.elapsed() >= patience);
         *attempt = Attempt {
-            is_small: (is_lost || attempt.stood_still) && !attempt.is_small,
+            is_small: (is_lost || attempt.has_stalled) && !attempt.is_small,
             ..Attempt::default()
         };
     }

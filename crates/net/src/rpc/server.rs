@@ -42,11 +42,11 @@ use tonic::{Code, Status, Streaming};
 use super::calls::text;
 use super::inline_executor::InlineExecutor;
 use super::lanes::{BUFFER_BYTES, HTTP2_FRAME_BYTES, WINDOW_BYTES, tune};
-use super::transport::{CallKind, PATH, Services, TWIN_WAITS, TransportOptions};
+use super::transport::{CallKind, PATH, PAUSED_AS_DUPLICATE, Services, TransportOptions};
 use crate::NodeId;
 use crate::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
 use crate::handshake::unauthenticated::{
-    ConnectionSlot, Eviction, Guarded, UnauthenticatedConnections,
+    ConnectionSlot, Eviction, LimitedBody, UnauthenticatedConnections,
 };
 use crate::handshake::{AnnouncedSettings, Caller, FOUNDERS, Identity, Refusal};
 use crate::tls::{Proof, SecurityError, Socket, refused_from};
@@ -54,7 +54,7 @@ use crate::tls::{Proof, SecurityError, Socket, refused_from};
 type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Status>;
 
 /// Logged when an unauthenticated connection is evicted.
-const CROWD: &str = "too many unauthenticated connections; closing the oldest: only members should reach \
+const TOO_MANY_UNAUTHENTICATED: &str = "too many unauthenticated connections; closing the oldest: only members should reach \
      cluster.listen";
 const TOO_LONG: &str =
     "a peer's message exceeds transport.max_message_bytes, which must be the same on every member";
@@ -105,7 +105,7 @@ impl LaneGeneration {
 }
 
 /// Truncates untrusted text and flattens it to one line.
-fn brief(text: &str) -> String {
+fn truncate_for_log(text: &str) -> String {
     let line = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().take(MAX_LOGGED_CHARS).map(line).collect()
 }
@@ -127,8 +127,8 @@ impl Server {
                     Ok((socket, address)) => {
                         let room = this.unauthenticated.room().await;
                         let (slot, eviction, evicted) = this.unauthenticated.enter(room);
-                        if evicted && this.throttle.is_news(CROWD) {
-                            phalanx_base::warn!("{CROWD}");
+                        if evicted && this.throttle.is_news(TOO_MANY_UNAUTHENTICATED) {
+                            phalanx_base::warn!("{TOO_MANY_UNAUTHENTICATED}");
                         }
                         let this = Arc::clone(&this);
                         connections.spawn(this.connection(socket, address, slot, eviction));
@@ -212,7 +212,7 @@ impl Server {
             async move { Ok::<_, Infallible>(this.open(request, proof, slot)) }
         });
         // An incomplete handshake or unused connection would otherwise stay open for ever.
-        let strange = async {
+        let handshake_timeout = async {
             tokio::time::sleep(options.connect_timeout * 2).await;
             if slot.is_known() {
                 std::future::pending::<()>().await;
@@ -225,7 +225,7 @@ impl Server {
                         phalanx_base::debug!(%error, "a peer's connection ended early");
                     }
                 }
-                () = strange => phalanx_base::debug!("closed a connection that is not from a peer"),
+                () = handshake_timeout => phalanx_base::debug!("closed a connection that is not from a peer"),
             }
         };
         task_set.follow(served).await;
@@ -248,7 +248,7 @@ impl Server {
         let founders = founders
             .and_then(|count| count.to_str().ok()?.parse().ok())
             .unwrap_or(0);
-        let body = Guarded::new(request.into_body(), Arc::clone(&slot));
+        let body = LimitedBody::new(request.into_body(), Arc::clone(&slot));
         let frames = Streaming::new_request(FrameDecoder, body, None, limit);
         let (out, mut queue) = mpsc::channel(self.options.calls_in_flight + 2);
         // Polling the response body drives the exchange, in the connection's task.
@@ -295,7 +295,7 @@ impl Server {
         } = match received.and_then(|caller| self.identity.check_origin(caller, founders)) {
             Ok(caller) => caller,
             Err(refusal) => {
-                let text = brief(&refusal.to_string());
+                let text = truncate_for_log(&refusal.to_string());
                 if self.throttle.is_news(&text) {
                     phalanx_base::error!(refusal = %text, "refused a connection from a peer");
                 }
@@ -339,13 +339,13 @@ impl Server {
                         return drain_and_close(&refusal, frame.id, calls, &out).await;
                     }
                     match self.call(from, &generation, frame, calls.len()).await {
-                        Call::Said(answer) => {
+                        Call::Answered(answer) => {
                             if out.send(answer).await.is_err() {
                                 return;
                             }
                         }
-                        Call::Begun(call) => calls.push(call),
-                        Call::Late => {
+                        Call::Running(call) => calls.push(call),
+                        Call::Superseded => {
                             phalanx_base::debug!(
                                 peer = from,
                                 lane,
@@ -382,7 +382,7 @@ impl Server {
     }
 
     fn refused_by(&self, reason: &[u8]) {
-        let reason = brief(&text(reason));
+        let reason = truncate_for_log(&text(reason));
         if self.throttle.is_news(&reason) {
             phalanx_base::error!(%reason, "a peer refuses this node");
         }
@@ -397,7 +397,7 @@ impl Server {
         in_flight: usize,
     ) -> Call {
         let id = frame.id;
-        let busy = |reason: String| Call::Said(Frame::plain(Tag::Busy, id, reason));
+        let busy = |reason: String| Call::Answered(Frame::plain(Tag::Busy, id, reason));
         let Some(kind) = CallKind::from_byte(frame.kind) else {
             return busy(format!(
                 "this release does not support calls of kind {}",
@@ -405,7 +405,7 @@ impl Server {
             ));
         };
         if self.identity.duplicates.is_reported() {
-            return busy(TWIN_WAITS.to_owned());
+            return busy(PAUSED_AS_DUPLICATE.to_owned());
         }
         if in_flight >= self.options.calls_in_flight {
             return busy("too many calls are in flight".to_owned());
@@ -426,10 +426,10 @@ impl Server {
             Poll::Ready(begun)
         });
         let Some((answer, said)) = begun.await else {
-            return Call::Late;
+            return Call::Superseded;
         };
         if let Poll::Ready(said) = said {
-            return Call::Said(answered(id, said));
+            return Call::Answered(answered(id, said));
         }
         let timeout = Duration::from_millis(u64::from(frame.timeout_ms));
         let answer = async move {
@@ -437,7 +437,7 @@ impl Server {
             // Send no response after the timeout, because the caller has given up.
             answer.ok().map(|said| answered(id, said))
         };
-        Call::Begun(if kind.is_brief() {
+        Call::Running(if kind.is_brief() {
             Box::pin(answer)
         } else {
             let answer = tokio::spawn(answer);
@@ -449,11 +449,11 @@ impl Server {
 /// The result of dispatching a call.
 enum Call {
     /// Answered immediately.
-    Said(Frame),
+    Answered(Frame),
     /// Still running; yields `None` if the call times out.
-    Begun(BoxFuture<'static, Option<Frame>>),
+    Running(BoxFuture<'static, Option<Frame>>),
     /// Not dispatched: the peer has a newer connection.
-    Late,
+    Superseded,
 }
 
 /// Closes the connection of a peer that is no longer admitted, reporting every call's outcome: those from `first` on
@@ -488,7 +488,7 @@ mod tests {
 
     #[test]
     fn what_strangers_say_is_logged_shortly_in_one_line() {
-        let said = brief(&"a\nb\u{1b}".repeat(MAX_LOGGED_CHARS));
+        let said = truncate_for_log(&"a\nb\u{1b}".repeat(MAX_LOGGED_CHARS));
         assert_eq!(said.chars().count(), MAX_LOGGED_CHARS);
         assert!(!said.chars().any(char::is_control));
     }

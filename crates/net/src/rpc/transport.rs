@@ -207,7 +207,7 @@ pub struct Services {
 }
 
 /// The error for calls that are refused because this process may be a duplicate.
-pub(crate) const TWIN_WAITS: &str =
+pub(crate) const PAUSED_AS_DUPLICATE: &str =
     "calls are paused: a member is connected to another process of this node";
 
 /// The path of the only gRPC method.
@@ -517,7 +517,7 @@ impl Transport {
             )));
         }
         if self.0.identity.duplicates.is_reported() {
-            return Err(not_sent(TWIN_WAITS.to_owned()));
+            return Err(not_sent(PAUSED_AS_DUPLICATE.to_owned()));
         }
         let calls = self.calls(to, lane).map_err(not_sent)?;
         // The data format may have been raised since the handshake.

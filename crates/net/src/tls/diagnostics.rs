@@ -60,11 +60,11 @@ pub(crate) fn certificate(error: &Error) -> String {
                 .to_owned()
         }
         CertificateError::ExpiredContext { not_after, .. } => {
-            format!("expired at {}: renew it", moment(not_after.as_secs()))
+            format!("expired at {}: renew it", format_time(not_after.as_secs()))
         }
         CertificateError::NotValidYetContext { not_before, .. } => format!(
             "is not valid before {}: check the clock, or reissue it with an earlier start date",
-            moment(not_before.as_secs())
+            format_time(not_before.as_secs())
         ),
         CertificateError::InvalidPurposeContext { .. } | CertificateError::InvalidPurpose => {
             "is not valid for both server and client use: its extended key usage must have \
@@ -115,7 +115,7 @@ fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
 }
 
 /// Formats Unix seconds as a timestamp.
-pub(crate) fn moment(seconds: u64) -> String {
+pub(crate) fn format_time(seconds: u64) -> String {
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
     Timestamp::from_second(seconds).map_or_else(|_| "the end of time".to_owned(), |t| t.to_string())
 }

@@ -30,10 +30,10 @@ type PollResult = Result<u64, String>;
 struct Watched {
     seen: PollResult,
     /// The hash of the files in use.
-    settled: PollResult,
+    in_use: PollResult,
     /// Why the latest files are unusable. They are retried, because a certificate may become valid or the clock be
     /// corrected.
-    complaint: Option<String>,
+    load_error: Option<String>,
     warned: Option<Instant>,
 }
 
@@ -43,8 +43,8 @@ impl Tls {
         let content_hash = self.current().content_hash;
         let mut watched = Watched {
             seen: Ok(content_hash),
-            settled: Ok(content_hash),
-            complaint: None,
+            in_use: Ok(content_hash),
+            load_error: None,
             warned: None,
         };
         metrics::set_certificate_expiry(self.current().not_after);
@@ -71,16 +71,16 @@ impl Tls {
             .map(Contents::content_hash)
             .map_err(TlsError::to_string);
         let before = std::mem::replace(&mut watched.seen, sight.clone());
-        if sight == watched.settled {
-            watched.complaint = None;
+        if sight == watched.in_use {
+            watched.load_error = None;
         } else if sight == before {
-            let complaint = self.take(read).err().map(|error| error.to_string());
-            if complaint.is_none() {
-                watched.settled = sight;
+            let load_error = self.take(read).err().map(|error| error.to_string());
+            if load_error.is_none() {
+                watched.in_use = sight;
             }
-            if let Some(error) = complaint
+            if let Some(error) = load_error
                 .as_ref()
-                .filter(|_| complaint != watched.complaint)
+                .filter(|_| load_error != watched.load_error)
             {
                 metrics::certificate_loads("refused").increment(1);
                 phalanx_base::error!(
@@ -88,7 +88,7 @@ impl Tls {
                     "the changed certificate files cannot be used; the previous ones stay in use"
                 );
             }
-            watched.complaint = complaint;
+            watched.load_error = load_error;
         }
         self.warn(watched);
     }
@@ -97,7 +97,7 @@ impl Tls {
     fn take(&self, read: Result<Contents, TlsError>) -> Result<(), TlsError> {
         let credentials = Credentials::new(&self.files, &read?)?;
         credentials.check(&self.name, &self.files)?;
-        let until = diagnostics::moment(credentials.not_after);
+        let until = diagnostics::format_time(credentials.not_after);
         metrics::set_certificate_expiry(credentials.not_after);
         metrics::certificate_loads("loaded").increment(1);
         *self.current.write() = Arc::new(credentials);
@@ -120,7 +120,7 @@ impl Tls {
             return;
         }
         watched.warned = Some(Instant::now());
-        let until = diagnostics::moment(current.not_after);
+        let until = diagnostics::format_time(current.not_after);
         if left == 0 {
             phalanx_base::error!(
                 %until,

@@ -21,7 +21,7 @@ pub(crate) struct Socket {
     stream: Stream,
     refusal: Refusal,
     /// Whether the peer's first byte still needs checking for a TLS alert.
-    at_first: bool,
+    awaits_first_byte: bool,
 }
 
 /// Why the connection was refused, once known.
@@ -34,7 +34,7 @@ impl Refusal {
         self.0.get().map(String::as_str)
     }
 
-    fn note(&self, clause: impl Into<String>) {
+    fn record(&self, clause: impl Into<String>) {
         let _the_first_counts = self.0.set(clause.into());
     }
 }
@@ -60,11 +60,11 @@ impl Socket {
         Self::new(Stream::Tls(Box::new(stream)), false)
     }
 
-    fn new(stream: Stream, at_first: bool) -> Self {
+    fn new(stream: Stream, awaits_first_byte: bool) -> Self {
         Self {
             stream,
             refusal: Refusal::default(),
-            at_first,
+            awaits_first_byte,
         }
     }
 
@@ -101,14 +101,14 @@ impl AsyncRead for Socket {
         if let Err(error) = &read
             && let Some(clause) = diagnostics::refusal(error)
         {
-            this.refusal.note(clause);
+            this.refusal.record(clause);
         }
-        if this.at_first
+        if this.awaits_first_byte
             && let Some(first) = out.filled().get(before)
         {
-            this.at_first = false;
+            this.awaits_first_byte = false;
             if *first == TLS_ALERT {
-                this.refusal.note(diagnostics::SPEAKS_TLS);
+                this.refusal.record(diagnostics::SPEAKS_TLS);
                 return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
             }
         }

@@ -35,7 +35,7 @@ impl Writer {
         kept: &RetainedState,
         done: Done,
     ) {
-        self.settle(shared, writing);
+        self.write_and_wait(shared, writing);
         if self.has_failed() {
             return done(Err(StorageFailure::Closed));
         }

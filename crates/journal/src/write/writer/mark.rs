@@ -49,7 +49,7 @@ impl MarkWriter {
         let mut state = self.state.lock();
         for pending in synced {
             if let Some(mark) = state.marks.shards.get_mut(pending.shard) {
-                note(mark, pending);
+                advance_mark(mark, pending);
             }
         }
         self.write(shared, &mut state.marks)
@@ -105,7 +105,7 @@ impl MarkWriter {
     }
 }
 
-fn note(mark: &mut ShardMark, pending: &Pending) {
+fn advance_mark(mark: &mut ShardMark, pending: &Pending) {
     if let Some(first) = pending.first
         && mark.first == 0
     {
