@@ -268,7 +268,7 @@ pub enum OpenError {
     },
     /// The directory was formatted with a different [`Identity`].
     #[error("`{key}` is {configured}, but {} was formatted with {stored}; change it back, or set \
-     `node.data_dir` to an empty directory", data_dir.display())]
+             `node.data_dir` to an empty directory", data_dir.display())]
     Mismatch {
         /// The setting's name.
         key: &'static str,

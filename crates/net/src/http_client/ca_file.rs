@@ -44,7 +44,7 @@ impl ServerCertVerifier for CaFile {
         match trust::of_file(&self.path) {
             Ok(verifier) => *self.last_usable.lock() = Arc::new(verifier),
             Err(error) => {
-                phalanx_base::warn!(%error, "failed to reload the CA file; keeping the previous CAs")
+                phalanx_base::warn!(%error, "failed to reload the CA file; keeping the previous CAs");
             }
         }
         self.verifier()

@@ -14,8 +14,8 @@ use super::SecurityError;
 pub(crate) const SPEAKS_TLS: &str =
     "speaks TLS, and this node does not: configure transport.tls on every member or on none";
 /// The message for a peer that uses plaintext while this node uses TLS.
-pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node requires it: configure transport.tls on every member or on \
- none";
+pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node requires it: \
+     configure transport.tls on every member or on none";
 
 /// Classifies a connection error as a refusal, by either side, or a failure.
 pub(crate) fn classify(error: io::Error) -> SecurityError {
