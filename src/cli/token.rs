@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use phalanx_auth::is_fit_for_principal;
+use phalanx_auth::is_valid_principal;
 use phalanx_auth::policy::{self, Policy, PolicyError};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use toml_edit::{Array, InlineTable, Value};
@@ -67,7 +67,7 @@ enum TokenError {
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
-    let name = is_fit_for_principal(text).then(|| text.to_owned());
+    let name = is_valid_principal(text).then(|| text.to_owned());
     name.ok_or("expected 1 to 255 bytes without control characters")
 }
 

@@ -5,7 +5,7 @@ use phalanx_actors::format::finite;
 use phalanx_actors::request::{CommandRequest, Origin};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
-use phalanx_auth::is_fit_for_principal;
+use phalanx_auth::is_valid_principal;
 use serde::Serialize;
 
 use super::{Error, IdempotencyKey};
@@ -29,7 +29,7 @@ impl Draft {
     }
 
     pub(super) fn set_principal(&mut self, principal: Option<&str>) -> Result<(), Error> {
-        if principal.is_some_and(|name| !is_fit_for_principal(name)) {
+        if principal.is_some_and(|name| !is_valid_principal(name)) {
             let cause = "it is empty, too long, or has a control character";
             return Err(Error::internal("the principal is invalid", &cause));
         }

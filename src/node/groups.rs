@@ -109,7 +109,7 @@ impl NodeGroups {
         loop {
             rounds.next().await;
             if self.journal.sync_lasts() >= SLOW_SYNC_THRESHOLD
-                && throttle.is_news(SLOW_SYNC_WARNING)
+                && throttle.should_log(SLOW_SYNC_WARNING)
             {
                 tracing::warn!("{SLOW_SYNC_WARNING}");
             }

@@ -21,7 +21,7 @@ use crate::api::aggregate::Justification;
 use crate::api::names::hash_name;
 use crate::api::projection::ProjectionError;
 use crate::format::variant::{self, Mismatch};
-use crate::replay::builds::{Builds, Maker};
+use crate::replay::builds::{Builds, SnapshotOrigin};
 use crate::runtime::inboxes::InboxDefinition;
 use crate::runtime::types::{
     CommandSchemas, DeployedType, PROBLEM_FIELDS, SchemaError, TypeDescription, VariantDescription,
@@ -102,13 +102,13 @@ impl Code {
         detail
     }
 
-    pub(super) fn maker(&self, signature: u64) -> Maker {
+    pub(super) fn maker(&self, signature: u64) -> SnapshotOrigin {
         // Release 0.3.0 wrote only the version.
         match [0, self.signature() >> 32].contains(&(signature >> 32)) {
             true => self.lineage.maker(signature & u64::from(u32::MAX)),
             // The type moved from another module.
-            false if self.refolded == 0 => Maker::Earlier,
-            false => Maker::RolledBack,
+            false if self.refolded == 0 => SnapshotOrigin::Earlier,
+            false => SnapshotOrigin::RolledBack,
         }
     }
 }

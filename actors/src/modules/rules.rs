@@ -21,7 +21,7 @@ use crate::format::record::{EncodedEvents, Record, RecordView, StoredEvent};
 use crate::format::state_hash::StateHash;
 use crate::format::variant::json_text;
 use crate::format::variant::{self, Mismatch};
-use crate::replay::builds::Maker;
+use crate::replay::builds::SnapshotOrigin;
 use crate::replay::fold::{LoadError, Replayed};
 use crate::replay::rules::{DynEvent, DynState, RuleError, Rules};
 
@@ -263,7 +263,7 @@ impl Rules for Scripted {
         ))
     }
 
-    fn maker_of(&self, state: &DynState) -> Maker {
+    fn maker_of(&self, state: &DynState) -> SnapshotOrigin {
         self.0.code.maker(state.get::<State>().made_by)
     }
 

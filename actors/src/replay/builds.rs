@@ -23,7 +23,7 @@ pub struct Builds {
 
 /// Which code wrote a snapshot, from most to least trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Maker {
+pub(crate) enum SnapshotOrigin {
     Running,
     Earlier,
     RolledBack,
@@ -65,17 +65,17 @@ impl Builds {
         snapshot
     }
 
-    pub(crate) fn maker_of(&self, snapshot: &[u8]) -> Maker {
+    pub(crate) fn maker_of(&self, snapshot: &[u8]) -> SnapshotOrigin {
         self.maker(split(snapshot).1)
     }
 
-    pub(crate) fn maker(&self, build: u64) -> Maker {
+    pub(crate) fn maker(&self, build: u64) -> SnapshotOrigin {
         if build == self.running {
-            Maker::Running
+            SnapshotOrigin::Running
         } else if build == UNSIGNED || self.earlier.contains(&build) {
-            Maker::Earlier
+            SnapshotOrigin::Earlier
         } else {
-            Maker::RolledBack
+            SnapshotOrigin::RolledBack
         }
     }
 }

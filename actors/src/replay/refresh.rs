@@ -7,7 +7,7 @@
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 
-use super::builds::Maker;
+use super::builds::SnapshotOrigin;
 use super::fold::{CHUNK, LoadError, Replayed, check_not_erased, guarded};
 use super::metrics::{REFRESHED_EVENTS_TOTAL, STATE_DIFFERENCES_TOTAL};
 use super::ports::{self, Journal, JournalError};
@@ -177,7 +177,7 @@ impl Refresh {
     fn search_past(&mut self, journal: &dyn Journal, until: u64) -> Result<(), RefreshError> {
         let Target { shard, stream, .. } = &self.target;
         if let Some((sequence, bytes)) = journal.read_past_snapshot(*shard, stream, until)? {
-            let Some((past, Maker::Running)) = self.read(journal, &bytes)? else {
+            let Some((past, SnapshotOrigin::Running)) = self.read(journal, &bytes)? else {
                 journal.remove_past_snapshot(*shard, stream, sequence);
                 self.search = sequence.checked_sub(1);
                 return Ok(());
@@ -195,13 +195,13 @@ impl Refresh {
             return Ok(());
         };
         let newest = match self.read(journal, &bytes)? {
-            Some((newest, Maker::Running)) => newest,
-            Some((earlier, Maker::Earlier)) => {
+            Some((newest, SnapshotOrigin::Running)) => newest,
+            Some((earlier, SnapshotOrigin::Earlier)) => {
                 self.unverified = Some(earlier.sequence);
                 self.target.sequence = self.target.sequence.max(earlier.sequence);
                 return Ok(());
             }
-            Some((_, Maker::RolledBack)) | None => return Ok(()),
+            Some((_, SnapshotOrigin::RolledBack)) | None => return Ok(()),
         };
         self.newest = newest.sequence;
         let near = self.folded.sequence..self.next_past.saturating_add(self.target.spacing(0));
@@ -220,7 +220,7 @@ impl Refresh {
         &self,
         journal: &dyn Journal,
         snapshot: &[u8],
-    ) -> Result<Option<(Replayed, Maker)>, LoadError> {
+    ) -> Result<Option<(Replayed, SnapshotOrigin)>, LoadError> {
         let Some(folded) = Replayed::from_snapshot(&*self.rules, snapshot) else {
             return Ok(None);
         };

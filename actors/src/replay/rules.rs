@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 pub(crate) use self::native::Native;
 pub(crate) use self::values::{DynEvent, DynState, unbox};
-use super::builds::Maker;
+use super::builds::SnapshotOrigin;
 use super::fold::{LoadError, Replayed};
 use crate::api::evolution::{Upcast, mask_newer_build};
 use crate::api::request::Failure;
@@ -71,8 +71,8 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
 
     /// Which code version wrote this state's snapshot, for code that changes independently of the
     /// [binary](super::builds).
-    fn maker_of(&self, _state: &DynState) -> Maker {
-        Maker::Running
+    fn maker_of(&self, _state: &DynState) -> SnapshotOrigin {
+        SnapshotOrigin::Running
     }
 
     /// The revision that activated a module's code; `None` for Rust.

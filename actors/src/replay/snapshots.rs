@@ -6,7 +6,7 @@
 //! A snapshot of earlier code may differ from this code's result. Short streams are replayed instead. Long ones
 //! start from it, as *unverified*, until `refresh` replaces it.
 
-use super::builds::Maker;
+use super::builds::SnapshotOrigin;
 use super::fold::{Bound, Replayed, guarded};
 use super::ports::{Journal, JournalError};
 use super::refresh::SHORT_STREAM_EVENTS;
@@ -83,14 +83,16 @@ async fn usable(
     // The runtime's own types never change their rules, and nothing refreshes their snapshots.
     let is_own = stream.aggregate_type().starts_with('_');
     match maker.max(rules.maker_of(&start.state)) {
-        Maker::Running => return Ok(Some(start)),
-        Maker::Earlier if is_own => {}
-        Maker::Earlier if start.sequence > SHORT_STREAM_EVENTS => start.is_unverified = true,
-        Maker::Earlier | Maker::RolledBack => return Ok(None),
+        SnapshotOrigin::Running => return Ok(Some(start)),
+        SnapshotOrigin::Earlier if is_own => {}
+        SnapshotOrigin::Earlier if start.sequence > SHORT_STREAM_EVENTS => {
+            start.is_unverified = true
+        }
+        SnapshotOrigin::Earlier | SnapshotOrigin::RolledBack => return Ok(None),
     }
     // Check the state hash only if another binary wrote the snapshot. All members run the same modules, but they may
     // have run different binaries.
-    if maker == Maker::Running {
+    if maker == SnapshotOrigin::Running {
         return Ok(Some(start));
     }
     let covering = journal

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::builds::Maker;
+use super::builds::SnapshotOrigin;
 use super::fold::{LoadError, Replayed, guarded};
 use super::ports::{self, Journal, JournalError};
 use super::rules::{DynState, Rules};
@@ -116,7 +116,8 @@ pub(crate) fn check(
     should_stop: &dyn Fn(u64) -> bool,
 ) -> Result<StreamCheck, JournalError> {
     let snapshot = journal.read_snapshot(shard, stream)?;
-    let snapshot = snapshot.filter(|bytes| journal.builds().maker_of(bytes) != Maker::RolledBack);
+    let snapshot =
+        snapshot.filter(|bytes| journal.builds().maker_of(bytes) != SnapshotOrigin::RolledBack);
     let mut checker = Checker::new(rules, snapshot.as_deref());
     let mut checked = 0;
     loop {
@@ -157,7 +158,7 @@ impl<'a> Checker<'a> {
     fn new(rules: &'a dyn Rules, snapshot: Option<&[u8]>) -> Self {
         let mut found = StreamCheck::default();
         let readable = (snapshot.and_then(|bytes| Replayed::from_snapshot(rules, bytes)))
-            .filter(|it| rules.maker_of(&it.state) != Maker::RolledBack);
+            .filter(|it| rules.maker_of(&it.state) != SnapshotOrigin::RolledBack);
         if snapshot.is_some() && readable.is_none() {
             found.not_comparable += 1;
         }

@@ -351,7 +351,7 @@ impl Caller {
 }
 
 /// Whether a text can be stored with events and shown as a CloudEvents attribute.
-pub fn is_fit_for_principal(text: &str) -> bool {
+pub fn is_valid_principal(text: &str) -> bool {
     let is_fit = |character: char| {
         let code = u32::from(character);
         let noncharacter = (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe;

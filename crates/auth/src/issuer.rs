@@ -298,7 +298,7 @@ impl<'a> Loader<'a> {
                 phalanx_base::warn!(issuer, %file, "using the stored keys of an issuer");
                 self.replace(set);
             }
-            Some(Err(error)) if self.throttle.is_news(&error.to_string()) => {
+            Some(Err(error)) if self.throttle.should_log(&error.to_string()) => {
                 phalanx_base::warn!(issuer, %error, "failed to load the stored keys of an issuer");
             }
             Some(Err(_)) | None => {}
@@ -307,7 +307,7 @@ impl<'a> Loader<'a> {
 
     fn note_failure(&self, error: &KeysError) {
         self.failed.increment(1);
-        if self.throttle.is_news(&error.to_string()) {
+        if self.throttle.should_log(&error.to_string()) {
             let issuer = self.issuer.settings.name();
             phalanx_base::warn!(issuer, %error, "failed to load an issuer's keys; known keys stay in use");
         }

@@ -12,7 +12,7 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation, decode, decode_header
 use phalanx_base::settings::IssuerSettings;
 use serde_json::Value;
 
-use super::caller::is_fit_for_principal;
+use super::caller::is_valid_principal;
 use super::claims;
 use super::denial::Denial;
 use super::issuer::{Issuer, Key};
@@ -161,7 +161,7 @@ fn principal(claims: &Value, settings: &IssuerSettings) -> Result<String, Denial
         _ => String::new(),
     };
     let principal = format!("{}{subject}", settings.principal_prefix);
-    if subject.is_empty() || !is_fit_for_principal(&principal) {
+    if subject.is_empty() || !is_valid_principal(&principal) {
         let expected =
             "a string of 1 to 255 bytes (including the prefix) without control characters";
         return Err(invalid(name, expected));

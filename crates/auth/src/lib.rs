@@ -45,7 +45,7 @@ use tokio::sync::watch;
 
 pub use self::authority::Authority;
 pub use self::caller::view_claims::{ClaimState, Reading, ViewClaim};
-pub use self::caller::{Caller, is_fit_for_principal};
+pub use self::caller::{Caller, is_valid_principal};
 use self::caller::{Credential, named_claims};
 pub use self::catalog::Catalog;
 pub use self::denial::Denial;

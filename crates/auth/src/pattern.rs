@@ -10,7 +10,7 @@ use std::fmt;
 use phalanx_actors::names::is_valid_id;
 use phalanx_base::claim_source::MAX_VALUES;
 
-use super::caller::is_fit_for_principal;
+use super::caller::is_valid_principal;
 use super::scope::{Match, Scope};
 
 /// A token's claim values, by the names used in patterns.
@@ -131,7 +131,7 @@ impl Piece {
         let (inner, rest) = opened.split_once('}').ok_or(PatternError::Placeholder)?;
         match inner.trim().strip_prefix("claim:").map(str::trim) {
             None if inner.trim() == "subject" => Ok((Self::Subject, rest)),
-            Some(name) if is_fit_for_principal(name) && !name.contains('{') => {
+            Some(name) if is_valid_principal(name) && !name.contains('{') => {
                 Ok((Self::Claim(name.to_owned()), rest))
             }
             _ => Err(PatternError::Placeholder),
@@ -157,7 +157,7 @@ impl Piece {
             Self::Claim(name) => name,
         };
         let values = claims.get(name).into_iter().flatten().map(String::as_str);
-        let mut values: Vec<&str> = values.filter(|it| is_fit_for_principal(it)).collect();
+        let mut values: Vec<&str> = values.filter(|it| is_valid_principal(it)).collect();
         if values.is_empty() {
             return Err(BindError::MissingClaim(name.clone()));
         }

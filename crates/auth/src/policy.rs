@@ -16,7 +16,7 @@ use jiff::tz::TimeZone;
 use phalanx_base::claim_source::ClaimSource;
 use toml_edit::{Document, Item, TableLike, Value};
 
-use super::caller::{Binding, is_fit_for_principal};
+use super::caller::{Binding, is_valid_principal};
 use super::pattern::{BindError, Claims, Pattern};
 use super::permission::Grant;
 
@@ -377,7 +377,7 @@ impl Reader<'_> {
         let name = self.value(
             name,
             "`name` must be 1 to 255 bytes of text without control characters",
-            |name| name.as_str().filter(|name| is_fit_for_principal(name)),
+            |name| name.as_str().filter(|name| is_valid_principal(name)),
         );
         let hash = self.value(
             sha256,

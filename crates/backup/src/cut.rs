@@ -312,7 +312,7 @@ impl Cut {
 
     /// Rereads the shard that holds `stream`, and returns the matching records, including those after the target. Stops
     /// silently at a damaged object, since `next` reports it.
-    pub async fn records_beside(
+    pub async fn records_in_shard_of(
         &self,
         store: &Store,
         stream: &StreamName,

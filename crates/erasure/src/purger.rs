@@ -126,7 +126,7 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
         ticks.next().await;
         let awaiting = service.journal.purge_progress(shard).awaiting;
         if let Err(failure) = Box::pin(purger.step(awaiting)).await
-            && throttle.is_news("failed")
+            && throttle.should_log("failed")
         {
             phalanx_base::warn!(shard, %failure, "a purge cannot continue; retrying");
         }

@@ -186,7 +186,7 @@ impl Modules {
             if let Err(error) = Box::pin(self.catch_up(&*views)).await {
                 match error {
                     LoadError::Request(_) => phalanx_base::debug!(%error, "trying again"),
-                    _ if throttle.is_news(&error.to_string()) => {
+                    _ if throttle.should_log(&error.to_string()) => {
                         phalanx_base::error!(%error, "this node cannot serve the cluster's modules")
                     }
                     _ => {}

@@ -170,7 +170,7 @@ impl opentelemetry_http::HttpClient for CollectorClient {
             Ok(response) => Some(format!("the collector answered {}", response.status())),
             Err(error) => Some(http_client::describe(&**error)),
         };
-        if let Some(reason) = reason.filter(|_| self.failure_log.is_news("export")) {
+        if let Some(reason) = reason.filter(|_| self.failure_log.should_log("export")) {
             phalanx_base::warn!(
                 %reason,
                 "failed to export spans; the collector must accept OTLP over HTTP, usually on port 4318"

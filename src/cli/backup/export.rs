@@ -236,7 +236,7 @@ impl Arguments {
 async fn modules_in(store: &Store, target: &TargetArguments) -> Result<Option<Stored>, Failed> {
     let cut = Cut::open(store, &target.target(), target.timeline).await?;
     let records = cut
-        .records_beside(store, &modules::head_stream(), modules::is_code)
+        .records_in_shard_of(store, &modules::head_stream(), modules::is_code)
         .await?;
     Ok(Stored::of_records(&records)?)
 }
@@ -289,7 +289,7 @@ async fn from_backup(
     let erasures = cut.erasures(store).await?;
     let stream = shapes::stream();
     let recorded = cut
-        .records_beside(store, &stream, |it| it.stream == stream)
+        .records_in_shard_of(store, &stream, |it| it.stream == stream)
         .await?;
     let catalog = recorded.last().map(shapes::catalog_of).transpose();
     let catalog = catalog.map_err(ShapeFailure::from)?.unwrap_or_default();

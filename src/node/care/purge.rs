@@ -118,17 +118,17 @@ pub(crate) async fn run(
                 continue;
             }
             Ok(PurgeStep::Waiting { reason }) => {
-                if backoff >= WARN_AFTER && throttle.is_news(reason) {
+                if backoff >= WARN_AFTER && throttle.should_log(reason) {
                     tracing::warn!(reason, "the purge of this node's journal is waiting");
                 }
             }
             Ok(PurgeStep::NoRoom { missing_bytes }) => {
-                if throttle.is_news("no room") {
+                if throttle.should_log("no room") {
                     tracing::warn!(missing_bytes, "too little free space to purge the journal");
                 }
             }
             Err(error) => {
-                if throttle.is_news("failed") {
+                if throttle.should_log("failed") {
                     tracing::error!(%error, "failed to purge the journal; trying again");
                 }
                 backoff = backoff.max(ERROR_BACKOFF);

@@ -29,7 +29,7 @@ pub(crate) async fn run(journal: Journal) {
                 tracing::info!("reclaimed the space of discarded replicas");
             }
             Ok(ReclaimStep::NoRoom { missing_bytes }) => {
-                if throttle.is_news("no room") {
+                if throttle.should_log("no room") {
                     tracing::warn!(
                         missing_bytes,
                         "too little free space to reclaim discarded replicas"
@@ -37,7 +37,7 @@ pub(crate) async fn run(journal: Journal) {
                 }
                 sleep(NO_ROOM_BACKOFF).await;
             }
-            Err(error) if throttle.is_news("failed") => {
+            Err(error) if throttle.should_log("failed") => {
                 tracing::warn!(%error, "failed to reclaim some space of discarded replicas");
             }
             Ok(_) | Err(_) => {}

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn wait(settings: &Settings, notifier: &Notifier) {
     let throttle = LogThrottle::default();
     while let Some(reason) = missing_volume(settings).or_else(|| missing_address(settings)) {
-        if throttle.is_news(&reason) {
+        if throttle.should_log(&reason) {
             // Logged as an error, because the cause may be a typo that nothing else reports.
             tracing::error!("{reason}");
             notifier.status(&reason);

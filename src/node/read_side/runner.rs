@@ -157,7 +157,7 @@ impl ReadSide {
             let mut state = this.state.lock().await;
             if state.is_current
                 && let Err(error) = this.reconcile(&mut state, members.as_deref()).await
-                && this.log.is_news("reconcile")
+                && this.log.should_log("reconcile")
             {
                 tracing::error!(%error, "failed to change the views of a store; trying again");
             }
@@ -204,7 +204,7 @@ impl ReadSide {
         let data_dir = config.settings.node.data_dir.clone();
         blocking::run(move || files::remove_sqlite(&data_dir, &kept)).await?;
         for (store, _) in stores.iter().filter(|(_, it)| !it.is_up()) {
-            if self.log.is_news(&format!("down {store}")) {
+            if self.log.should_log(&format!("down {store}")) {
                 tracing::warn!(store, "the purge is waiting for a view store that is down");
             }
         }
@@ -239,7 +239,7 @@ impl ReadSide {
             return Ok(false);
         };
         if let Some(file) = self.abandoned_database().await? {
-            if self.log.is_news(&file) {
+            if self.log.should_log(&file) {
                 tracing::warn!(
                     file,
                     "the purge is waiting for a view database that no reachable member uses. To keep the \

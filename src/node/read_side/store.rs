@@ -163,7 +163,7 @@ impl Store {
         match changed {
             Ok(opened) => self.adopt(opened, next),
             Err(error) if is_required => return Err(error),
-            Err(error) if self.log.is_news("failed") => {
+            Err(error) if self.log.should_log("failed") => {
                 tracing::error!(store = self.name, %error, "a view store failed; trying again");
             }
             Err(_) => {}

@@ -273,7 +273,7 @@ impl Batcher for ViewEvent {
     fn apply_many(&self, events: &[&DecodedEvent], workspace: &mut Workspace) -> Slice {
         let halt = |applied, error: HandlerError| Slice::new(applied, Some(Halt::from(error)));
         let (batch, rows) = self.gather(events, &mut Rows::new(workspace, None));
-        if let Some(wants) = workspace.take_wants() {
+        if let Some(wants) = workspace.take_misses() {
             return Slice::new(0, Some(wants));
         }
         let inputs: Vec<_> = batch

@@ -110,7 +110,7 @@ pub(super) async fn report(
     }
     let other_timelines = history::other_timelines(&folder).await;
     if let Err(error) = &other_timelines
-        && worker.log_throttle.is_news("other timelines")
+        && worker.log_throttle.should_log("other timelines")
     {
         phalanx_base::warn!(%error, "failed to look for other timelines; the purge stays pending");
     }
@@ -149,7 +149,7 @@ pub(super) async fn is_shared(
     if let Some(&node) = members.iter().find(|it| !agreeing.contains(it))
         && worker.data_format.load(Ordering::Acquire) >= FORMAT_WITH_PROBES
     {
-        if worker.log_throttle.is_news("unanswered probe") {
+        if worker.log_throttle.should_log("unanswered probe") {
             phalanx_base::warn!(
                 node,
                 "a member did not confirm in time that it shares the backup store; the purge stays pending"

@@ -143,7 +143,7 @@ impl Worker {
         let folder = self.source_folder();
         let noted = self.watch_for_stall(slot, folder.note_shipped(slot.shard, shipped));
         if let Err(error) = noted.await
-            && self.log_throttle.is_news("shipped")
+            && self.log_throttle.should_log("shipped")
         {
             phalanx_base::warn!(%error, "failed to record the backup's progress; standbys will show a growing lag");
         }

@@ -63,7 +63,7 @@ async fn drive(context: &Context) -> Promotion {
             pause(context, IDLE_INTERVAL).await;
             continue;
         }
-        if throttle.is_news("failing") {
+        if throttle.should_log("failing") {
             phalanx_base::warn!(%error, "the standby is failing; retrying");
         }
         context.update(|it| it.error = Some(error.to_string()));

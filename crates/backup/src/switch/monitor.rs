@@ -128,7 +128,7 @@ async fn keep_reporting(context: &Context) {
         };
         let monitor_error = reported.err().map(|it| it.to_string());
         if let Some(error) = &monitor_error
-            && throttle.is_news("failing")
+            && throttle.should_log("failing")
         {
             phalanx_base::warn!(%error, "the standby is failing");
         }

@@ -52,7 +52,7 @@ pub async fn register(
         loop {
             match Box::pin(attempt(store, settings, layout)).await {
                 Err(StandbyError::Store(error)) if is_transient(&error) => {
-                    if throttle.is_news("waiting") {
+                    if throttle.should_log("waiting") {
                         phalanx_base::warn!(%error, "waiting for the backup in standby.from");
                     }
                     last = error.into();

@@ -82,7 +82,7 @@ impl RoleCache {
         let (data_dir, timeline) = (self.data_dir.clone(), self.timeline.start());
         match blocking::run(move || save(&data_dir, timeline, role)).await {
             Ok(()) => *saved = without_lag,
-            Err(error) if self.throttle.is_news(FILE) => {
+            Err(error) if self.throttle.should_log(FILE) => {
                 phalanx_base::warn!(%error, "failed to save the cluster's role; retrying");
             }
             Err(_) => {}

@@ -215,7 +215,7 @@ impl Source {
         // The shippers report outages.
         if let Err(error) = current.and(standbys)
             && error.is_damage()
-            && self.throttle.is_news("damage")
+            && self.throttle.should_log("damage")
         {
             phalanx_base::warn!(%error, "failed to read the standbys or the successor");
         }
@@ -259,13 +259,13 @@ impl Source {
             return;
         };
         if let Some(successor) = self.successor()
-            && self.throttle.is_news("successor")
+            && self.throttle.should_log("successor")
         {
             phalanx_base::error!(successor, "a standby has taken over; sealing this cluster");
         }
         match Box::pin(self.change(shard, change, CHANGE_TIMEOUT)).await {
             Ok(_) if shard == 0 => push_role(&self.router).await,
-            Err(failure) if self.throttle.is_news("change") => {
+            Err(failure) if self.throttle.should_log("change") => {
                 phalanx_base::warn!(shard, %failure, "failed to seal or unseal a shard; retrying");
             }
             _ => {}

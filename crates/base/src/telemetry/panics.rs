@@ -44,7 +44,7 @@ fn log_panic(info: &PanicHookInfo<'_>, throttle: &LogThrottle) {
     let reason = info.payload_as_str().unwrap_or("non-string panic payload");
     let place = info.location().map(ToString::to_string);
     let place = place.as_deref().unwrap_or("unknown");
-    if IS_MUTED.get() || !throttle.is_news(place) {
+    if IS_MUTED.get() || !throttle.should_log(place) {
         return;
     }
     let thread = std::thread::current();

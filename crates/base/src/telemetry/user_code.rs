@@ -89,7 +89,7 @@ impl Monitor {
     pub fn report(&self, failure: Failure, place: &str, detail: &dyn Display) {
         let reason = failure.label();
         counter!(FAILURES, "name" => self.name, "reason" => reason).increment(1);
-        if self.log.is_news(&format!("{reason} {place}")) {
+        if self.log.should_log(&format!("{reason} {place}")) {
             let detail = detail.to_string();
             crate::warn!(place, reason, detail, "the application's code failed");
         }

@@ -16,7 +16,7 @@ pub struct LogThrottle(Mutex<HashMap<String, Instant>>);
 
 impl LogThrottle {
     /// Whether to log this message now.
-    pub fn is_news(&self, text: &str) -> bool {
+    pub fn should_log(&self, text: &str) -> bool {
         let mut logged = self.0.lock();
         logged.retain(|_, at| at.elapsed() < THROTTLE_INTERVAL);
         if logged.contains_key(text) || logged.len() >= MAX_ENTRIES {
@@ -34,8 +34,8 @@ mod tests {
     #[test]
     fn repeats_are_suppressed_and_distinct_messages_are_capped() {
         let throttle = LogThrottle::default();
-        assert!(throttle.is_news("x") && !throttle.is_news("x"));
-        let news = (0..10 * MAX_ENTRIES).filter(|n| throttle.is_news(&n.to_string()));
+        assert!(throttle.should_log("x") && !throttle.should_log("x"));
+        let news = (0..10 * MAX_ENTRIES).filter(|n| throttle.should_log(&n.to_string()));
         assert_eq!(news.count(), MAX_ENTRIES - 1);
     }
 }

@@ -204,7 +204,7 @@ impl<'a> Dispatcher<'a> {
     /// Reads more effects. Returns when to look for timers again.
     async fn refill(&mut self) -> Result<Option<Instant>, JournalError> {
         let journal = &self.effects.journal;
-        let news = journal.take_effect_news(self.shard);
+        let news = journal.take_effect_summary(self.shard);
         journal.wait_indexed(self.shard, news.position).await?;
         self.rewind_timers(news.oldest_time_us);
         self.counts = journal.fetch_effect_counts(self.shard).await?;

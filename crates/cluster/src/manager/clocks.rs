@@ -57,7 +57,7 @@ impl Clocks {
         let behind = peer_time.clamp(sent, received).duration_since(peer_time);
         self.behind
             .insert(peer, behind.try_into().unwrap_or_default());
-        if behind.abs() > SKEW_WARNING_THRESHOLD && self.warned.is_news(&peer.to_string()) {
+        if behind.abs() > SKEW_WARNING_THRESHOLD && self.warned.should_log(&peer.to_string()) {
             phalanx_base::warn!(peer, peer_behind_s = behind.as_secs(), "{SKEW_WARNING}");
         }
     }

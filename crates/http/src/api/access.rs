@@ -357,7 +357,10 @@ fn record_unauthenticated(
     let from = connection.and_then(|it| it.peer.get());
     let from = from.map(|peer| peer.ip().to_string()).unwrap_or_default();
     let route = rules.map(|rules| rules.template);
-    if app.unauthenticated_log.is_news(&format!("{from} {reason}")) {
+    if app
+        .unauthenticated_log
+        .should_log(&format!("{from} {reason}"))
+    {
         phalanx_base::warn!(%from, route, %reason, "refused an unauthenticated request");
     }
 }
@@ -365,7 +368,7 @@ fn record_unauthenticated(
 /// Logs once a minute for each principal and outcome, so that one caller cannot crowd out the others.
 fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
     denials(outcome).increment(1);
-    if app.denial_log.is_news(&format!("{outcome} {principal}")) {
+    if app.denial_log.should_log(&format!("{outcome} {principal}")) {
         phalanx_base::warn!(principal, outcome, reason, "refused a request");
     }
 }

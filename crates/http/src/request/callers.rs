@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, request};
-use phalanx_auth::{Authenticator, Caller, is_fit_for_principal};
+use phalanx_auth::{Authenticator, Caller, is_valid_principal};
 use phalanx_base::settings::HttpSettings;
 use phalanx_base::settings::values::principal_header::principal_header;
 use phalanx_net::tls::HttpsCertificate;
@@ -95,7 +95,7 @@ impl Callers {
         if text.is_empty() {
             return Ok(None);
         }
-        if !is_fit_for_principal(text) {
+        if !is_valid_principal(text) {
             return refused(
                 "the principal header must be at most 255 bytes of UTF-8, without control characters",
             );

@@ -239,7 +239,7 @@ async fn pause_after(error: &io::Error, log_throttle: &LogThrottle) {
             | io::ErrorKind::Interrupted
     );
     if !of_one_connection {
-        if log_throttle.is_news(&error.to_string()) {
+        if log_throttle.should_log(&error.to_string()) {
             phalanx_base::warn!(%error, "failed to accept a connection");
         }
         tokio::time::sleep(ACCEPT_BACKOFF).await;

@@ -27,7 +27,7 @@ pub struct Loss {
     pub events: BTreeMap<StreamName, BTreeSet<u64>>,
     /// Whether `events` may be incomplete. If the index does not cover all damaged entries, streams that are
     /// not listed may also have lost their newest events.
-    pub has_unnamed: bool,
+    pub may_be_incomplete: bool,
 }
 
 /// One shard's log, after a first pass has located its damage and its erasures.
@@ -61,7 +61,7 @@ impl Journal {
         };
         salvage.survey_log();
         if let Some((&last, _)) = salvage.damaged.last_key_value() {
-            salvage.loss.has_unnamed = !salvage.survey_index() || last >= indexed_end;
+            salvage.loss.may_be_incomplete = !salvage.survey_index() || last >= indexed_end;
         }
         (!salvage.entries.is_empty()).then_some(salvage)
     }
@@ -79,7 +79,7 @@ impl Salvage<'_> {
         for index in self.entries.clone() {
             for record in self.entry(index).0 {
                 visit(&record, self.is_erased(&record.stream))?;
-                if loss.has_unnamed {
+                if loss.may_be_incomplete {
                     let next = record.first_sequence + u64::from(record.event_count);
                     let expected = next_sequences.insert(record.stream.clone(), next);
                     loss.add(record.stream, expected.unwrap_or(1)..record.first_sequence);

@@ -61,7 +61,7 @@ impl Journal {
 
     /// Summarises the effect records committed since the last call. This resets the summary, so only the
     /// shard's dispatcher may call it.
-    pub fn take_effect_news(&self, shard: ShardId) -> EffectSummary {
+    pub fn take_effect_summary(&self, shard: ShardId) -> EffectSummary {
         let mut taken = EffectSummary::NONE;
         if let Some(shard) = self.0.shared.shard(shard) {
             shard.effect_summary.send_if_modified(|summary| {

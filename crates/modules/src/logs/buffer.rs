@@ -123,7 +123,7 @@ impl LogBuffer {
         let count = lines.counts.entry(location.to_owned());
         let count = *count.and_modify(|it| *it += 1).or_insert(1);
         drop(modules);
-        if self.throttle.is_news(&format!("{module} {location}")) {
+        if self.throttle.should_log(&format!("{module} {location}")) {
             phalanx_base::warn!(
                 module,
                 line = location,

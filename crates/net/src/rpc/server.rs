@@ -127,14 +127,14 @@ impl Server {
                     Ok((socket, address)) => {
                         let room = this.unauthenticated.room().await;
                         let (slot, eviction, evicted) = this.unauthenticated.enter(room);
-                        if evicted && this.throttle.is_news(TOO_MANY_UNAUTHENTICATED) {
+                        if evicted && this.throttle.should_log(TOO_MANY_UNAUTHENTICATED) {
                             phalanx_base::warn!("{TOO_MANY_UNAUTHENTICATED}");
                         }
                         let this = Arc::clone(&this);
                         connections.spawn(this.connection(socket, address, slot, eviction));
                     }
                     Err(error) => {
-                        if this.throttle.is_news(&error.to_string()) {
+                        if this.throttle.should_log(&error.to_string()) {
                             phalanx_base::warn!(%error, "failed to accept a peer connection");
                         }
                         // Back off, for example until file descriptors are freed.
@@ -174,7 +174,7 @@ impl Server {
             Ok(Ok(socket)) => self.serve(socket, slot).await,
             Ok(Err(SecurityError::Refused(clause))) => {
                 let refusal = refused_from(address, &clause);
-                if self.throttle.is_news(&refusal) {
+                if self.throttle.should_log(&refusal) {
                     phalanx_base::error!(%refusal, "a peer connection was refused during TLS setup");
                 }
             }
@@ -296,7 +296,7 @@ impl Server {
             Ok(caller) => caller,
             Err(refusal) => {
                 let text = truncate_for_log(&refusal.to_string());
-                if self.throttle.is_news(&text) {
+                if self.throttle.should_log(&text) {
                     phalanx_base::error!(refusal = %text, "refused a connection from a peer");
                 }
                 let frame = self.identity.refusal_frame(&refusal, text);
@@ -367,7 +367,7 @@ impl Server {
                 Ok(Some(_)) | Ok(None) => return,
                 Err(status) => {
                     // Log an oversized message as an error, because it also blocks the peer's other messages.
-                    if status.code() == Code::OutOfRange && self.throttle.is_news(TOO_LONG) {
+                    if status.code() == Code::OutOfRange && self.throttle.should_log(TOO_LONG) {
                         phalanx_base::error!(peer = from, reason = status.message(), "{TOO_LONG}");
                     }
                     phalanx_base::debug!(
@@ -383,7 +383,7 @@ impl Server {
 
     fn refused_by(&self, reason: &[u8]) {
         let reason = truncate_for_log(&text(reason));
-        if self.throttle.is_news(&reason) {
+        if self.throttle.should_log(&reason) {
             phalanx_base::error!(%reason, "a peer refuses this node");
         }
     }

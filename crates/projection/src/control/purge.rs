@@ -147,7 +147,7 @@ impl Purger {
             Ok(()) => self.backoff.reset(),
             Err(error) => {
                 self.retry_at = Instant::now() + self.backoff.next();
-                if self.round.is_some() && self.log.is_news("waits") {
+                if self.round.is_some() && self.log.should_log("waits") {
                     phalanx_base::warn!(%error, "the purge of the read models is blocked; retrying");
                 }
             }

@@ -426,7 +426,7 @@ impl Writer {
             .filter(|_| letters > before);
         // Omit the reason: it may quote the event, and log output cannot be purged.
         if let Some((stream, Some(letter))) = new.find(|(_, letter)| letter.is_some())
-            && self.letter_log.is_news(&build.name)
+            && self.letter_log.should_log(&build.name)
         {
             phalanx_base::error!(
                 projection = build.name, %stream, event = letter.sequence_number, dead_letters = letters,

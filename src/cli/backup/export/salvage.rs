@@ -51,7 +51,7 @@ pub(super) fn export(
                 losses.push(format!("{stream} lacks events {}", ranges(sequences)));
             }
         }
-        if loss.has_unnamed {
+        if loss.may_be_incomplete {
             losses.push(format!(
                 "the index of shard {shard} does not cover the damage, so any of its aggregates may also \
                  lack its newest events or its erasure, or be missing altogether"

@@ -133,7 +133,7 @@ impl Workspace {
             Ok(()) => Slice::new(1, None),
             Err(_) if self.misses() > 0 => {
                 self.look_ahead(later, skip, is_late);
-                Slice::new(0, self.take_wants())
+                Slice::new(0, self.take_misses())
             }
             Err(error) => Slice::new(0, Some(error.into())),
         }
@@ -179,7 +179,7 @@ impl Workspace {
     }
 
     /// Takes the pending cache misses, if any.
-    pub(crate) fn take_wants(&mut self) -> Option<Halt> {
+    pub(crate) fn take_misses(&mut self) -> Option<Halt> {
         let has_misses = self.misses() > 0;
         let mut rows = std::mem::take(&mut self.wanted);
         rows.sort_unstable();

@@ -167,7 +167,7 @@ fn get_many_asks_for_all_missing_rows_at_once_and_keeps_the_order_of_its_keys() 
     workspace.change(0, "b".into(), Some(row("b", 2).into()));
     let keys = ["c", "b", "a", "c"];
     assert!(Rows::new(&mut workspace, None).get_many("t", keys).is_err());
-    let Some(Halt::Wants(wanted)) = workspace.take_wants() else {
+    let Some(Halt::Wants(wanted)) = workspace.take_misses() else {
         panic!("two rows are not in memory");
     };
     assert_eq!(wanted, [(0, Key::from("a")), (0, Key::from("c"))]);

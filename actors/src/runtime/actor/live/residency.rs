@@ -7,7 +7,7 @@ use crate::api::names::StreamName;
 use crate::api::request::Failure;
 use crate::format::modules::is_text;
 use crate::format::state_hash::{Hasher, StateHash};
-use crate::replay::builds::Maker;
+use crate::replay::builds::SnapshotOrigin;
 use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::runtime::actor::keys::Keys;
 use crate::runtime::actor::size::StateSize;
@@ -25,7 +25,7 @@ impl Live {
     ) -> Result<Self, Failure> {
         let decoded = cached
             .and_then(|it| Some((Replayed::from_snapshot(&*rules, &it.snapshot)?, it)))
-            .filter(|(folded, _)| rules.maker_of(&folded.state) == Maker::Running);
+            .filter(|(folded, _)| rules.maker_of(&folded.state) == SnapshotOrigin::Running);
         let Some((folded, cached)) = decoded else {
             return Box::pin(Self::load(rules, stream, term)).await;
         };

@@ -256,7 +256,7 @@ impl Provider {
 
     fn failed(&self, lane: Lane, error: &str) {
         let error = shortened(error);
-        if self.logged.is_news(&error) {
+        if self.logged.should_log(&error) {
             phalanx_base::warn!(call = %self.name, error = error.as_str(), "a call failed; trying again");
         }
         self.update(|state| {

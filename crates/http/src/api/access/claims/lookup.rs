@@ -168,7 +168,7 @@ async fn serve(
             }
             Err(problem) => {
                 let (claim, cause) = (source.name.as_str(), problem.detail());
-                if app.denial_log.is_news(&format!("claim {claim}")) {
+                if app.denial_log.should_log(&format!("claim {claim}")) {
                     phalanx_base::warn!(claim, cause, "failed to read a claim from its view");
                 }
                 // Fail the queued waiters too, or each later batch would wait out another timeout.
