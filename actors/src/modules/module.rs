@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -79,6 +80,7 @@ pub(super) struct Code {
     pub(super) version: u64,
     /// The version history, which decides whose snapshots are usable.
     lineage: Builds,
+    uses_earlier_snapshots: AtomicBool,
     pub(super) refolded: u64,
     pub(super) revision: u64,
     pub(super) manifest: Arc<Manifest>,
@@ -104,11 +106,17 @@ impl Code {
 
     pub(super) fn maker(&self, signature: u64) -> SnapshotOrigin {
         // Release 0.3.0 wrote only the version.
-        match [0, self.signature() >> 32].contains(&(signature >> 32)) {
+        let origin = match [0, self.signature() >> 32].contains(&(signature >> 32)) {
             true => self.lineage.maker(signature & u64::from(u32::MAX)),
             // The type moved from another module.
             false if self.refolded == 0 => SnapshotOrigin::Earlier,
             false => SnapshotOrigin::RolledBack,
+        };
+        match origin {
+            SnapshotOrigin::Earlier if !self.uses_earlier_snapshots.load(Ordering::Relaxed) => {
+                SnapshotOrigin::RolledBack
+            }
+            origin => origin,
         }
     }
 }
@@ -165,6 +173,7 @@ impl Module {
             name,
             version,
             lineage,
+            uses_earlier_snapshots: AtomicBool::new(true),
             refolded,
             revision,
             manifest,
@@ -205,6 +214,19 @@ impl Module {
     #[must_use]
     pub fn manifest(&self) -> &Manifest {
         &self.code.manifest
+    }
+
+    /// Whether long streams may still be loaded from snapshots that an earlier version wrote.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uses_earlier_snapshots(&self) -> bool {
+        self.code.uses_earlier_snapshots.load(Ordering::Relaxed)
+    }
+
+    /// From now on, a stream without a snapshot of this version is replayed from the start.
+    #[doc(hidden)]
+    pub fn ignore_earlier_snapshots(&self) {
+        (self.code.uses_earlier_snapshots).store(false, Ordering::Relaxed);
     }
 
     /// What the `replace` of a retired event returns for these stored records, before any upcasting. It blocks.

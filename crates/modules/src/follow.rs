@@ -90,6 +90,8 @@ impl Modules {
             };
             if let Some(Stored { head, texts }) = blocking::run(read).await {
                 installed = loader.load(&head.text, &texts, &installed)?;
+                // Snapshots are not synced, so a crash can bring back those that the background check had replaced.
+                installed.ignore_earlier_snapshots();
                 let revision = loader.assemble_with_formers(&installed, model.revisions())?;
                 install(model.revisions(), revision);
             }
@@ -148,6 +150,8 @@ impl Modules {
     }
 
     async fn read_marker(&self, term: Leadership) {
+        // The previous leader may have finished the background check, which replaced only its own snapshots.
+        self.installed().ignore_earlier_snapshots();
         if term.phase().is_standby() || term.phase().promotion().is_some() {
             // A standby may copy the modules' head stream later than the shards' markers, and that starts a new term.
             // Check for a new revision now, because a node without peers never polls.
@@ -233,13 +237,14 @@ impl Modules {
             return Ok(());
         }
         if revisions.has(head.revision) {
-            return Ok(());
+            return self.ignore_earlier_snapshots_if_checked(&before).await;
         }
         let next = Arc::new(self.loader.load(
             &head.text,
             &self.fetch(&head.text, &before).await?,
             &before,
         )?);
+        self.ignore_earlier_snapshots_if_checked(&next).await?;
         let revision = self.loader.assemble_with_formers(&next, revisions)?;
         let projections = revision.projections.clone();
         // Save before the revision's events become readable, so that a restart never loads older code.
@@ -254,6 +259,18 @@ impl Modules {
         }
         self.installed.send_replace(next);
         Ok(started?)
+    }
+
+    /// A finished background check promises that all states follow the new code, but it does not wait until followers
+    /// have replaced their snapshots.
+    async fn ignore_earlier_snapshots_if_checked(
+        &self,
+        modules: &Installed,
+    ) -> Result<(), LoadError> {
+        if modules.uses_earlier_snapshots() && self.has_checked(modules).await? {
+            modules.ignore_earlier_snapshots();
+        }
+        Ok(())
     }
 
     /// Fetches the index with this hash, and the sources and manifests that `before` lacks.

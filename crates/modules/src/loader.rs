@@ -65,6 +65,16 @@ impl Installed {
         self.active.get(name).map(|it| &**it)
     }
 
+    pub(super) fn uses_earlier_snapshots(&self) -> bool {
+        self.active.values().any(|it| it.uses_earlier_snapshots())
+    }
+
+    pub(super) fn ignore_earlier_snapshots(&self) {
+        for module in self.active.values() {
+            module.ignore_earlier_snapshots();
+        }
+    }
+
     pub(super) fn manifests(&self) -> impl Iterator<Item = (&str, &Manifest)> {
         self.active
             .iter()

@@ -104,6 +104,21 @@ fn a_resident_long_stream_is_unverified_until_it_reloads_the_replayed_state() {
     });
 }
 
+#[test]
+fn a_crash_after_the_check_does_not_bring_back_a_state_of_the_old_code() {
+    const EVENTS: i64 = 8 * LONG;
+    let mut site = without_sample();
+    site.deploy("tally", &with_helpers("tally", "delete m.views;"));
+    repeat(&site, "tally/long", 10, EVENTS);
+    // A clean stop flushes the old code's snapshot to disk. The crash below loses the one that replaces it.
+    site.stop_and_restart();
+    let halved = format!("delete m.views; {HALVE_TENS}");
+    site.deploy("tally", &with_helpers("tally", &halved));
+    finished_check(&site, "tally");
+    site.kill_and_restart();
+    assert_eq!(site.state("tally/long")["total"], 5 * EVENTS);
+}
+
 /// Changes the helpers of `evolve` and the view, then interrupts the resulting background check.
 fn check_outlasts(interrupt: fn(&mut Fixture, &str, &str)) {
     let mut site = without_sample();
