@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use phalanx_base::settings::ModuleSettings;
 use phalanx_journal::Journal;
 use phalanx_modules::offline::{OfflineModules, OfflineTypes, Stored};
 use phalanx_modules::{LoadError, check_name};
@@ -17,6 +18,12 @@ pub(in crate::cli) fn stored_in(data_dir: &Path) -> Option<Stored> {
     let opened = Journal::open_read_only(data_dir).or_else(|_| Journal::open_damaged(data_dir));
     let (journal, identity) = opened.ok()?;
     Stored::in_directory(data_dir, &journal, identity.shards)
+}
+
+/// Makes modules run under the limits of a node's settings. It leaves `samples` alone, because [`load`] chooses that.
+pub(super) fn apply_limits(node: &mut NodeBuilder, mut settings: ModuleSettings) {
+    settings.samples = node.extra.modules.samples;
+    node.extra.modules = settings;
 }
 
 /// Loads the stored modules. Each file replaces the module of the same name.

@@ -193,7 +193,7 @@ impl Arguments {
 
     fn read_offline(
         &self,
-        node: NodeBuilder,
+        mut node: NodeBuilder,
         wanted: &str,
         out: &mut Output,
     ) -> Result<Result<Missing, Stopped<Failed>>, ExitCode> {
@@ -204,6 +204,10 @@ impl Arguments {
                 Err(stopped) => return Ok(Err(stopped)),
             },
         };
+        if self.from.is_some() {
+            let loaded = offline::load_all_settings(self.config.as_deref())?;
+            code::apply_limits(&mut node, loaded.extra.modules);
+        }
         let (types, _) = code::load(node, stored, &[])?;
         let (url, shapes) = (PublicUrl::default(), types.get().shapes());
         let exporter = Exporter::new(types.get(), wanted, url.as_str());

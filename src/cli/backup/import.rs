@@ -40,9 +40,10 @@ impl Arguments {
         self.import(node).unwrap_or_else(|code| code)
     }
 
-    fn import(self, node: NodeBuilder) -> Result<ExitCode, ExitCode> {
-        let (types, modules) = super::code::load(node, None, &self.modules)?;
+    fn import(self, mut node: NodeBuilder) -> Result<ExitCode, ExitCode> {
         let loaded = offline::load_all_settings(self.config.as_deref())?;
+        super::code::apply_limits(&mut node, loaded.extra.modules);
+        let (types, modules) = super::code::load(node, None, &self.modules)?;
         let mut settings = loaded.settings;
         let layout =
             Layout::with_boundaries(settings.cluster.shards, loaded.extra.cluster.boundaries);

@@ -264,3 +264,28 @@ fn an_export_imports_unchanged_under_a_stricter_schema_and_foreign_events_do_not
         assert_eq!(data, json!([{"amount": 1}, {"amount": 2}]));
     }
 }
+
+#[test]
+fn export_and_import_run_modules_under_the_configured_limits() {
+    // Loading this version exceeds the default heap, and the export needs its upcaster.
+    let large = format!("{SECOND} new ArrayBuffer(160 << 20);");
+    let directory = temp_dir();
+    let with_large_heap =
+        |name: &str| setup(directory.path(), name).set("MODULES__HEAP_BYTES", 256 << 20);
+    let url = file_url(&directory.path().join("store"));
+    let source = with_large_heap("source").set("BACKUP__URL", &url);
+    let node = source.start();
+    node.deploy("tally", &fixture("tally"));
+    node.add("tally/a", 1);
+    node.deploy("tally", &tally("tally", &large));
+    point(&mut node.client(), "end");
+
+    let exported = Ran::of(source.subcommand(&["export", "--from", &url, "--point", "end"])).ok();
+    assert!(exported.contains(r#""by":1"#), "{exported}");
+    let file = directory.path().join("events");
+    fs::write(&file, exported).unwrap();
+    let module = write_tally(directory.path(), "large", &large);
+    let import = ["import", file.to_str().unwrap(), "--module", &module];
+    Ran::of(setup(directory.path(), "default").subcommand(&import)).fails(2, "modules.heap_bytes");
+    Ran::of(with_large_heap("target").subcommand(&import)).ok();
+}
