@@ -4,6 +4,8 @@ mod export_page;
 pub(crate) mod history_page;
 mod modules_page;
 mod reference;
+mod shell_page;
+mod sql_page;
 mod standby_pages;
 pub(crate) mod tour;
 mod transactions_page;
