@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 /// A seeded generator. Forks are independent, so that one component's draws do not shift another's.
 #[derive(Debug)]
-pub(crate) struct Dice(Mutex<StdRng>);
+pub(crate) struct SeededRng(Mutex<StdRng>);
 
-impl Dice {
+impl SeededRng {
     pub(crate) fn new(seed: u64) -> Self {
         Self(Mutex::new(StdRng::seed_from_u64(seed)))
     }

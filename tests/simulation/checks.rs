@@ -17,7 +17,7 @@ use phalanx_actors::record::{Record, hash_key};
 use phalanx_actors::request::Precondition;
 
 use crate::chance::Trace;
-use crate::clients::{Operation, Outcome, Wish};
+use crate::clients::{Action, Operation, Outcome};
 use crate::{effects, erasure, model, transactions, unique};
 use phalanx::cluster::members::Members;
 use phalanx_actors::Aggregate as _;
@@ -156,13 +156,13 @@ pub(crate) fn copies_agree(trace: &Trace, shard: ShardId, copies: &[(u64, Copy)]
 pub(crate) fn history_fits(
     trace: &Trace,
     logs: &BTreeMap<ShardId, Vec<LogEntry>>,
-    book: &[Operation],
+    operation_log: &[Operation],
 ) {
-    let mut wishes: BTreeMap<(StreamName, u128), Wish> = BTreeMap::new();
-    for operation in book {
-        wishes.insert(
+    let mut actions: BTreeMap<(StreamName, u128), Action> = BTreeMap::new();
+    for operation in operation_log {
+        actions.insert(
             (operation.stream.clone(), hash_key(&operation.key)),
-            operation.wish,
+            operation.action,
         );
     }
     let mut streams: BTreeMap<StreamName, Versions> = BTreeMap::new();
@@ -189,12 +189,12 @@ pub(crate) fn history_fits(
                     // Another workload's record.
                     continue;
                 }
-                fold(trace, &mut streams, record, &wishes);
+                fold(trace, &mut streams, record, &actions);
             }
         }
     }
     let mut by_stream: BTreeMap<&StreamName, Vec<&Operation>> = BTreeMap::new();
-    for operation in book {
+    for operation in operation_log {
         by_stream
             .entry(&operation.stream)
             .or_default()
@@ -214,7 +214,7 @@ fn fold(
     trace: &Trace,
     streams: &mut BTreeMap<StreamName, Versions>,
     record: &Record,
-    wishes: &BTreeMap<(StreamName, u128), Wish>,
+    actions: &BTreeMap<(StreamName, u128), Action>,
 ) {
     let versions = streams.entry(record.stream.clone()).or_default();
     if versions.states.is_empty() {
@@ -229,11 +229,11 @@ fn fold(
         ));
     }
     let (open, balance) = versions.states.last().copied().unwrap();
-    let wish = wishes.get(&(record.stream.clone(), record.key_hash));
-    let next = match wish {
-        Some(Wish::Open) if !open => (true, 0),
-        Some(Wish::Deposit(cents)) if open => (true, balance + cents),
-        Some(Wish::Withdraw(cents)) if open && balance >= *cents => (true, balance - cents),
+    let action = actions.get(&(record.stream.clone(), record.key_hash));
+    let next = match action {
+        Some(Action::Open) if !open => (true, 0),
+        Some(Action::Deposit(cents)) if open => (true, balance + cents),
+        Some(Action::Withdraw(cents)) if open && balance >= *cents => (true, balance - cents),
         other => {
             trace.violated(format!(
                 "{stream}: event {due} comes from {other:?} with open {open}, balance {balance}"
@@ -271,15 +271,15 @@ fn shown(
             .enumerate()
             .map(|(v, s)| (v as u64, *s))
     };
-    match (&operation.outcome, operation.wish) {
+    match (&operation.outcome, operation.action) {
         (Outcome::Accepted { .. } | Outcome::Unknown, _) => {}
         // An earlier attempt with an unknown outcome may be stored after the refusal.
         _ if operation.tainted => {}
         _ if stored.is_some() => return wrong("it is stored and the client was told otherwise"),
         _ => {}
     }
-    match (&operation.outcome, operation.wish) {
-        (Outcome::Unknown, Wish::Read) | (Outcome::NotStored, _) => None,
+    match (&operation.outcome, operation.action) {
+        (Outcome::Unknown, Action::Read) | (Outcome::NotStored, _) => None,
         (Outcome::Unknown, _) => stored.map(|(sequence, _)| BTreeSet::from([sequence])),
         (
             Outcome::Accepted {
@@ -312,13 +312,13 @@ fn shown(
             }
             Some(BTreeSet::from([*sequence]))
         }
-        (Outcome::Rejected { code, balance }, wish) => {
+        (Outcome::Rejected { code, balance }, action) => {
             let fits = |(open, real): (bool, i64)| match code.as_str() {
                 "account-not-open" => !open,
-                "account-already-open" => open && wish == Wish::Open,
+                "account-already-open" => open && action == Action::Open,
                 "insufficient-funds" => {
                     open && *balance == Some(real)
-                        && matches!(wish, Wish::Withdraw(cents) if cents > real)
+                        && matches!(action, Action::Withdraw(cents) if cents > real)
                 }
                 _ => false,
             };

@@ -15,12 +15,12 @@ use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition}
 use phalanx::cluster::NodeId;
 use tokio::time::Instant;
 
-use crate::chance::{Dice, Trace};
-use crate::node::Door;
+use crate::chance::{SeededRng, Trace};
+use crate::node::Endpoint;
 
 /// What a client wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum Action {
     Open,
     Deposit(i64),
     Withdraw(i64),
@@ -58,7 +58,7 @@ pub(crate) enum Outcome {
 #[derive(Debug, Clone)]
 pub(crate) struct Operation {
     pub(crate) stream: StreamName,
-    pub(crate) wish: Wish,
+    pub(crate) action: Action,
     pub(crate) key: String,
     pub(crate) precondition: Precondition,
     pub(crate) began: u64,
@@ -71,12 +71,12 @@ pub(crate) struct Operation {
 
 /// Everything that clients did.
 #[derive(Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct OperationLog {
     moment: AtomicU64,
     operations: Mutex<Vec<Operation>>,
 }
 
-impl Book {
+impl OperationLog {
     fn moment(&self) -> u64 {
         self.moment.fetch_add(1, Ordering::SeqCst)
     }
@@ -84,14 +84,14 @@ impl Book {
     fn begin(
         &self,
         stream: &StreamName,
-        wish: Wish,
+        action: Action,
         key: &str,
         precondition: Precondition,
     ) -> usize {
         let mut operations = self.operations.lock();
         operations.push(Operation {
             stream: stream.clone(),
-            wish,
+            action,
             key: key.to_owned(),
             precondition,
             began: self.moment(),
@@ -124,22 +124,22 @@ impl Book {
 
 /// Client handles to all running nodes.
 #[derive(Default)]
-pub(crate) struct Doors(Mutex<Vec<Door>>);
+pub(crate) struct Endpoints(Mutex<Vec<Endpoint>>);
 
-impl Doors {
-    pub(crate) fn set(&self, doors: Vec<Door>) {
-        *self.0.lock() = doors;
+impl Endpoints {
+    pub(crate) fn set(&self, endpoints: Vec<Endpoint>) {
+        *self.0.lock() = endpoints;
     }
 
-    pub(crate) fn all(&self) -> Vec<Door> {
+    pub(crate) fn all(&self) -> Vec<Endpoint> {
         self.0.lock().clone()
     }
 }
 
 /// What clients share.
-pub(crate) struct Desk {
-    pub(crate) doors: Doors,
-    pub(crate) book: Book,
+pub(crate) struct ClientContext {
+    pub(crate) endpoints: Endpoints,
+    pub(crate) operation_log: OperationLog,
     pub(crate) trace: Arc<Trace>,
     pub(crate) streams: Vec<StreamName>,
     pub(crate) closing: AtomicBool,
@@ -149,7 +149,7 @@ pub(crate) struct Desk {
 
 /// What a client does, where and for how long.
 #[derive(Debug, Clone)]
-pub(crate) struct Habits {
+pub(crate) struct Behaviour {
     /// The only node that it asks; any, if none is named.
     pub(crate) node: Option<NodeId>,
     /// Which aggregates it uses.
@@ -161,12 +161,12 @@ pub(crate) struct Habits {
     /// The most attempts at a request.
     pub(crate) attempts: u64,
     /// How often it gives a command a precondition, hangs up early, or repeats what was accepted.
-    pub(crate) whims: f64,
-    /// When to stop. If `None`, runs until `Desk::closing` is set.
+    pub(crate) variation_rate: f64,
+    /// When to stop. If `None`, runs until `ClientContext::closing` is set.
     pub(crate) until: Option<Instant>,
 }
 
-impl Habits {
+impl Behaviour {
     /// Sends all kinds of requests to all nodes until the run ends.
     pub(crate) fn usual(streams: usize) -> Self {
         Self {
@@ -175,7 +175,7 @@ impl Habits {
             reads: 30,
             pause_ms: 120,
             attempts: 8,
-            whims: 0.1,
+            variation_rate: 0.1,
             until: None,
         }
     }
@@ -183,16 +183,16 @@ impl Habits {
 
 pub(crate) struct Client {
     pub(crate) number: usize,
-    pub(crate) habits: Habits,
-    pub(crate) dice: Dice,
-    pub(crate) desk: Arc<Desk>,
+    pub(crate) behaviour: Behaviour,
+    pub(crate) rng: SeededRng,
+    pub(crate) context: Arc<ClientContext>,
     pub(crate) requests: u64,
     /// The last sequence number that it heard of, by stream.
     pub(crate) heard: Vec<u64>,
 }
 
 /// What an attempt led to.
-enum Tried {
+enum AttemptResult {
     Settled(Outcome),
     /// The stored reply of another attempt.
     Replayed(Outcome),
@@ -202,89 +202,94 @@ enum Tried {
 }
 
 impl Client {
-    /// Sends requests until `habits.until`, or until `desk.closing` is set.
+    /// Sends requests until `behaviour.until`, or until `context.closing` is set.
     pub(crate) async fn run(mut self) {
         let over = |until: Option<Instant>| until.is_some_and(|until| Instant::now() >= until);
-        while !self.desk.closing.load(Ordering::SeqCst) && !over(self.habits.until) {
-            tokio::time::sleep(self.dice.millis(1, self.habits.pause_ms)).await;
-            let at = *self.dice.pick(&self.habits.streams);
-            let quiet = self.habits.node.is_none() && self.desk.quiet.lock().contains(&at);
-            let wish = if quiet || self.dice.between(0, 99) < self.habits.reads {
-                Wish::Read
+        while !self.context.closing.load(Ordering::SeqCst) && !over(self.behaviour.until) {
+            tokio::time::sleep(self.rng.millis(1, self.behaviour.pause_ms)).await;
+            let at = *self.rng.pick(&self.behaviour.streams);
+            let quiet = self.behaviour.node.is_none() && self.context.quiet.lock().contains(&at);
+            let action = if quiet || self.rng.between(0, 99) < self.behaviour.reads {
+                Action::Read
             } else {
                 self.command()
             };
-            let most = self.dice.between(1, self.habits.attempts);
-            self.ask(at, wish, most).await;
+            let most = self.rng.between(1, self.behaviour.attempts);
+            self.ask(at, action, most).await;
         }
     }
 
-    fn command(&self) -> Wish {
-        match self.dice.between(0, 69) {
-            0..=7 => Wish::Open,
-            8..=47 => Wish::Deposit(i64::try_from(self.dice.between(1, 100)).unwrap()),
-            _ => Wish::Withdraw(i64::try_from(self.dice.between(1, 250)).unwrap()),
+    fn command(&self) -> Action {
+        match self.rng.between(0, 69) {
+            0..=7 => Action::Open,
+            8..=47 => Action::Deposit(i64::try_from(self.rng.between(1, 100)).unwrap()),
+            _ => Action::Withdraw(i64::try_from(self.rng.between(1, 250)).unwrap()),
         }
     }
 
     /// The running nodes that this client may use.
-    fn doors(&self) -> Vec<Door> {
-        let mut doors = self.desk.doors.all();
-        doors.retain(|door| self.habits.node.is_none_or(|node| node == door.node));
-        doors
+    fn endpoints(&self) -> Vec<Endpoint> {
+        let mut endpoints = self.context.endpoints.all();
+        endpoints.retain(|endpoint| self.behaviour.node.is_none_or(|node| node == endpoint.node));
+        endpoints
     }
 
     /// Sends one request up to `attempts` times, and returns its outcome.
-    pub(crate) async fn ask(&mut self, at: usize, wish: Wish, attempts: u64) -> Outcome {
-        let stream = self.desk.streams[at].clone();
+    pub(crate) async fn ask(&mut self, at: usize, action: Action, attempts: u64) -> Outcome {
+        let stream = self.context.streams[at].clone();
         self.requests += 1;
         let key = format!("{}-{}", self.number, self.requests);
-        let precondition = if wish != Wish::Read && self.dice.happens(self.habits.whims) {
-            Precondition::AtSequence(self.heard[at])
-        } else {
-            Precondition::Any
-        };
-        let desk = Arc::clone(&self.desk);
-        let entry = desk.book.begin(&stream, wish, &key, precondition);
+        let precondition =
+            if action != Action::Read && self.rng.happens(self.behaviour.variation_rate) {
+                Precondition::AtSequence(self.heard[at])
+            } else {
+                Precondition::Any
+            };
+        let context = Arc::clone(&self.context);
+        let entry = context
+            .operation_log
+            .begin(&stream, action, &key, precondition);
         let mut outcome = Outcome::NotStored;
         let mut tainted = false;
         for attempt in 1..=attempts {
-            let doors = self.doors();
-            let tried = if doors.is_empty() {
-                Tried::Nothing
+            let endpoints = self.endpoints();
+            let tried = if endpoints.is_empty() {
+                AttemptResult::Nothing
             } else {
-                let door = self.dice.pick(&doors);
-                desk.trace.note(&format!(
-                    "client {} asks node {}: {key} {wish:?} {} {precondition:?}, attempt {attempt}",
+                let endpoint = self.rng.pick(&endpoints);
+                context.trace.note(&format!(
+                    "client {} asks node {}: {key} {action:?} {} {precondition:?}, attempt {attempt}",
                     self.number,
-                    door.node,
+                    endpoint.node,
                     stream.id(),
                 ));
-                self.attempt(door.clone(), &stream, wish, &key, precondition)
+                self.attempt(endpoint.clone(), &stream, action, &key, precondition)
                     .await
             };
             match tried {
-                Tried::Settled(settled) => {
+                AttemptResult::Settled(settled) => {
                     outcome = settled;
                     break;
                 }
-                Tried::Replayed(settled) => {
+                AttemptResult::Replayed(settled) => {
                     if !tainted {
-                        desk.trace
+                        context
+                            .trace
                             .violated(format!("{key} is new, and called a replay"));
                     }
                     outcome = settled;
                     break;
                 }
-                Tried::Nothing => {}
-                Tried::Unknown => {
+                AttemptResult::Nothing => {}
+                AttemptResult::Unknown => {
                     tainted = true;
                     outcome = Outcome::Unknown;
                 }
             }
-            tokio::time::sleep(self.dice.millis(1, 200)).await;
+            tokio::time::sleep(self.rng.millis(1, 200)).await;
         }
-        desk.trace
+        context
+            .trace
             .note(&format!("client {} hears {key}: {outcome:?}", self.number));
         match &outcome {
             Outcome::Accepted { sequence, .. }
@@ -292,70 +297,72 @@ impl Client {
             | Outcome::Mismatch { sequence } => self.heard[at] = *sequence,
             _ => {}
         }
-        desk.book.end(entry, tainted, outcome.clone());
-        if matches!(outcome, Outcome::Accepted { .. }) && self.dice.happens(self.habits.whims) {
-            self.repeat(&stream, wish, &key, &outcome).await;
+        context.operation_log.end(entry, tainted, outcome.clone());
+        if matches!(outcome, Outcome::Accepted { .. })
+            && self.rng.happens(self.behaviour.variation_rate)
+        {
+            self.repeat(&stream, action, &key, &outcome).await;
         }
         outcome
     }
 
     /// Resends an accepted command. Any node must return the first reply, marked as a replay.
-    async fn repeat(&self, stream: &StreamName, wish: Wish, key: &str, first: &Outcome) {
-        let doors = self.doors();
-        if doors.is_empty() {
+    async fn repeat(&self, stream: &StreamName, action: Action, key: &str, first: &Outcome) {
+        let endpoints = self.endpoints();
+        if endpoints.is_empty() {
             return;
         }
-        let door = self.dice.pick(&doors).clone();
+        let endpoint = self.rng.pick(&endpoints).clone();
         match self
-            .attempt(door, stream, wish, key, Precondition::Any)
+            .attempt(endpoint, stream, action, key, Precondition::Any)
             .await
         {
-            Tried::Replayed(again) if again == *first => {}
-            Tried::Nothing | Tried::Unknown => {}
-            Tried::Replayed(again) | Tried::Settled(again) => {
+            AttemptResult::Replayed(again) if again == *first => {}
+            AttemptResult::Nothing | AttemptResult::Unknown => {}
+            AttemptResult::Replayed(again) | AttemptResult::Settled(again) => {
                 let what = format!("{key}: {again:?} is no replay of {first:?}");
-                self.desk.trace.violated(what);
+                self.context.trace.violated(what);
             }
         }
     }
 
     async fn attempt(
         &self,
-        door: Door,
+        endpoint: Endpoint,
         stream: &StreamName,
-        wish: Wish,
+        action: Action,
         key: &str,
         precondition: Precondition,
-    ) -> Tried {
-        let mut gone = door.gone.clone();
-        let within = self.dice.millis(300, 4_000);
+    ) -> AttemptResult {
+        let mut gone = endpoint.gone.clone();
+        let within = self.rng.millis(300, 4_000);
         // Some clients hang up before their request's timeout.
-        let patience = if self.dice.happens(self.habits.whims) {
-            self.dice.millis(5, 500)
+        let patience = if self.rng.happens(self.behaviour.variation_rate) {
+            self.rng.millis(5, 500)
         } else {
             within + Duration::from_secs(1)
         };
         let answer = async {
-            match wish {
-                Wish::Read => door.router.read(stream, within).await.0,
+            match action {
+                Action::Read => endpoint.router.read(stream, within).await.0,
                 _ => {
-                    let request = command(wish, key, precondition);
-                    door.router.command(stream, &request, within).await
+                    let request = command(action, key, precondition);
+                    endpoint.router.command(stream, &request, within).await
                 }
             }
         };
         tokio::select! {
             biased;
-            _ = gone.wait_for(|gone| *gone) => Tried::Unknown,
+            _ = gone.wait_for(|gone| *gone) => AttemptResult::Unknown,
             answer = answer => self.understand(answer, key),
-            () = tokio::time::sleep(patience) => Tried::Unknown,
+            () = tokio::time::sleep(patience) => AttemptResult::Unknown,
         }
     }
 
-    fn understand(&self, answer: Answer, key: &str) -> Tried {
+    fn understand(&self, answer: Answer, key: &str) -> AttemptResult {
         let tried = match &answer {
-            Answer::Accepted(accepted) if accepted.replayed => Tried::Replayed,
-            _ => Tried::Settled,
+            Answer::Accepted(accepted) if accepted.replayed => AttemptResult::Replayed,
+            _ => AttemptResult::Settled,
         };
         tried(match answer {
             Answer::Accepted(accepted) => Outcome::Accepted {
@@ -380,22 +387,22 @@ impl Client {
             Answer::NotFound => Outcome::NotFound,
             Answer::KeyReused => {
                 let what = format!("{key} was said to belong to another command");
-                self.desk.trace.violated(what);
-                return Tried::Unknown;
+                self.context.trace.violated(what);
+                return AttemptResult::Unknown;
             }
             Answer::Failed(failure) => {
-                self.desk.trace.note(&format!(
+                self.context.trace.note(&format!(
                     "client {} is told of {key}: {:?}: {}",
                     self.number, failure.kind, failure.detail
                 ));
                 return match failure.kind {
-                    kind if is_not_applied(kind) => Tried::Nothing,
-                    FailureKind::OutcomeUnknown => Tried::Unknown,
+                    kind if is_not_applied(kind) => AttemptResult::Nothing,
+                    FailureKind::OutcomeUnknown => AttemptResult::Unknown,
                     other => {
                         let detail = failure.detail;
                         let what = format!("{key} was answered with {other:?}: {detail}");
-                        self.desk.trace.violated(what);
-                        Tried::Unknown
+                        self.context.trace.violated(what);
+                        AttemptResult::Unknown
                     }
                 };
             }
@@ -415,15 +422,15 @@ pub(crate) fn is_not_applied(kind: FailureKind) -> bool {
     )
 }
 
-fn command(wish: Wish, key: &str, precondition: Precondition) -> CommandRequest {
-    let (name, body) = match wish {
-        Wish::Open => (
+fn command(action: Action, key: &str, precondition: Precondition) -> CommandRequest {
+    let (name, body) = match action {
+        Action::Open => (
             "OpenAccount",
             r#"{"owner":"Ada","currency":"EUR"}"#.to_owned(),
         ),
-        Wish::Deposit(cents) => ("Deposit", format!(r#"{{"amount_cents":{cents}}}"#)),
-        Wish::Withdraw(cents) => ("Withdraw", format!(r#"{{"amount_cents":{cents}}}"#)),
-        Wish::Read => unreachable!("no command"),
+        Action::Deposit(cents) => ("Deposit", format!(r#"{{"amount_cents":{cents}}}"#)),
+        Action::Withdraw(cents) => ("Withdraw", format!(r#"{{"amount_cents":{cents}}}"#)),
+        Action::Read => unreachable!("no command"),
     };
     CommandRequest {
         command: name.to_owned(),

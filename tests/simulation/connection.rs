@@ -195,7 +195,7 @@ fn deliver(
 
 /// Delivers a request once more, late; nobody waits for the answer.
 async fn copy(net: &Arc<Network>, from: NodeId, to: (NodeId, u64), kind: CallKind, frame: Frame) {
-    tokio::time::sleep(net.dice.millis(1, LATEST_COPY_MS)).await;
+    tokio::time::sleep(net.rng.millis(1, LATEST_COPY_MS)).await;
     let Some((life, services)) = net.answering(to.0) else {
         return;
     };

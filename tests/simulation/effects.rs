@@ -20,9 +20,9 @@ use phalanx_actors::request::{Answer, CommandRequest, Precondition};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::chance::Dice;
+use crate::chance::SeededRng;
 use crate::checks::{read_log, records};
-use crate::clients::Desk;
+use crate::clients::ClientContext;
 use crate::node::SimulatedClock;
 use crate::world::World;
 
@@ -53,21 +53,21 @@ pub(crate) fn owns(stream: &StreamName) -> bool {
 
 /// Sends the commands that set off effects.
 pub(crate) struct Client {
-    dice: Dice,
-    desk: Arc<Desk>,
+    rng: SeededRng,
+    context: Arc<ClientContext>,
     clock: Arc<SimulatedClock>,
 }
 
 impl Client {
     pub(crate) fn new(world: &World) -> Self {
         Self {
-            dice: world.dice.fork(),
-            desk: Arc::clone(&world.desk),
+            rng: world.rng.fork(),
+            context: Arc::clone(&world.context),
             clock: Arc::clone(&world.clock),
         }
     }
 
-    /// Sends commands until `desk.closing` is set.
+    /// Sends commands until `context.closing` is set.
     pub(crate) async fn run(self) {
         join_all(ACCOUNTS.map(|id| self.prepare(id))).await;
         let order = json!({"from": "bank-1", "to": "bank-2", "amount_cents": 20, "every_s": DAY_S});
@@ -78,8 +78,8 @@ impl Client {
             order,
         ))
         .await;
-        while !self.desk.closing.load(Ordering::SeqCst) {
-            sleep(self.dice.millis(1, 600)).await;
+        while !self.context.closing.load(Ordering::SeqCst) {
+            sleep(self.rng.millis(1, 600)).await;
             self.ask_anything().await;
         }
     }
@@ -96,23 +96,23 @@ impl Client {
     }
 
     async fn ask_anything(&self) {
-        let dice = &self.dice;
-        let account = *dice.pick(&ACCOUNTS[..3]);
-        let customer = format!("c{}", dice.between(1, 4));
-        let alarm = *dice.pick(&["x", "y"]);
-        let (name, email) = (dice.pick(&["first", "second"]), dice.pick(&EMAILS));
-        match dice.between(0, 119) {
+        let rng = &self.rng;
+        let account = *rng.pick(&ACCOUNTS[..3]);
+        let customer = format!("c{}", rng.between(1, 4));
+        let alarm = *rng.pick(&["x", "y"]);
+        let (name, email) = (rng.pick(&["first", "second"]), rng.pick(&EMAILS));
+        match rng.between(0, 119) {
             0..=29 => {
-                let (id, to) = (format!("{:x}", dice.number()), dice.pick(&PAYEES));
-                let body = json!({"from": account, "to": to, "amount_cents": dice.between(1, 120)});
+                let (id, to) = (format!("{:x}", rng.number()), rng.pick(&PAYEES));
+                let body = json!({"from": account, "to": to, "amount_cents": rng.between(1, 120)});
                 self.ask("transfer", &id, "StartTransfer", body).await
             }
-            30..=34 => self.deposit(account, dice.between(1, 100)).await,
+            30..=34 => self.deposit(account, rng.between(1, 100)).await,
             35..=59 => {
-                let delay_us = match dice.between(0, 9) {
+                let delay_us = match rng.between(0, 9) {
                     0 => -1_000_000,
                     1 | 2 => DAY_S * 1_000_000,
-                    _ => dice.between(0, 2_000_000).cast_signed(),
+                    _ => rng.between(0, 2_000_000).cast_signed(),
                 };
                 let due_us = self.clock.now().as_microsecond() + delay_us;
                 let body = json!({"name": name, "due_us": due_us});
@@ -143,10 +143,10 @@ impl Client {
 
     /// Schedules a command for one alarm, either soon or a day later.
     async fn schedule(&self) -> bool {
-        let (dice, target) = (&self.dice, StreamName::new("alarm", "diary").unwrap());
-        let id = schedule_id::beside(&target, &format!("{:x}", dice.number()));
-        let delay_s = i64::from(dice.happens(0.5)) * DAY_S;
-        let delay_us = delay_s * 1_000_000 + dice.between(0, 30_000_000).cast_signed();
+        let (rng, target) = (&self.rng, StreamName::new("alarm", "diary").unwrap());
+        let id = schedule_id::beside(&target, &format!("{:x}", rng.number()));
+        let delay_s = i64::from(rng.happens(0.5)) * DAY_S;
+        let delay_us = delay_s * 1_000_000 + rng.between(0, 30_000_000).cast_signed();
         let body = schedule_body(&target, "Book", &json!({"schedule": id}), delay_us);
         self.ask(SCHEDULE_TYPE, &id, "Schedule", body).await
     }
@@ -157,7 +157,7 @@ impl Client {
     }
 
     async fn ask(&self, kind: &str, id: &str, command: &str, body: Value) -> bool {
-        let key = format!("{:x}", self.dice.number());
+        let key = format!("{:x}", self.rng.number());
         let stream = StreamName::new(kind, id).unwrap();
         self.send(&stream, &request(command, body.to_string(), key))
             .await
@@ -166,25 +166,27 @@ impl Client {
     /// Tries a few times; returns whether the command was decided.
     async fn send(&self, stream: &StreamName, request: &CommandRequest) -> bool {
         for _ in 0..4 {
-            let doors = self.desk.doors.all();
-            if !doors.is_empty() {
-                let mut door = self.dice.pick(&doors).clone();
-                let sent = door.router.command(stream, request, Duration::from_secs(2));
+            let endpoints = self.context.endpoints.all();
+            if !endpoints.is_empty() {
+                let mut endpoint = self.rng.pick(&endpoints).clone();
+                let sent = endpoint
+                    .router
+                    .command(stream, request, Duration::from_secs(2));
                 let is_decided = tokio::select! {
                     biased;
-                    _ = door.gone.wait_for(|gone| *gone) => false,
+                    _ = endpoint.gone.wait_for(|gone| *gone) => false,
                     answer = Box::pin(sent) => !matches!(answer, Answer::Failed(_)),
                 };
                 let (command, body) = (&request.command, &request.body);
-                self.desk.trace.note(&format!(
+                self.context.trace.note(&format!(
                     "{command} {body:?} for {stream} through node {} is decided: {is_decided}",
-                    door.node
+                    endpoint.node
                 ));
                 if is_decided {
                     return true;
                 }
             }
-            sleep(self.dice.millis(1, 300)).await;
+            sleep(self.rng.millis(1, 300)).await;
         }
         false
     }
@@ -211,7 +213,7 @@ impl Client {
             }),
             timer: timer.map(|timer| (timer.name.clone(), id.clone())),
         };
-        let is_given_up = timer.is_none() && !is_forgotten && self.dice.happens(0.3);
+        let is_given_up = timer.is_none() && !is_forgotten && self.rng.happens(0.3);
         let command = match is_given_up {
             true => Refusal::rejection("given-up", "").command(),
             false => delivery.command.clone(),
@@ -259,13 +261,13 @@ pub(crate) fn request(command: &str, body: String, key: String) -> CommandReques
 /// The other clients must have ended, because their keys expire.
 pub(crate) async fn let_days_pass(world: &mut World) -> i64 {
     let client = Client::new(world);
-    let days = world.dice.between(2, 4).cast_signed();
+    let days = world.rng.between(2, 4).cast_signed();
     // Answered before the jump: a retry after it would find its key expired, and run again.
     join_all((0..4).map(|_| Box::pin(client.ask_anything()))).await;
-    sleep(world.dice.micros(0, 30_000)).await;
-    if world.dice.happens(0.5) {
+    sleep(world.rng.micros(0, 30_000)).await;
+    if world.rng.happens(0.5) {
         world.nodes.iter_mut().for_each(|node| node.crash());
-        world.open_doors();
+        world.update_endpoints();
     }
     world.trace.note(&format!("{days} days pass"));
     // An hour more, so that no payment falls due at the very end.
@@ -288,7 +290,7 @@ pub(crate) async fn let_days_pass(world: &mut World) -> i64 {
         let what = "a whole cluster does not stop the standing order";
         world.trace.violated(what.to_owned());
     }
-    let chosen = (0..DUPLICATES.min(earlier.len())).map(|_| world.dice.pick(&earlier));
+    let chosen = (0..DUPLICATES.min(earlier.len())).map(|_| world.rng.pick(&earlier));
     join_all(chosen.map(|(shard, effect)| client.duplicate(*shard, effect))).await;
     drain(world, i64::MAX).await;
     for shard in 0..world.shards {

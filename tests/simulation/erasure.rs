@@ -26,8 +26,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use self::person::{Person, Step};
-use crate::chance::{Dice, Trace};
-use crate::clients::{Desk, is_not_applied};
+use crate::chance::{SeededRng, Trace};
+use crate::clients::{ClientContext, is_not_applied};
 use crate::effects::{request, schedule_body};
 use crate::node::{Node, SimulatedClock};
 use crate::world::World;
@@ -125,8 +125,8 @@ impl Register {
 
 /// Sends the commands, erasures and purges.
 pub(crate) struct Client {
-    dice: Dice,
-    desk: Arc<Desk>,
+    rng: SeededRng,
+    context: Arc<ClientContext>,
     clock: Arc<SimulatedClock>,
     register: Arc<Register>,
 }
@@ -134,14 +134,14 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(world: &World) -> Self {
         Self {
-            dice: world.dice.fork(),
-            desk: Arc::clone(&world.desk),
+            rng: world.rng.fork(),
+            context: Arc::clone(&world.context),
             clock: Arc::clone(&world.clock),
             register: Arc::clone(&world.register),
         }
     }
 
-    /// Works until `desk.closing` is set.
+    /// Works until `context.closing` is set.
     pub(crate) async fn run(self) {
         tokio::join!(Box::pin(self.fill_and_erase()), Box::pin(self.purge()));
     }
@@ -150,47 +150,47 @@ impl Client {
         for number in 1_u32.. {
             let person = person_named(&format!("p{number}"));
             Box::pin(self.fill(&person)).await?;
-            if self.dice.happens(0.8) {
+            if self.rng.happens(0.8) {
                 Box::pin(self.erase(&person)).await?;
             }
-            sleep(self.dice.millis(1, 800)).await;
+            sleep(self.rng.millis(1, 800)).await;
         }
         None
     }
 
     /// Each command is decided before the next is sent, so that no schedule races with the erasure.
     async fn fill(&self, person: &StreamName) -> Option<()> {
-        let (dice, text) = (&self.dice, marker(person));
+        let (rng, text) = (&self.rng, marker(person));
         let write = |person: &StreamName| Step::Write {
             text: marker(person),
         };
-        for _ in 0..dice.between(1, 5) {
+        for _ in 0..rng.between(1, 5) {
             self.take(person, write(person)).await?;
         }
         if self.register.holder(person).is_none() {
             let what = format!("the search does not find the text of {person}");
-            self.desk.trace.violated(what);
+            self.context.trace.violated(what);
         }
         if std::env::var_os(COPY_TEXTS).is_some() {
             self.take(&person_named(WITNESS), write(person)).await?;
         }
-        if dice.happens(0.3) {
+        if rng.happens(0.3) {
             let dependant = format!("{}-dependant", person.id());
             let stream = person_named(&dependant);
             self.take(&stream, write(&stream)).await?;
             self.take(person, Step::Adopt { dependant }).await?;
         }
-        if dice.happens(0.4) {
+        if rng.happens(0.4) {
             let due_us = self.clock.now().as_microsecond() + self.delay_us();
             let text = text.clone();
             self.take(person, Step::Remind { text, due_us }).await?;
         }
-        if dice.happens(0.4) {
+        if rng.happens(0.4) {
             let body = schedule_body(person, "Write", &json!({"text": text}), self.delay_us());
             let schedule = self.request("Schedule", body.to_string());
             self.store(&schedule_of(person), &schedule, None).await?;
         }
-        if dice.happens(0.5) {
+        if rng.happens(0.5) {
             let to = WITNESS.to_owned();
             self.take(person, Step::Tell { to, text }).await?;
         }
@@ -199,8 +199,8 @@ impl Client {
 
     /// A delay that ends around the erasure, or a day later.
     fn delay_us(&self) -> i64 {
-        let soon_us = self.dice.between(0, 1_000_000);
-        (soon_us + u64::from(self.dice.happens(0.5)) * DAY_US).cast_signed()
+        let soon_us = self.rng.between(0, 1_000_000);
+        (soon_us + u64::from(self.rng.happens(0.5)) * DAY_US).cast_signed()
     }
 
     async fn erase(&self, person: &StreamName) -> Option<()> {
@@ -218,7 +218,7 @@ impl Client {
         for answer in [read, written].into_iter().flatten() {
             if !matches!(answer, Answer::Failed(_)) {
                 let what = format!("{person} is erased, and answers {answer:?}");
-                self.desk.trace.violated(what);
+                self.context.trace.violated(what);
             }
         }
         self.call_on(person).await
@@ -226,7 +226,7 @@ impl Client {
 
     /// Sometimes has the witness send the person a command.
     async fn call_on(&self, person: &StreamName) -> Option<()> {
-        if self.dice.happens(0.6) {
+        if self.rng.happens(0.6) {
             return Some(());
         }
         let tell = Step::Tell {
@@ -238,10 +238,10 @@ impl Client {
 
     /// Starts purges, and searches the disks for what is said to be purged.
     async fn purge(&self) {
-        let (register, trace) = (&self.register, &self.desk.trace);
+        let (register, trace) = (&self.register, &self.context.trace);
         while !self.is_closing() {
-            sleep(self.dice.millis(100, 1_000)).await;
-            if self.dice.happens(0.5) {
+            sleep(self.rng.millis(100, 1_000)).await;
+            if self.rng.happens(0.5) {
                 let start = |router: Router| async move { purge_now(&router, TIMEOUT).await.ok() };
                 let waiting = self.through_any(start).await.flatten();
                 trace.note(&format!("a purge starts for {waiting:?} aggregates"));
@@ -284,7 +284,7 @@ impl Client {
         let answer = self.send(stream, request).await?;
         let Answer::Accepted(reply) = answer else {
             let what = format!("{} for {stream} is answered {answer:?}", request.command);
-            self.desk.trace.violated(what);
+            self.context.trace.violated(what);
             return None;
         };
         let key = request.idempotency_key.clone().unwrap();
@@ -294,9 +294,9 @@ impl Client {
 
     /// Retries until the command is decided or its aggregate is erased; `None` if the clients are stopped first.
     async fn send(&self, stream: &StreamName, request: &CommandRequest) -> Option<Answer> {
-        let (name, trace) = (&request.command, &self.desk.trace);
+        let (name, trace) = (&request.command, &self.context.trace);
         while !self.is_closing() {
-            sleep(self.dice.millis(1, 100)).await;
+            sleep(self.rng.millis(1, 100)).await;
             let attempt = |router: Router| async move {
                 match name == ERASE_COMMAND {
                     true => router.erase(stream, request.clone(), TIMEOUT).await,
@@ -323,12 +323,15 @@ impl Client {
 
     /// Asks one node; `None` if there is none, or it crashes.
     async fn through_any<F: Future>(&self, ask: impl FnOnce(Router) -> F) -> Option<F::Output> {
-        let doors = self.desk.doors.all();
-        if doors.is_empty() {
+        let endpoints = self.context.endpoints.all();
+        if endpoints.is_empty() {
             return None;
         }
-        let door = self.dice.pick(&doors);
-        let (mut gone, asked) = (door.gone.clone(), Box::pin(ask(door.router.clone())));
+        let endpoint = self.rng.pick(&endpoints);
+        let (mut gone, asked) = (
+            endpoint.gone.clone(),
+            Box::pin(ask(endpoint.router.clone())),
+        );
         tokio::select! {
             biased;
             _ = gone.wait_for(|gone| *gone) => None,
@@ -337,11 +340,11 @@ impl Client {
     }
 
     fn request(&self, command: &str, body: String) -> CommandRequest {
-        request(command, body, format!("{:x}", self.dice.number()))
+        request(command, body, format!("{:x}", self.rng.number()))
     }
 
     fn is_closing(&self) -> bool {
-        self.desk.closing.load(Ordering::SeqCst)
+        self.context.closing.load(Ordering::SeqCst)
     }
 }
 

@@ -14,7 +14,7 @@ const FORTY_DAYS_S: i64 = 40 * 86_400;
 
 /// Counts of the injected faults.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Mischief {
+pub(crate) struct FaultCounts {
     pub(crate) crashes: u32,
     pub(crate) cuts: u32,
     pub(crate) pauses: u32,
@@ -29,7 +29,7 @@ pub(crate) struct Mischief {
 }
 
 /// The scheduled end of a fault.
-enum Later {
+enum Recovery {
     Mend,
     Continue(usize),
     Start(usize),
@@ -38,15 +38,15 @@ enum Later {
 }
 
 /// Injects random faults for a while. Some are still active on return.
-pub(crate) async fn make(world: &mut World) -> Mischief {
-    let mut mischief = Mischief::default();
+pub(crate) async fn make(world: &mut World) -> FaultCounts {
+    let mut injected = FaultCounts::default();
     // Let there be leaders first.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    step_clock(world, &mut mischief, &[-FORTY_DAYS_S, 0]);
-    let end = Instant::now() + world.dice.millis(6_000, 16_000);
-    let tempo = *world.dice.pick(&[300, 900, 2_500]);
-    let plots = *world.dice.pick(&[0.0, 0.1, 1.0]);
-    let mut later: Vec<(Instant, Later)> = Vec::new();
+    step_clock(world, &mut injected, &[-FORTY_DAYS_S, 0]);
+    let end = Instant::now() + world.rng.millis(6_000, 16_000);
+    let tempo = *world.rng.pick(&[300, 900, 2_500]);
+    let plots = *world.rng.pick(&[0.0, 0.1, 1.0]);
+    let mut later: Vec<(Instant, Recovery)> = Vec::new();
     let mut next = Instant::now();
     while Instant::now() < end {
         let due = later.iter().map(|(at, _)| *at).min().unwrap_or(next);
@@ -59,30 +59,30 @@ pub(crate) async fn make(world: &mut World) -> Mischief {
         if now < next {
             continue;
         }
-        if world.dice.happens(0.3) {
-            step_clock(world, &mut mischief, &[0, 600, FORTY_DAYS_S]);
+        if world.rng.happens(0.3) {
+            step_clock(world, &mut injected, &[0, 600, FORTY_DAYS_S]);
         }
-        if world.dice.happens(plots) {
+        if world.rng.happens(plots) {
             // A scripted scenario needs a healthy cluster, so end all faults first.
             for (_, what) in std::mem::take(&mut later) {
                 undo(world, what).await;
             }
-            mischief.plots += u32::from(plots::unfold(world, &mut mischief.damages).await);
-            next = Instant::now() + world.dice.millis(20, tempo);
+            injected.plots += u32::from(plots::unfold(world, &mut injected.damages).await);
+            next = Instant::now() + world.rng.millis(20, tempo);
             continue;
         }
-        next = now + world.dice.millis(20, tempo);
-        let until = now + world.dice.millis(50, 3_000);
-        harm(world, &mut mischief, until, &mut later);
+        next = now + world.rng.millis(20, tempo);
+        let until = now + world.rng.millis(50, 3_000);
+        harm(world, &mut injected, until, &mut later);
     }
-    mischief
+    injected
 }
 
 /// Gives the faulty clock one of these errors.
-fn step_clock(world: &World, mischief: &mut Mischief, errors_s: &[i64]) {
-    let (node, error_us) = (world.clock.faulty, world.dice.pick(errors_s) * 1_000_000);
+fn step_clock(world: &World, injected: &mut FaultCounts, errors_s: &[i64]) {
+    let (node, error_us) = (world.clock.faulty, world.rng.pick(errors_s) * 1_000_000);
     if world.clock.error_us.swap(error_us, Ordering::Relaxed) != error_us {
-        mischief.clock_steps += 1;
+        injected.clock_steps += 1;
         world
             .trace
             .note(&format!("the clock of node {node} is off by {error_us} us"));
@@ -90,18 +90,18 @@ fn step_clock(world: &World, mischief: &mut Mischief, errors_s: &[i64]) {
 }
 
 /// Lets a newcomer that is still waiting join while the disks of all members are full.
-pub(crate) async fn join_when_full(world: &mut World, mischief: &mut Mischief) {
+pub(crate) async fn join_when_full(world: &mut World, injected: &mut FaultCounts) {
     let Some(newcomer) = world.newcomer.filter(|_| world.changes_asked == 0) else {
         return;
     };
     world.changes_asked += 1;
-    mischief.joins_when_full += 1;
+    injected.joins_when_full += 1;
     world
         .nodes
         .iter()
         .for_each(|it| it.fill_disk(it.id != newcomer));
     // Simulated time: the seed decides whether the members already know that their peers are full.
-    tokio::time::sleep(world.dice.millis(200, 3_000)).await;
+    tokio::time::sleep(world.rng.millis(200, 3_000)).await;
     let core = world.nodes[0].core().unwrap();
     let address = format!("node-{newcomer}:7080");
     if let Err(error) = core.steward.add_node(&core.router, newcomer, address).await {
@@ -116,62 +116,62 @@ pub(crate) async fn join_when_full(world: &mut World, mischief: &mut Mischief) {
 
 fn harm(
     world: &mut World,
-    mischief: &mut Mischief,
+    injected: &mut FaultCounts,
     until: Instant,
-    later: &mut Vec<(Instant, Later)>,
+    later: &mut Vec<(Instant, Recovery)>,
 ) {
     let last = world.nodes.len() as u64 - 1;
-    let at = usize::try_from(world.dice.between(0, last)).unwrap();
-    match world.dice.between(0, 99) {
+    let at = usize::try_from(world.rng.between(0, last)).unwrap();
+    match world.rng.between(0, 99) {
         0..=29 => {
             if world.nodes[at].is_up() {
-                mischief.crashes += 1;
+                injected.crashes += 1;
                 world.nodes[at].crash();
-                world.open_doors();
-                later.push((until, Later::Start(at)));
+                world.update_endpoints();
+                later.push((until, Recovery::Start(at)));
             }
         }
         30..=41 if world.damages => {
-            let shard = u32::try_from(world.dice.between(0, u64::from(world.shards) - 1)).unwrap();
-            mischief.damages += u32::from(world.damage(at, shard));
+            let shard = u32::try_from(world.rng.between(0, u64::from(world.shards) - 1)).unwrap();
+            injected.damages += u32::from(world.damage(at, shard));
         }
         30..=64 => {
-            mischief.cuts += 1;
+            injected.cuts += 1;
             cut(world);
-            later.push((until, Later::Mend));
+            later.push((until, Recovery::Mend));
         }
         65..=79 => {
-            mischief.pauses += 1;
+            injected.pauses += 1;
             let node = world.nodes[at].id;
             world
                 .trace
                 .note(&format!("node {node} is cut off for a while"));
             world.network.set_paused(node, true);
-            later.push((until, Later::Continue(at)));
+            later.push((until, Recovery::Continue(at)));
         }
         80..=84 => {
-            mischief.full_disks += 1;
+            injected.full_disks += 1;
             world.nodes[at].fill_disk(true);
-            later.push((until, Later::Space(at)));
+            later.push((until, Recovery::Space(at)));
         }
         85..=89 => {
-            mischief.slow_disks += 1;
+            injected.slow_disks += 1;
             world
                 .trace
                 .note(&format!("slow disk on {}", world.nodes[at].id));
             *world.nodes[at].disk_us.lock() = (20_000, 900_000);
-            later.push((until, Later::FastDisk(at)));
+            later.push((until, Recovery::FastDisk(at)));
         }
         90..=94 => {
-            mischief.moves += 1;
+            injected.moves += 1;
             move_leader(world, at);
         }
-        _ => change_members(world, mischief, at),
+        _ => change_members(world, injected, at),
     }
 }
 
 /// In a run with a newcomer, the first call adds it and the second removes a node.
-fn change_members(world: &mut World, mischief: &mut Mischief, at: usize) {
+fn change_members(world: &mut World, injected: &mut FaultCounts, at: usize) {
     let (Some(core), Some(newcomer)) = (world.nodes[at].core(), world.newcomer) else {
         return;
     };
@@ -192,7 +192,7 @@ fn change_members(world: &mut World, mischief: &mut Mischief, at: usize) {
         // Damage cannot be tolerated with only two replicas left.
         1 if world.damages && world.nodes[at].members().len() <= 3 => return,
         1 => {
-            let leaves = *world.dice.pick(&ids);
+            let leaves = *world.rng.pick(&ids);
             world.register.note_leaving(leaves);
             tokio::spawn(async move {
                 let noted = steward.remove_node(&router, leaves).await.is_ok();
@@ -203,22 +203,22 @@ fn change_members(world: &mut World, mischief: &mut Mischief, at: usize) {
         }
         _ => return,
     }
-    mischief.changes += 1;
+    injected.changes += 1;
     world.changes_asked += 1;
 }
 
-async fn undo(world: &mut World, what: Later) {
+async fn undo(world: &mut World, what: Recovery) {
     match what {
-        Later::Mend => {
+        Recovery::Mend => {
             world.trace.note("the network is whole");
             world.network.mend();
         }
-        Later::Continue(at) => world.network.set_paused(world.nodes[at].id, false),
-        Later::Space(at) => world.nodes[at].fill_disk(false),
-        Later::FastDisk(at) => *world.nodes[at].disk_us.lock() = DISK_US,
-        Later::Start(at) => {
+        Recovery::Continue(at) => world.network.set_paused(world.nodes[at].id, false),
+        Recovery::Space(at) => world.nodes[at].fill_disk(false),
+        Recovery::FastDisk(at) => *world.nodes[at].disk_us.lock() = DISK_US,
+        Recovery::Start(at) => {
             world.nodes[at].start().await;
-            world.open_doors();
+            world.update_endpoints();
         }
     }
 }
@@ -230,10 +230,10 @@ fn cut(world: &World) {
         world.network.cut(a, b);
         world.network.cut(b, a);
     };
-    let one = *world.dice.pick(&ids);
+    let one = *world.rng.pick(&ids);
     let others: Vec<NodeId> = ids.iter().copied().filter(|id| *id != one).collect();
-    let other = *world.dice.pick(&others);
-    let shape = world.dice.between(0, 5);
+    let other = *world.rng.pick(&others);
+    let shape = world.rng.between(0, 5);
     world
         .trace
         .note(&format!("a cut of shape {shape} at {one} and {other}"));
@@ -262,9 +262,9 @@ fn move_leader(world: &World, at: usize) {
         return;
     };
     let steward = std::sync::Arc::clone(&core.steward);
-    let shard = u32::try_from(world.dice.between(0, core.shards.len() as u64 - 1)).unwrap();
+    let shard = u32::try_from(world.rng.between(0, core.shards.len() as u64 - 1)).unwrap();
     let ids: Vec<NodeId> = world.nodes.iter().map(|node| node.id).collect();
-    let to = *world.dice.pick(&ids);
+    let to = *world.rng.pick(&ids);
     let trace = std::sync::Arc::clone(&world.trace);
     let asked = world.nodes[at].id;
     tokio::spawn(async move {

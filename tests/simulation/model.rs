@@ -11,7 +11,7 @@ use phalanx_actors::request::Precondition;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 use crate::chance::Trace;
-use crate::clients::{Operation, Outcome, Wish};
+use crate::clients::{Action, Operation, Outcome};
 
 /// How many requests of each history are checked.
 const MOST_REQUESTS: usize = 16;
@@ -50,12 +50,12 @@ fn rejected(code: &str, balance: Option<i64>) -> Outcome {
 }
 
 impl SequentialSpec for Account {
-    type Op = (Wish, Precondition);
+    type Op = (Action, Precondition);
     type Ret = Outcome;
 
-    fn invoke(&mut self, (wish, precondition): &Self::Op) -> Outcome {
+    fn invoke(&mut self, (action, precondition): &Self::Op) -> Outcome {
         let sequence = self.sequence;
-        if *wish == Wish::Read {
+        if *action == Action::Read {
             let balance = self.balance;
             return match sequence {
                 0 => Outcome::NotFound,
@@ -72,25 +72,25 @@ impl SequentialSpec for Account {
         if !holds {
             return Outcome::Mismatch { sequence };
         }
-        match wish {
-            Wish::Open if self.open => rejected("account-already-open", None),
-            Wish::Open => {
+        match action {
+            Action::Open if self.open => rejected("account-already-open", None),
+            Action::Open => {
                 self.open = true;
                 self.happened()
             }
             _ if !self.open => rejected("account-not-open", None),
-            Wish::Withdraw(cents) if *cents > self.balance => {
+            Action::Withdraw(cents) if *cents > self.balance => {
                 rejected("insufficient-funds", Some(self.balance))
             }
-            Wish::Withdraw(cents) => {
+            Action::Withdraw(cents) => {
                 self.balance -= cents;
                 self.happened()
             }
-            Wish::Deposit(cents) => {
+            Action::Deposit(cents) => {
                 self.balance += cents;
                 self.happened()
             }
-            Wish::Read => unreachable!("answered above"),
+            Action::Read => unreachable!("answered above"),
         }
     }
 }
@@ -107,10 +107,10 @@ fn is_linearizable(operations: &[&Operation]) -> bool {
     let (mut begun, mut open) = (0, 0);
     for (at, begins) in moments.into_values() {
         let operation = operations[at];
-        let request = (operation.wish, operation.precondition);
+        let request = (operation.action, operation.precondition);
         let has_end = !matches!(operation.outcome, Outcome::Unknown | Outcome::NotStored);
         // An unanswered attempt may still be stored, whatever the last attempt's reply.
-        let lingers = operation.wish != Wish::Read
+        let lingers = operation.action != Action::Read
             && (operation.outcome == Outcome::Unknown
                 || operation.tainted && !matches!(operation.outcome, Outcome::Accepted { .. }));
         if begins {
@@ -147,9 +147,9 @@ pub(crate) fn agrees(trace: &Trace, stream: &StreamName, operations: &[&Operatio
 /// Histories that the tester must and must not believe.
 #[test]
 fn the_tester_believes_what_can_be_and_nothing_else() {
-    let operation = |began, ended, wish, outcome| Operation {
+    let operation = |began, ended, action, outcome| Operation {
         stream: StreamName::new("account", "a").unwrap(),
-        wish,
+        action,
         key: format!("k{began}"),
         precondition: Precondition::Any,
         began,
@@ -158,23 +158,23 @@ fn the_tester_believes_what_can_be_and_nothing_else() {
         outcome,
     };
     let state = |sequence, balance| Outcome::State { sequence, balance };
-    let open = operation(0, 1, Wish::Open, accepted(1));
-    let deposit = operation(2, 5, Wish::Deposit(7), accepted(2));
-    let early = operation(3, 4, Wish::Read, state(1, 0));
-    let late = operation(6, 7, Wish::Read, state(2, 7));
+    let open = operation(0, 1, Action::Open, accepted(1));
+    let deposit = operation(2, 5, Action::Deposit(7), accepted(2));
+    let early = operation(3, 4, Action::Read, state(1, 0));
+    let late = operation(6, 7, Action::Read, state(2, 7));
     assert!(is_linearizable(&[&open, &deposit, &early, &late]));
-    let stale = operation(6, 7, Wish::Read, state(1, 0));
+    let stale = operation(6, 7, Action::Read, state(1, 0));
     assert!(!is_linearizable(&[&open, &deposit, &stale]), "a stale read");
     let back = [
-        operation(2, 9, Wish::Deposit(7), accepted(2)),
-        operation(3, 4, Wish::Read, state(2, 7)),
-        operation(5, 6, Wish::Read, state(1, 0)),
+        operation(2, 9, Action::Deposit(7), accepted(2)),
+        operation(3, 4, Action::Read, state(2, 7)),
+        operation(5, 6, Action::Read, state(1, 0)),
     ];
     assert!(
         !is_linearizable(&[&open, &back[0], &back[1], &back[2]]),
         "back in time"
     );
-    let mut lost = operation(2, u64::MAX, Wish::Deposit(7), Outcome::Unknown);
+    let mut lost = operation(2, u64::MAX, Action::Deposit(7), Outcome::Unknown);
     assert!(
         is_linearizable(&[&open, &lost, &late]),
         "unknown, and it came through"

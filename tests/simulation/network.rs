@@ -17,12 +17,12 @@ use phalanx::cluster::transport::{CallError, CallKind, Calls, Lane, PeerState, P
 use phalanx::settings::TransportSettings;
 use tokio::sync::oneshot;
 
-use crate::chance::{Dice, Trace};
+use crate::chance::{SeededRng, Trace};
 use crate::connection::Connection;
 
 /// How the network of a run behaves.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Manners {
+pub(crate) struct LinkConditions {
     /// How long a message travels, in microseconds.
     pub(crate) delay_us: (u64, u64),
     /// The probability that a message is delayed much longer.
@@ -35,9 +35,9 @@ pub(crate) struct Manners {
     pub(crate) breaks: f64,
 }
 
-/// One life of a node, from its start to its crash.
+/// One run of a node, from its start to its crash.
 #[derive(Debug, Default)]
-struct Life {
+struct Incarnation {
     number: u64,
     services: Option<Services>,
     /// Whether the node crashed without closing its connections.
@@ -46,7 +46,7 @@ struct Life {
 
 #[derive(Debug, Default)]
 struct State {
-    lives: BTreeMap<NodeId, Life>,
+    lives: BTreeMap<NodeId, Incarnation>,
     /// Directions in which nothing passes.
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// Nodes that neither send nor receive for a while.
@@ -65,9 +65,9 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) trace: Arc<Trace>,
-    pub(crate) dice: Dice,
+    pub(crate) rng: SeededRng,
     pub(crate) options: TransportSettings,
-    manners: Manners,
+    conditions: LinkConditions,
     members: Vec<NodeId>,
     state: Mutex<State>,
 }
@@ -75,20 +75,20 @@ pub(crate) struct Network {
 impl Network {
     pub(crate) fn new(
         members: Vec<NodeId>,
-        manners: Manners,
+        conditions: LinkConditions,
         options: TransportSettings,
-        dice: Dice,
+        rng: SeededRng,
         trace: Arc<Trace>,
     ) -> Arc<Self> {
         let mut state = State::default();
         for member in &members {
-            state.lives.insert(*member, Life::default());
+            state.lives.insert(*member, Incarnation::default());
         }
         Arc::new(Self {
             trace,
-            dice,
+            rng,
             options,
-            manners,
+            conditions,
             members,
             state: Mutex::new(state),
         })
@@ -97,7 +97,7 @@ impl Network {
     /// A new single-node network, isolated from this network's late messages.
     pub(crate) fn separate(&self, node: NodeId) -> Arc<Self> {
         let (options, trace) = (self.options.clone(), Arc::clone(&self.trace));
-        Self::new(vec![node], self.manners, options, self.dice.fork(), trace)
+        Self::new(vec![node], self.conditions, options, self.rng.fork(), trace)
     }
 
     /// Connects a starting node to the others.
@@ -233,7 +233,7 @@ impl Network {
             && !state.paused.contains(&to)
     }
 
-    /// The `Life::number` and services of a node, if it is serving.
+    /// The `Incarnation::number` and services of a node, if it is serving.
     pub(crate) fn answering(&self, node: NodeId) -> Option<(u64, Services)> {
         let state = self.state.lock();
         let life = state.lives.get(&node).unwrap();
@@ -242,30 +242,30 @@ impl Network {
     }
 
     pub(crate) fn delay(&self) -> Duration {
-        let manners = &self.manners;
+        let conditions = &self.conditions;
         let calm = self.state.lock().calm;
-        if !calm && self.dice.happens(manners.straggles) {
-            let (from, to) = manners.straggle_ms;
-            return self.dice.millis(from, to);
+        if !calm && self.rng.happens(conditions.straggles) {
+            let (from, to) = conditions.straggle_ms;
+            return self.rng.millis(from, to);
         }
-        let (from, to) = manners.delay_us;
-        self.dice.micros(from, to)
+        let (from, to) = conditions.delay_us;
+        self.rng.micros(from, to)
     }
 
     pub(crate) fn repeats(&self) -> bool {
         let calm = self.state.lock().calm;
-        !calm && self.dice.happens(self.manners.repeats)
+        !calm && self.rng.happens(self.conditions.repeats)
     }
 
     pub(crate) fn breaks(&self) -> bool {
         let calm = self.state.lock().calm;
-        !calm && self.dice.happens(self.manners.breaks)
+        !calm && self.rng.happens(self.conditions.breaks)
     }
 
     /// Keeps one lane connected for as long as the node lives.
     async fn keep(self: Arc<Self>, from: (NodeId, u64), to: NodeId, lane: Lane, line: Arc<Line>) {
         while self.is_life(from) {
-            let pause = self.dice.millis(1, self.options.reconnect_max_ms);
+            let pause = self.rng.millis(1, self.options.reconnect_max_ms);
             tokio::time::sleep(pause).await;
             let there = self.answering(to);
             let (Some((life, services)), true, true) =

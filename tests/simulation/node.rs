@@ -28,13 +28,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::chance::{Dice, Trace};
+use crate::chance::{SeededRng, Trace};
 use crate::effects::alarm::Alarm;
 use crate::erasure::person::Person;
 use crate::network::Network;
 use crate::unique::profile::{self, Build};
 use crate::watch::Terms;
-use crate::wounds::Wounds;
+use crate::wounds::DamageTracker;
 
 /// The true time at the start of a run.
 pub(crate) const START_US: i64 = 1_700_000_000_000_000;
@@ -101,12 +101,12 @@ pub(crate) struct Node {
     disk: MemoryDisk,
     network: Arc<Network>,
     trace: Arc<Trace>,
-    dice: Arc<Dice>,
+    rng: Arc<SeededRng>,
     clock: Arc<SimulatedClock>,
     /// Who served which shard in which term, over all nodes.
     terms: Arc<Terms>,
     /// Which replicas were damaged, over all nodes.
-    wounds: Arc<Wounds>,
+    damage_tracker: Arc<DamageTracker>,
     /// How long the disk takes for a write, in microseconds.
     pub(crate) disk_us: Arc<Mutex<(u64, u64)>>,
     /// The code version that the node runs from its next start.
@@ -124,7 +124,7 @@ struct Running {
 
 /// How a client uses a node.
 #[derive(Clone)]
-pub(crate) struct Door {
+pub(crate) struct Endpoint {
     pub(crate) node: NodeId,
     pub(crate) router: Router,
     /// Turns true when the node crashes.
@@ -142,8 +142,8 @@ impl Node {
         settings: Settings,
         network: Arc<Network>,
         terms: Arc<Terms>,
-        wounds: Arc<Wounds>,
-        dice: Dice,
+        damage_tracker: Arc<DamageTracker>,
+        rng: SeededRng,
         clock: Arc<SimulatedClock>,
     ) -> Self {
         Self {
@@ -153,10 +153,10 @@ impl Node {
             disk: MemoryDisk::stepped(),
             trace: Arc::clone(&network.trace),
             network,
-            dice: Arc::new(dice),
+            rng: Arc::new(rng),
             clock,
             terms,
-            wounds,
+            damage_tracker,
             disk_us: Arc::new(Mutex::new(DISK_US)),
             build: profile::ORIGINAL,
             running: None,
@@ -167,9 +167,9 @@ impl Node {
         self.running.is_some()
     }
 
-    pub(crate) fn door(&self) -> Option<Door> {
+    pub(crate) fn endpoint(&self) -> Option<Endpoint> {
         let running = self.running.as_ref()?;
-        Some(Door {
+        Some(Endpoint {
             node: self.id,
             router: running.core.router.clone(),
             gone: running.gone.subscribe(),
@@ -197,8 +197,8 @@ impl Node {
 
     /// Flips `bits` random bits in a replica. The node notices only when it reads them.
     pub(crate) fn damage(&self, shard: ShardId, bits: usize) {
-        let dice = &self.dice;
-        let mut below = |end: usize| usize::try_from(dice.between(0, end as u64 - 1)).unwrap();
+        let rng = &self.rng;
+        let mut below = |end: usize| usize::try_from(rng.between(0, end as u64 - 1)).unwrap();
         let flipped: Vec<_> = (0..bits)
             .filter_map(|_| self.disk.flip_bit(shard, &mut below))
             .collect();
@@ -208,7 +208,7 @@ impl Node {
             flipped.len(),
             flipped.first(),
         ));
-        self.wounds.inflict(self.id, shard);
+        self.damage_tracker.inflict(self.id, shard);
     }
 
     /// Makes the index durable, so that no deleted row can come back.
@@ -237,7 +237,7 @@ impl Node {
         let disk = tokio::spawn(work(
             self.disk.clone(),
             journal.clone(),
-            Arc::clone(&self.dice),
+            Arc::clone(&self.rng),
             Arc::clone(&self.disk_us),
         ));
         let mut types = TypeRegistry::default();
@@ -256,11 +256,11 @@ impl Node {
             clock: Arc::new(NodeClock(self.id, Arc::clone(&self.clock))),
             peers: lines as Arc<dyn Peers>,
             roster: Arc::clone(&self.roster),
-            key_seed: self.dice.number(),
+            key_seed: self.rng.number(),
         };
         let core = Core::start(&self.settings, ground).await.unwrap();
         for handle in &core.shards {
-            // `Wounds::watch` checks damaged replicas.
+            // `DamageTracker::watch` checks damaged replicas.
             if let Some(reason) = handle.refusal()
                 && !journal.is_damaged(handle.shard())
             {
@@ -273,7 +273,7 @@ impl Node {
         }
         self.network.serve(self.id, core.services());
         let mut watches = self.terms.watch(self.id, &core, &journal);
-        watches.push(self.wounds.watch(&core, &journal, &self.disk));
+        watches.push(self.damage_tracker.watch(&core, &journal, &self.disk));
         self.running = Some(Running {
             core,
             journal,
@@ -318,10 +318,10 @@ impl Node {
     /// Cuts the power. What was written and not synced survives in part or not at all.
     pub(crate) fn crash(&mut self) {
         let survivors = Survivors {
-            unsynced_writes: usize::try_from(self.dice.between(0, 3)).unwrap(),
-            lazy_writes: usize::try_from(self.dice.between(0, 400)).unwrap(),
+            unsynced_writes: usize::try_from(self.rng.between(0, 3)).unwrap(),
+            lazy_writes: usize::try_from(self.rng.between(0, 400)).unwrap(),
         };
-        self.crash_with(survivors, self.dice.happens(0.5));
+        self.crash_with(survivors, self.rng.happens(0.5));
     }
 
     /// Cuts the power; nothing survives that was not synced.
@@ -333,7 +333,7 @@ impl Node {
         let Some(running) = self.running.take() else {
             return;
         };
-        let silent = self.dice.happens(0.5);
+        let silent = self.rng.happens(0.5);
         self.trace.note(&format!(
             "node {} crashes, silent {silent}, in a sync {in_sync}, {survivors:?}",
             self.id
@@ -378,7 +378,12 @@ async fn bury(running: Running) {
 }
 
 /// Performs the queued writes with simulated latency.
-async fn work(disk: MemoryDisk, journal: Journal, dice: Arc<Dice>, pace: Arc<Mutex<(u64, u64)>>) {
+async fn work(
+    disk: MemoryDisk,
+    journal: Journal,
+    rng: Arc<SeededRng>,
+    pace: Arc<Mutex<(u64, u64)>>,
+) {
     loop {
         tokio::select! {
             biased;
@@ -389,7 +394,7 @@ async fn work(disk: MemoryDisk, journal: Journal, dice: Arc<Dice>, pace: Arc<Mut
             }
         }
         let (from, to) = *pace.lock();
-        tokio::time::sleep(dice.micros(from, to)).await;
+        tokio::time::sleep(rng.micros(from, to)).await;
         journal.step();
     }
 }

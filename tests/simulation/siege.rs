@@ -13,7 +13,7 @@ use phalanx::cluster::members::Members;
 use phalanx_actors::request::{Answer, FailureKind};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clients::{Habits, Outcome, Wish};
+use crate::clients::{Action, Behaviour, Outcome};
 use crate::world::World;
 
 /// The longest outage allowed for a connected majority. Several elections may end in a tie.
@@ -29,26 +29,26 @@ pub(crate) async fn lay(world: &mut World) -> Duration {
     world.trace.note("a siege begins");
     world.network.besiege();
     let members = members(world);
-    let drained = *world.dice.pick(&members);
-    if world.dice.happens(0.3) {
+    let drained = *world.rng.pick(&members);
+    if world.rng.happens(0.3) {
         world.trace.note(&format!("node {drained} is drained"));
         let core = world.nodes[world.place(drained)].core().unwrap();
         core.steward.drain_this().await;
     }
-    world.desk.closing.store(false, Ordering::SeqCst);
+    world.context.closing.store(false, Ordering::SeqCst);
     for _ in 0..3 {
-        world.send_client(Habits::usual(world.desk.streams.len()));
+        world.send_client(Behaviour::usual(world.context.streams.len()));
     }
-    sleep(world.dice.millis(100, 600)).await;
+    sleep(world.rng.millis(100, 600)).await;
     let voters = match world.newcomer.filter(|_| world.changes_asked == 0) {
         Some(newcomer) => miss_a_join(world, &members, newcomer).await,
         None => cut_anyhow(world, &members).await,
     };
-    world.open_doors();
+    world.update_endpoints();
     let mut writes = Vec::new();
     let mut reads = Vec::new();
     for (shard, voters) in (0..).zip(&voters) {
-        let mut streams = world.desk.streams.iter();
+        let mut streams = world.context.streams.iter();
         let Some(at) = streams.position(|stream| stream.shard(world.shards) == shard) else {
             continue;
         };
@@ -84,26 +84,26 @@ fn voters(world: &World) -> Vec<Vec<NodeId>> {
 /// differ.
 async fn cut_anyhow(world: &mut World, members: &[NodeId]) -> Vec<Vec<NodeId>> {
     let voters = voters(world);
-    if world.dice.happens(0.4) {
+    if world.rng.happens(0.4) {
         cut_some(world, members);
-        sleep(world.dice.millis(200, 2_500)).await;
+        sleep(world.rng.millis(200, 2_500)).await;
         world.trace.note("the network is whole");
         world.network.mend();
     }
     cut_some(world, members);
-    if world.dice.happens(0.3) {
-        let at = world.place(*world.dice.pick(members));
+    if world.rng.happens(0.3) {
+        let at = world.place(*world.rng.pick(members));
         world.nodes[at].crash();
     }
     voters
 }
 
 fn cut_some(world: &World, members: &[NodeId]) {
-    let most_hurt = *world.dice.pick(members);
+    let most_hurt = *world.rng.pick(members);
     for a in members {
         for b in members.iter().filter(|b| a < *b) {
             let is_near = [*a, *b].contains(&most_hurt);
-            if world.dice.happens(if is_near { 0.75 } else { 0.15 }) {
+            if world.rng.happens(if is_near { 0.75 } else { 0.15 }) {
                 world.trace.note(&format!("nodes {a} and {b} are parted"));
                 world.network.cut(*a, *b);
                 world.network.cut(*b, *a);
@@ -115,10 +115,10 @@ fn cut_some(world: &World, members: &[NodeId]) {
 /// One member is down while a node joins, and comes back when another one has gone.
 async fn miss_a_join(world: &mut World, members: &[NodeId], newcomer: NodeId) -> Vec<Vec<NodeId>> {
     let mut places: Vec<usize> = members.iter().map(|node| world.place(*node)).collect();
-    places.rotate_left(*world.dice.pick(&[0, 1, 2]));
-    let (sleeper, gone) = (places[0], *world.dice.pick(&places[1..]));
+    places.rotate_left(*world.rng.pick(&[0, 1, 2]));
+    let (sleeper, gone) = (places[0], *world.rng.pick(&places[1..]));
     world.nodes[sleeper].crash();
-    world.open_doors();
+    world.update_endpoints();
     let core = world.nodes[gone].core().unwrap();
     let address = format!("node-{newcomer}:7080");
     let added = core.steward.add_node(&core.router, newcomer, address).await;
@@ -157,19 +157,19 @@ fn majority(world: &World, voters: &[NodeId]) -> Vec<NodeId> {
 
 /// How long it takes until a node has stored a command for an aggregate.
 fn outage(world: &mut World, node: NodeId, at: usize) -> impl Future<Output = Duration> + use<> {
-    let mut client = world.client(Habits {
+    let mut client = world.client(Behaviour {
         node: Some(node),
-        whims: 0.0,
-        ..Habits::usual(0)
+        variation_rate: 0.0,
+        ..Behaviour::usual(0)
     });
     async move {
         let began = Instant::now();
         let is_stored = |outcome| matches!(outcome, Outcome::Accepted { .. });
-        while !is_stored(client.ask(at, Wish::Deposit(1), 1).await) {
+        while !is_stored(client.ask(at, Action::Deposit(1), 1).await) {
             if began.elapsed() > BACK_WITHIN {
-                let stream = client.desk.streams[at].id();
+                let stream = client.context.streams[at].id();
                 let what = format!("{stream} takes no commands at node {node}, one of a majority");
-                client.desk.trace.violated(what);
+                client.context.trace.violated(what);
                 break;
             }
         }
@@ -198,10 +198,12 @@ async fn knows_leader(world: &World, shard: u32, nodes: &[NodeId]) {
 
 /// Reads at a node that reaches nobody, until it refuses: its lease may cover the first ones.
 async fn refuses(world: &World, node: NodeId, at: usize) {
-    let door = world.nodes[world.place(node)].door().unwrap();
+    let endpoint = world.nodes[world.place(node)].endpoint().unwrap();
     let began = Instant::now();
     loop {
-        let read = door.router.read(&world.desk.streams[at], BACK_WITHIN);
+        let read = endpoint
+            .router
+            .read(&world.context.streams[at], BACK_WITHIN);
         match timeout(REFUSED_WITHIN, read).await {
             Ok((Answer::Failed(failure), _)) if failure.kind == FailureKind::NoLeader => return,
             Ok((Answer::State(_), _)) if began.elapsed() < REFUSED_WITHIN => {

@@ -15,9 +15,9 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use tokio::time::{Instant, sleep};
 
-use self::request::{Form, Heard, Leg, Outcome, Request, Step};
-use crate::chance::Dice;
-use crate::clients::Desk;
+use self::request::{AttemptOutcome, Form, Leg, Outcome, Request, Step};
+use crate::chance::SeededRng;
+use crate::clients::ClientContext;
 use crate::world::World;
 
 const PARTITIONS: [&str; 2] = ["north", "south"];
@@ -49,14 +49,14 @@ struct Operation {
 
 /// Everything that these clients did.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct TransactionLog {
     moment: AtomicU64,
     operations: Mutex<Vec<Operation>>,
     /// Answers that were the stored reply of another attempt.
     replays: AtomicU64,
 }
 
-impl Ledger {
+impl TransactionLog {
     fn moment(&self) -> u64 {
         self.moment.fetch_add(1, Ordering::SeqCst)
     }
@@ -64,25 +64,25 @@ impl Ledger {
 
 /// Sends transactions.
 pub(crate) struct Client {
-    dice: Dice,
-    desk: Arc<Desk>,
-    ledger: Arc<Ledger>,
+    rng: SeededRng,
+    context: Arc<ClientContext>,
+    transaction_log: Arc<TransactionLog>,
 }
 
 impl Client {
     pub(crate) fn new(world: &World) -> Self {
         Self {
-            dice: world.dice.fork(),
-            desk: Arc::clone(&world.desk),
-            ledger: Arc::clone(&world.ledger),
+            rng: world.rng.fork(),
+            context: Arc::clone(&world.context),
+            transaction_log: Arc::clone(&world.transaction_log),
         }
     }
 
-    /// Sends requests until `desk.closing` is set.
+    /// Sends requests until `context.closing` is set.
     pub(crate) async fn run(self) {
         let mut is_open = [false; PARTITIONS.len()];
-        while !self.desk.closing.load(Ordering::SeqCst) {
-            sleep(self.dice.millis(1, 400)).await;
+        while !self.context.closing.load(Ordering::SeqCst) {
+            sleep(self.rng.millis(1, 400)).await;
             let partition = self.below(PARTITIONS.len());
             if is_open[partition] {
                 Box::pin(self.ask_anything(partition)).await;
@@ -104,7 +104,7 @@ impl Client {
                     break;
                 }
                 if Instant::now() > deadline {
-                    return self.desk.trace.violated(format!(
+                    return self.context.trace.violated(format!(
                         "{name} takes no transactions {within:?} after all was mended: {outcome:?}"
                     ));
                 }
@@ -125,8 +125,8 @@ impl Client {
         let (first, stride) = (self.below(ACCOUNTS), 1 + self.below(ACCOUNTS - 1));
         let second = (first + stride) % ACCOUNTS;
         let bystander = async {
-            sleep(self.dice.micros(0, 20_000)).await;
-            if self.dice.happens(0.3) {
+            sleep(self.rng.micros(0, 20_000)).await;
+            if self.rng.happens(0.3) {
                 let legs = vec![(second, Step::PayIn(self.cents()))];
                 self.ask(partition, Form::Command, legs).await;
             } else {
@@ -152,7 +152,7 @@ impl Client {
             return;
         }
         let third = self.below(ACCOUNTS);
-        let form = match self.dice.between(0, 9) {
+        let form = match self.rng.between(0, 9) {
             0..=4 => Form::MoveMoney,
             5 => Form::DryRun,
             6 | 7 => {
@@ -176,16 +176,16 @@ impl Client {
     }
 
     fn below(&self, end: usize) -> usize {
-        usize::try_from(self.dice.between(0, end as u64 - 1)).unwrap()
+        usize::try_from(self.rng.between(0, end as u64 - 1)).unwrap()
     }
 
     fn cents(&self) -> i64 {
-        self.dice.between(1, 160).cast_signed()
+        self.rng.between(1, 160).cast_signed()
     }
 
     /// Sends one request a few times, until it is decided, and records it.
     async fn ask(&self, partition: usize, form: Form, legs: Vec<Leg>) -> Outcome {
-        let began = self.ledger.moment();
+        let began = self.transaction_log.moment();
         let request = Request {
             partition,
             form,
@@ -193,33 +193,33 @@ impl Client {
             key: format!("t-{began}"),
         };
         let (mut outcome, mut tainted) = (Outcome::NotStored, false);
-        for _ in 0..self.dice.between(1, 8) {
+        for _ in 0..self.rng.between(1, 8) {
             match Box::pin(self.attempt(&request)).await {
-                Heard::Decided(decided) => {
+                AttemptOutcome::Decided(decided) => {
                     outcome = decided;
                     break;
                 }
-                Heard::Replayed(decided) => {
+                AttemptOutcome::Replayed(decided) => {
                     if !tainted {
                         let what = format!("{request:?} is new, and called a replay");
-                        self.desk.trace.violated(what);
+                        self.context.trace.violated(what);
                     }
                     outcome = decided;
                     break;
                 }
-                Heard::NotApplied => {}
-                Heard::Unknown => (outcome, tainted) = (Outcome::Unknown, true),
+                AttemptOutcome::NotApplied => {}
+                AttemptOutcome::Unknown => (outcome, tainted) = (Outcome::Unknown, true),
             }
-            sleep(self.dice.millis(1, 200)).await;
+            sleep(self.rng.millis(1, 200)).await;
         }
         let ended = match outcome {
             Outcome::Unknown => u64::MAX,
-            _ => self.ledger.moment(),
+            _ => self.transaction_log.moment(),
         };
-        if matches!(outcome, Outcome::Stored { .. }) && self.dice.happens(0.15) {
+        if matches!(outcome, Outcome::Stored { .. }) && self.rng.happens(0.15) {
             Box::pin(self.repeat(&request, &outcome)).await;
         }
-        self.ledger.operations.lock().push(Operation {
+        self.transaction_log.operations.lock().push(Operation {
             request,
             began,
             ended,
@@ -232,57 +232,57 @@ impl Client {
     /// Resends an accepted request. Any node must replay the first reply.
     async fn repeat(&self, request: &Request, first: &Outcome) {
         match Box::pin(self.attempt(request)).await {
-            Heard::Replayed(again) if again == *first => {}
-            Heard::NotApplied | Heard::Unknown => {}
+            AttemptOutcome::Replayed(again) if again == *first => {}
+            AttemptOutcome::NotApplied | AttemptOutcome::Unknown => {}
             again => {
                 let what = format!("{request:?}: {again:?} is no replay of {first:?}");
-                self.desk.trace.violated(what);
+                self.context.trace.violated(what);
             }
         }
     }
 
-    async fn attempt(&self, request: &Request) -> Heard {
-        let (doors, trace) = (self.desk.doors.all(), &self.desk.trace);
-        if doors.is_empty() {
-            return Heard::NotApplied;
+    async fn attempt(&self, request: &Request) -> AttemptOutcome {
+        let (endpoints, trace) = (self.context.endpoints.all(), &self.context.trace);
+        if endpoints.is_empty() {
+            return AttemptOutcome::NotApplied;
         }
-        let door = self.dice.pick(&doors);
-        let mut gone = door.gone.clone();
-        let within = self.dice.millis(300, 4_000);
+        let endpoint = self.rng.pick(&endpoints);
+        let mut gone = endpoint.gone.clone();
+        let within = self.rng.millis(300, 4_000);
         // Some clients hang up while the transaction holds their accounts, and retry while it still runs.
-        let patience = if self.dice.happens(0.1) {
-            self.dice.micros(0, 10_000)
+        let patience = if self.rng.happens(0.1) {
+            self.rng.micros(0, 10_000)
         } else {
             within + Duration::from_secs(1)
         };
-        trace.note(&format!("node {} is asked {request:?}", door.node));
+        trace.note(&format!("node {} is asked {request:?}", endpoint.node));
         let answer = async {
             match request.form {
                 Form::Read(account) => {
-                    let (answer, _) = door.router.read(&request.stream(account), within).await;
+                    let (answer, _) = endpoint.router.read(&request.stream(account), within).await;
                     request.understand(answer, trace)
                 }
                 Form::Command => {
                     let (stream, command) = (request.stream(request.legs[0].0), request.command());
-                    let answer = door.router.command(&stream, &command, within).await;
+                    let answer = endpoint.router.command(&stream, &command, within).await;
                     request.understand(answer, trace)
                 }
                 Form::MoveMoney | Form::DryRun | Form::List => {
                     let transaction = TransactionEnvelope::new(request.command());
-                    let answer = door.router.transaction(&transaction, within).await;
+                    let answer = endpoint.router.transaction(&transaction, within).await;
                     request.understand_transaction(answer, trace)
                 }
             }
         };
         let heard = tokio::select! {
             biased;
-            _ = gone.wait_for(|gone| *gone) => Heard::Unknown,
+            _ = gone.wait_for(|gone| *gone) => AttemptOutcome::Unknown,
             heard = Box::pin(answer) => heard,
-            () = sleep(patience) => Heard::Unknown,
+            () = sleep(patience) => AttemptOutcome::Unknown,
         };
         trace.note(&format!("{} is answered: {heard:?}", request.key));
-        if matches!(heard, Heard::Replayed(_)) {
-            self.ledger.replays.fetch_add(1, Ordering::Relaxed);
+        if matches!(heard, AttemptOutcome::Replayed(_)) {
+            self.transaction_log.replays.fetch_add(1, Ordering::Relaxed);
         }
         heard
     }

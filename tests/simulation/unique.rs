@@ -25,9 +25,9 @@ use phalanx_actors::unique::VALUE_TAKEN;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::chance::{Dice, Trace};
+use crate::chance::{SeededRng, Trace};
 use crate::checks::records;
-use crate::clients::{Desk, is_not_applied};
+use crate::clients::{ClientContext, is_not_applied};
 use crate::effects::request;
 use crate::world::World;
 
@@ -52,7 +52,7 @@ pub(crate) fn owns(stream: &StreamName) -> bool {
 
 /// Everything that these clients did.
 #[derive(Debug, Default)]
-pub(crate) struct Contest {
+pub(crate) struct UniqueHistory {
     moment: u64,
     operations: Vec<Operation>,
     /// How often each slot's profile was replaced for an erasure.
@@ -61,7 +61,7 @@ pub(crate) struct Contest {
     names: BTreeMap<String, Vec<String>>,
 }
 
-impl Contest {
+impl UniqueHistory {
     fn next_moment(&mut self) -> u64 {
         self.moment += 1;
         self.moment
@@ -118,24 +118,24 @@ enum Form {
 
 /// Sends pairs of requests that race each other.
 pub(crate) struct Client {
-    dice: Dice,
-    desk: Arc<Desk>,
-    contest: Arc<Mutex<Contest>>,
+    rng: SeededRng,
+    context: Arc<ClientContext>,
+    unique_history: Arc<Mutex<UniqueHistory>>,
 }
 
 impl Client {
     pub(crate) fn new(world: &World) -> Self {
         Self {
-            dice: world.dice.fork(),
-            desk: Arc::clone(&world.desk),
-            contest: Arc::clone(&world.contest),
+            rng: world.rng.fork(),
+            context: Arc::clone(&world.context),
+            unique_history: Arc::clone(&world.unique_history),
         }
     }
 
-    /// Works until `desk.closing` is set.
+    /// Works until `context.closing` is set.
     pub(crate) async fn run(self) {
-        while !self.desk.closing.load(Ordering::SeqCst) {
-            sleep(self.dice.millis(1, 400)).await;
+        while !self.context.closing.load(Ordering::SeqCst) {
+            sleep(self.rng.millis(1, 400)).await;
             Box::pin(self.race()).await;
         }
     }
@@ -144,7 +144,7 @@ impl Client {
     /// faults.
     pub(crate) async fn probe(&self) {
         let deadline = Instant::now() + FREED_WITHIN;
-        let operations = self.contest.lock().operations.clone();
+        let operations = self.unique_history.lock().operations.clone();
         let writes = operations.into_iter().flat_map(|it| it.writes);
         let ids: BTreeSet<String> = writes.map(|(id, _)| id).collect();
         let all = [("heir".to_owned(), NAMES.map(String::from).to_vec())];
@@ -157,30 +157,30 @@ impl Client {
             }
             sleep(Duration::from_millis(100)).await;
         }
-        self.desk
+        self.context
             .trace
             .violated("names that nobody has stay taken".to_owned());
     }
 
     /// One profile acts, while a rival asks for its names.
     async fn race(&self) {
-        let dice = &self.dice;
+        let rng = &self.rng;
         let slot = self.slot();
         let [
             (id, names),
             (sibling, mut sibling_names),
             (rival, rival_names),
-        ] = [slot, slot ^ 1, self.slot()].map(|it| self.contest.lock().profile_in(it));
+        ] = [slot, slot ^ 1, self.slot()].map(|it| self.unique_history.lock().profile_in(it));
         let mut wanted = names.clone();
         if wanted.is_empty() {
-            wanted.extend((0..dice.between(1, 2)).map(|_| String::from(*dice.pick(&NAMES))));
+            wanted.extend((0..rng.between(1, 2)).map(|_| String::from(*rng.pick(&NAMES))));
             wanted.dedup();
         }
         sibling_names.retain(|it| !names.contains(it));
-        let choice = dice.between(0, 9);
+        let choice = rng.between(0, 9);
         let is_erasure = choice == 9 && !names.is_empty();
         // Replaced at once, because the reply to a second erasure would be that of the first.
-        self.contest.lock().generations[slot] += u32::from(is_erasure);
+        self.unique_history.lock().generations[slot] += u32::from(is_erasure);
         let act = async {
             match choice {
                 _ if is_erasure => {
@@ -201,14 +201,14 @@ impl Client {
             }
         };
         let contend = async {
-            sleep(dice.micros(0, *dice.pick(&[0, 3_000, 30_000]))).await;
+            sleep(rng.micros(0, *rng.pick(&[0, 3_000, 30_000]))).await;
             self.rename(&rival, &wanted).await;
         };
         tokio::join!(Box::pin(act), Box::pin(contend));
     }
 
     fn slot(&self) -> usize {
-        usize::try_from(self.dice.between(0, SLOTS as u64 - 1)).unwrap()
+        usize::try_from(self.rng.between(0, SLOTS as u64 - 1)).unwrap()
     }
 
     async fn rename(&self, id: &str, names: &[String]) {
@@ -218,7 +218,7 @@ impl Client {
 
     /// Sends one request a few times, until it is decided, and records it.
     async fn ask(&self, form: Form, writes: Vec<Write>) {
-        let began = self.contest.lock().next_moment();
+        let began = self.unique_history.lock().next_moment();
         let key = format!("u-{began}");
         let mut outcome = Outcome::NotStored;
         for _ in 0..4 {
@@ -231,14 +231,14 @@ impl Client {
             if result.is_ok() {
                 break;
             }
-            sleep(self.dice.millis(1, 200)).await;
+            sleep(self.rng.millis(1, 200)).await;
         }
-        let mut contest = self.contest.lock();
+        let mut unique_history = self.unique_history.lock();
         if outcome == Outcome::Stored {
-            contest.names.extend(writes.iter().cloned());
+            unique_history.names.extend(writes.iter().cloned());
         }
-        let ended = contest.next_moment();
-        contest.operations.push(Operation {
+        let ended = unique_history.next_moment();
+        unique_history.operations.push(Operation {
             key,
             writes,
             began,
@@ -249,16 +249,16 @@ impl Client {
 
     /// `Err` if it is worth another attempt.
     async fn attempt(&self, form: Form, writes: &[Write], key: &str) -> Result<Outcome, Outcome> {
-        let (doors, trace) = (self.desk.doors.all(), &self.desk.trace);
-        if doors.is_empty() {
+        let (endpoints, trace) = (self.context.endpoints.all(), &self.context.trace);
+        if endpoints.is_empty() {
             return Err(Outcome::NotStored);
         }
-        let door = self.dice.pick(&doors);
-        let (mut gone, within) = (door.gone.clone(), self.dice.millis(300, 5_000));
+        let endpoint = self.rng.pick(&endpoints);
+        let (mut gone, within) = (endpoint.gone.clone(), self.rng.millis(300, 5_000));
         let answer = tokio::select! {
             biased;
             _ = gone.wait_for(|gone| *gone) => None,
-            answer = Box::pin(send(&door.router, form, writes, key, within)) => Some(answer),
+            answer = Box::pin(send(&endpoint.router, form, writes, key, within)) => Some(answer),
             () = sleep(within + Duration::from_secs(1)) => None,
         };
         let result = match answer {
@@ -278,7 +278,7 @@ impl Client {
         };
         trace.note(&format!(
             "{key}, {form:?} {writes:?} at node {}: {result:?}",
-            door.node
+            endpoint.node
         ));
         result
     }

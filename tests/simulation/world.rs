@@ -17,19 +17,19 @@ use phalanx_actors::record::Record;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::chance::{Dice, Trace};
+use crate::chance::{SeededRng, Trace};
 use crate::checks::{self, Copy};
-use crate::clients::{Client, Desk, Doors, Habits, Outcome, Wish};
+use crate::clients::{Action, Behaviour, Client, ClientContext, Endpoints, Outcome};
 use crate::effects::{self, checks::EffectTally};
 use crate::erasure::{self, Register, checks::ErasureTally};
-use crate::faults::{self, Mischief};
-use crate::network::{Manners, Network};
+use crate::faults::{self, FaultCounts};
+use crate::network::{LinkConditions, Network};
 use crate::node::{DISK_US, Node, START_US, SimulatedClock};
 use crate::siege;
-use crate::transactions::{self, Ledger, checks::TransactionTally};
-use crate::unique::{self, Contest, stages::StageTally};
+use crate::transactions::{self, TransactionLog, checks::TransactionTally};
+use crate::unique::{self, UniqueHistory, stages::StageTally};
 use crate::watch::Terms;
-use crate::wounds::{Tally, Wounds};
+use crate::wounds::{DamageTracker, Tally};
 
 /// Once all faults have ended, every shard must answer on every node within this time.
 const RECOVERY: Duration = Duration::from_secs(12);
@@ -41,7 +41,7 @@ const STREAMS: usize = 6;
 const FLOOR: usize = 1;
 
 /// The last index of each replica's log, and the one up to which it is applied.
-type Ends = Vec<(Option<u64>, Option<u64>)>;
+type LogIndexes = Vec<(Option<u64>, Option<u64>)>;
 
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -50,7 +50,7 @@ pub(crate) struct Report {
     pub(crate) acknowledged: usize,
     pub(crate) reads: usize,
     pub(crate) unknown: usize,
-    pub(crate) mischief: Mischief,
+    pub(crate) injected: FaultCounts,
     pub(crate) tally: Tally,
     pub(crate) effects: EffectTally,
     pub(crate) transactions: TransactionTally,
@@ -68,11 +68,11 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Arc<Network>,
     pub(crate) trace: Arc<Trace>,
-    pub(crate) desk: Arc<Desk>,
-    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) context: Arc<ClientContext>,
+    pub(crate) transaction_log: Arc<TransactionLog>,
     pub(crate) register: Arc<Register>,
-    pub(crate) contest: Arc<Mutex<Contest>>,
-    pub(crate) dice: Dice,
+    pub(crate) unique_history: Arc<Mutex<UniqueHistory>>,
+    pub(crate) rng: SeededRng,
     pub(crate) clock: Arc<SimulatedClock>,
     /// A node that did not found the cluster and waits to be added.
     pub(crate) newcomer: Option<NodeId>,
@@ -81,7 +81,7 @@ pub(crate) struct World {
     pub(crate) shards: u32,
     /// Whether rows on disks are damaged in this run.
     pub(crate) damages: bool,
-    pub(crate) wounds: Arc<Wounds>,
+    pub(crate) damage_tracker: Arc<DamageTracker>,
     /// The replication factor.
     factor: usize,
     /// The client tasks.
@@ -92,14 +92,14 @@ pub(crate) struct World {
 /// Runs a seed. To be called on a runtime with paused time.
 pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     let trace = Trace::new(prints);
-    let dice = Dice::new(seed);
-    let mut world = World::found(&dice, Arc::clone(&trace));
+    let rng = SeededRng::new(seed);
+    let mut world = World::found(&rng, Arc::clone(&trace));
     for node in &mut world.nodes {
         node.start().await;
     }
-    world.open_doors();
-    for _ in 0..dice.between(3, 6) {
-        world.send_client(Habits::usual(STREAMS));
+    world.update_endpoints();
+    for _ in 0..rng.between(3, 6) {
+        world.send_client(Behaviour::usual(STREAMS));
     }
     let sagas = effects::Client::new(&world);
     world.clients.push(tokio::spawn(sagas.run()));
@@ -111,13 +111,13 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     }
     let erasures = erasure::Client::new(&world);
     world.clients.push(tokio::spawn(erasures.run()));
-    let mut mischief = Box::pin(faults::make(&mut world)).await;
+    let mut injected = Box::pin(faults::make(&mut world)).await;
     Box::pin(world.make_whole()).await;
     let outage = Box::pin(siege::lay(&mut world)).await;
     Box::pin(world.make_whole()).await;
     Box::pin(unique::Client::new(&world).probe()).await;
     Box::pin(world.settle()).await;
-    Box::pin(faults::join_when_full(&mut world, &mut mischief)).await;
+    Box::pin(faults::join_when_full(&mut world, &mut injected)).await;
     world.check_times();
     // Timers are still pending here, so there are rows to compare.
     world.check_effect_rows();
@@ -125,17 +125,18 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
     let days = Box::pin(effects::let_days_pass(&mut world)).await;
     let (effects, transactions, erasures, names) = world.check(days);
     let stages = Box::pin(unique::stages::run(&mut world)).await;
-    let book = &world.desk.book;
-    let acknowledged = book.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
+    let operation_log = &world.context.operation_log;
+    let acknowledged = operation_log.count(|o| matches!(o.outcome, Outcome::Accepted { .. }));
     if acknowledged < FLOOR {
         trace.violated(format!("only {acknowledged} commands were acknowledged"));
     }
     Report {
         acknowledged,
-        reads: book.count(|o| matches!(o.outcome, Outcome::State { .. } | Outcome::NotFound)),
-        unknown: book.count(|o| o.outcome == Outcome::Unknown),
-        mischief,
-        tally: world.wounds.tally(),
+        reads: operation_log
+            .count(|o| matches!(o.outcome, Outcome::State { .. } | Outcome::NotFound)),
+        unknown: operation_log.count(|o| o.outcome == Outcome::Unknown),
+        injected,
+        tally: world.damage_tracker.tally(),
         effects,
         transactions,
         erasures,
@@ -150,40 +151,46 @@ pub(crate) async fn run(seed: u64, prints: bool) -> Report {
 }
 
 impl World {
-    fn found(dice: &Dice, trace: Arc<Trace>) -> Self {
-        let count = if dice.happens(0.25) { 5 } else { 3 };
-        let newcomer = (count == 3 && dice.happens(0.4)).then_some(4);
+    fn found(rng: &SeededRng, trace: Arc<Trace>) -> Self {
+        let count = if rng.happens(0.25) { 5 } else { 3 };
+        let newcomer = (count == 3 && rng.happens(0.4)).then_some(4);
         let members: Vec<NodeId> = (1..=newcomer.unwrap_or(count)).collect();
-        let shards = u32::try_from(dice.between(1, 3)).unwrap();
-        let manners = Manners {
-            delay_us: *dice.pick(&[(50, 400), (200, 2_000), (1_000, 15_000)]),
-            straggles: *dice.pick(&[0.0, 0.002, 0.02]),
-            straggle_ms: *dice.pick(&[(10, 60), (50, 700)]),
-            repeats: *dice.pick(&[0.0, 0.005, 0.05]),
-            breaks: *dice.pick(&[0.0, 0.0005, 0.005]),
+        let shards = u32::try_from(rng.between(1, 3)).unwrap();
+        let conditions = LinkConditions {
+            delay_us: *rng.pick(&[(50, 400), (200, 2_000), (1_000, 15_000)]),
+            straggles: *rng.pick(&[0.0, 0.002, 0.02]),
+            straggle_ms: *rng.pick(&[(10, 60), (50, 700)]),
+            repeats: *rng.pick(&[0.0, 0.005, 0.05]),
+            breaks: *rng.pick(&[0.0, 0.0005, 0.005]),
         };
-        let all = settings(&members, newcomer, shards, dice);
+        let all = settings(&members, newcomer, shards, rng);
         trace.note(&format!(
-            "{count} nodes, newcomer {newcomer:?}, {shards} shards, {manners:?}"
+            "{count} nodes, newcomer {newcomer:?}, {shards} shards, {conditions:?}"
         ));
         let transport = all[0].transport.clone();
-        let network = Network::new(members, manners, transport, dice.fork(), Arc::clone(&trace));
-        let clock = SimulatedClock::new(dice.between(1, count));
+        let network = Network::new(
+            members,
+            conditions,
+            transport,
+            rng.fork(),
+            Arc::clone(&trace),
+        );
+        let clock = SimulatedClock::new(rng.between(1, count));
         let terms = Terms::new(Arc::clone(&trace));
-        let wounds = Wounds::new(Arc::clone(&trace));
+        let damage_tracker = DamageTracker::new(Arc::clone(&trace));
         let factor = usize::try_from(all[0].cluster.replication_factor).unwrap();
         let nodes: Vec<Node> = all
             .into_iter()
             .map(|settings| {
                 let (network, terms) = (Arc::clone(&network), Arc::clone(&terms));
-                let (wounds, clock) = (Arc::clone(&wounds), Arc::clone(&clock));
-                Node::new(settings, network, terms, wounds, dice.fork(), clock)
+                let (damage_tracker, clock) = (Arc::clone(&damage_tracker), Arc::clone(&clock));
+                Node::new(settings, network, terms, damage_tracker, rng.fork(), clock)
             })
             .collect();
         let stream = |number| StreamName::new("account", &format!("a{number}")).unwrap();
-        let desk = Arc::new(Desk {
-            doors: Doors::default(),
-            book: Default::default(),
+        let context = Arc::new(ClientContext {
+            endpoints: Endpoints::default(),
+            operation_log: Default::default(),
             trace: Arc::clone(&trace),
             streams: (0..STREAMS).map(stream).collect(),
             closing: AtomicBool::new(false),
@@ -194,16 +201,16 @@ impl World {
             nodes,
             network,
             trace,
-            desk,
-            ledger: Arc::default(),
-            contest: Arc::default(),
-            dice: dice.fork(),
+            context,
+            transaction_log: Arc::default(),
+            unique_history: Arc::default(),
+            rng: rng.fork(),
             clock,
             newcomer,
             changes_asked: 0,
             shards,
-            damages: dice.happens(0.6),
-            wounds,
+            damages: rng.happens(0.6),
+            damage_tracker,
             factor,
             clients: Vec::new(),
             client_numbers: 0,
@@ -217,11 +224,11 @@ impl World {
         self.nodes.iter_mut().for_each(Node::crash);
         self.network = self.network.separate(1);
         let mut node = Node::new(
-            settings(&[1], None, self.shards, &self.dice).remove(0),
+            settings(&[1], None, self.shards, &self.rng).remove(0),
             Arc::clone(&self.network),
             Terms::new(Arc::clone(&self.trace)),
-            Wounds::new(Arc::clone(&self.trace)),
-            self.dice.fork(),
+            DamageTracker::new(Arc::clone(&self.trace)),
+            self.rng.fork(),
             Arc::clone(&self.clock),
         );
         node.build = self.nodes[0].build;
@@ -229,21 +236,21 @@ impl World {
         self.nodes = vec![node];
     }
 
-    pub(crate) fn client(&mut self, habits: Habits) -> Client {
+    pub(crate) fn client(&mut self, behaviour: Behaviour) -> Client {
         self.client_numbers += 1;
         Client {
             number: self.client_numbers,
-            habits,
-            dice: self.dice.fork(),
-            desk: Arc::clone(&self.desk),
+            behaviour,
+            rng: self.rng.fork(),
+            context: Arc::clone(&self.context),
             requests: 0,
             heard: vec![0; STREAMS],
         }
     }
 
     /// Starts one more client.
-    pub(crate) fn send_client(&mut self, habits: Habits) {
-        let client = self.client(habits);
+    pub(crate) fn send_client(&mut self, behaviour: Behaviour) {
+        let client = self.client(behaviour);
         self.clients.push(tokio::spawn(client.run()));
     }
 
@@ -253,9 +260,9 @@ impl World {
     }
 
     /// Tells clients which nodes are running.
-    pub(crate) fn open_doors(&self) {
-        let doors = self.nodes.iter().filter_map(Node::door).collect();
-        self.desk.doors.set(doors);
+    pub(crate) fn update_endpoints(&self) {
+        let endpoints = self.nodes.iter().filter_map(Node::endpoint).collect();
+        self.context.endpoints.set(endpoints);
     }
 
     /// A shard's serving leader, and the status that it reports.
@@ -273,7 +280,7 @@ impl World {
     pub(crate) fn damage(&self, at: usize, shard: u32) -> bool {
         let allowed = self.may_damage(at);
         if allowed {
-            let bits = *self.dice.pick(&[1, 8, 64]);
+            let bits = *self.rng.pick(&[1, 8, 64]);
             self.nodes[at].damage(shard, bits);
         }
         allowed
@@ -283,7 +290,7 @@ impl World {
     /// nodes, also during the repair.
     fn may_damage(&self, at: usize) -> bool {
         let node = self.nodes[at].id;
-        let whole = |other: &Node| other.is_up() && !self.wounds.has(other.id);
+        let whole = |other: &Node| other.is_up() && !self.damage_tracker.has(other.id);
         let others_are_whole = self
             .nodes
             .iter()
@@ -310,7 +317,7 @@ impl World {
     /// Ends all faults, stops the clients, and waits for the cluster to recover.
     async fn make_whole(&mut self) {
         self.mend().await;
-        self.desk.closing.store(true, Ordering::SeqCst);
+        self.context.closing.store(true, Ordering::SeqCst);
         self.recover().await;
         for client in std::mem::take(&mut self.clients) {
             client.await.unwrap();
@@ -333,46 +340,46 @@ impl World {
                 node.start().await;
             }
         }
-        self.open_doors();
+        self.update_endpoints();
     }
 
     /// Every aggregate must be usable through every node before long.
     async fn recover(&mut self) {
-        let mut prober = self.client(Habits::usual(STREAMS));
-        let doors = self.desk.doors.all();
+        let mut prober = self.client(Behaviour::usual(STREAMS));
+        let endpoints = self.context.endpoints.all();
         let deadline = Instant::now() + RECOVERY;
         for at in 0..STREAMS {
-            for door in &doors {
-                self.desk.doors.set(vec![door.clone()]);
+            for endpoint in &endpoints {
+                self.context.endpoints.set(vec![endpoint.clone()]);
                 loop {
-                    let read = prober.ask(at, Wish::Read, 1).await;
+                    let read = prober.ask(at, Action::Read, 1).await;
                     if matches!(read, Outcome::State { .. } | Outcome::NotFound) {
                         break;
                     }
                     if Instant::now() > deadline {
-                        let stream = self.desk.streams[at].id();
+                        let stream = self.context.streams[at].id();
                         self.trace.violated(format!(
                             "{stream} cannot be read through node {} {RECOVERY:?} after all was \
                              mended: {read:?}",
-                            door.node
+                            endpoint.node
                         ));
                         break;
                     }
                 }
             }
-            self.desk.doors.set(doors.clone());
+            self.context.endpoints.set(endpoints.clone());
             loop {
-                let wish = if prober.heard[at] == 0 {
-                    Wish::Open
+                let action = if prober.heard[at] == 0 {
+                    Action::Open
                 } else {
-                    Wish::Deposit(1)
+                    Action::Deposit(1)
                 };
-                let stored = prober.ask(at, wish, 5).await;
+                let stored = prober.ask(at, action, 5).await;
                 if matches!(stored, Outcome::Accepted { .. }) {
                     break;
                 }
                 if Instant::now() > deadline {
-                    let stream = self.desk.streams[at].id();
+                    let stream = self.context.streams[at].id();
                     self.trace.violated(format!(
                         "{stream} takes no commands {RECOVERY:?} after all was mended: {stored:?}"
                     ));
@@ -397,7 +404,7 @@ impl World {
                 self.nodes[at].start().await;
             }
         }
-        self.open_doors();
+        self.update_endpoints();
         self.read_copies().await;
         // A damaged row of an effect may have been deleted since, without being read.
         self.nodes.iter().for_each(Node::flush_index);
@@ -504,9 +511,9 @@ impl World {
     }
 
     /// A shard whose replicas have not converged, with each replica's last and applied index.
-    fn apart(&self) -> Option<(u32, Ends)> {
+    fn apart(&self) -> Option<(u32, LogIndexes)> {
         (0..self.shards).find_map(|shard| {
-            let ends: Ends = self
+            let ends: LogIndexes = self
                 .copies(shard)
                 .map(|node| {
                     let journal = node.journal().unwrap();
@@ -586,13 +593,13 @@ impl World {
                 .note(&format!("shard {shard}: {} entries", log.len()));
             longest.insert(shard, log);
         }
-        let book = self.desk.book.operations();
-        checks::history_fits(&self.trace, &longest, &book);
+        let operation_log = self.context.operation_log.operations();
+        checks::history_fits(&self.trace, &longest, &operation_log);
         (
             effects::checks::effects_fit(&self.trace, &longest, days),
-            transactions::checks::transactions_fit(&self.trace, &longest, &self.ledger),
+            transactions::checks::transactions_fit(&self.trace, &longest, &self.transaction_log),
             erasure::checks::erasures_fit(&self.trace, &longest, &self.register),
-            self.contest.lock().check(&self.trace, &longest),
+            self.unique_history.lock().check(&self.trace, &longest),
         )
     }
 }
@@ -602,10 +609,10 @@ fn settings(
     members: &[NodeId],
     newcomer: Option<NodeId>,
     shards: u32,
-    dice: &Dice,
+    rng: &SeededRng,
 ) -> Vec<Settings> {
-    let reads = *dice.pick(&[ReadMode::Lease, ReadMode::Lease, ReadMode::ReadIndex]);
-    let resident = usize::try_from(*dice.pick(&[2, 1_000])).unwrap();
+    let reads = *rng.pick(&[ReadMode::Lease, ReadMode::Lease, ReadMode::ReadIndex]);
+    let resident = usize::try_from(*rng.pick(&[2, 1_000])).unwrap();
     let of = |id: &NodeId| {
         let mut settings = Settings::default();
         settings.node.id = *id;

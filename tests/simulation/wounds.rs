@@ -24,7 +24,7 @@ const MOVED: &str = "it moved to another node";
 
 /// The repair state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum RepairState {
     /// Intact, but refused while it is discarded after a move.
     Moved,
     /// Nobody has read what is damaged.
@@ -43,18 +43,18 @@ pub(crate) struct Tally {
 }
 
 #[derive(Debug)]
-pub(crate) struct Wounds {
+pub(crate) struct DamageTracker {
     trace: Arc<Trace>,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    copies: BTreeMap<(NodeId, ShardId), Stage>,
+    copies: BTreeMap<(NodeId, ShardId), RepairState>,
     tally: Tally,
 }
 
-impl Wounds {
+impl DamageTracker {
     pub(crate) fn new(trace: Arc<Trace>) -> Arc<Self> {
         Arc::new(Self {
             trace,
@@ -65,19 +65,19 @@ impl Wounds {
     /// Bits of a replica were flipped.
     pub(crate) fn inflict(&self, node: NodeId, shard: ShardId) {
         let copies = &mut self.state.lock().copies;
-        copies.entry((node, shard)).or_insert(Stage::Hidden);
+        copies.entry((node, shard)).or_insert(RepairState::Hidden);
     }
 
     /// Whether a node has a replica that holds damage.
     pub(crate) fn has(&self, node: NodeId) -> bool {
         let copies = &self.state.lock().copies;
         let mut own = copies.iter().filter(|((of, _), _)| *of == node);
-        own.any(|(_, stage)| *stage != Stage::Blank)
+        own.any(|(_, stage)| *stage != RepairState::Blank)
     }
 
     /// Waits until a replica is thrown away.
     pub(crate) async fn when_blank(&self, node: NodeId, shard: ShardId) {
-        while self.state.lock().copies.get(&(node, shard)) != Some(&Stage::Blank) {
+        while self.state.lock().copies.get(&(node, shard)) != Some(&RepairState::Blank) {
             tokio::time::sleep(LOOK).await;
         }
     }
@@ -93,13 +93,13 @@ impl Wounds {
         journal: &Journal,
         disk: &MemoryDisk,
     ) -> JoinHandle<()> {
-        let (wounds, journal, disk) = (Arc::clone(self), journal.clone(), disk.clone());
+        let (damage_tracker, journal, disk) = (Arc::clone(self), journal.clone(), disk.clone());
         let steward = Arc::clone(&core.steward);
         tokio::spawn(async move {
             loop {
                 let view = steward.node_view();
                 for shard in &view.shards {
-                    wounds.look(view.node, shard, &journal, &disk);
+                    damage_tracker.look(view.node, shard, &journal, &disk);
                 }
                 tokio::time::sleep(LOOK).await;
             }
@@ -118,24 +118,24 @@ impl Wounds {
         let next = match (stage, refused) {
             (None, Ok(())) => None,
             (None, Err(reason)) if !votes && reason.to_string().contains(MOVED) => {
-                Some(Stage::Moved)
+                Some(RepairState::Moved)
             }
-            (Some(Stage::Moved), Err(_)) => Some(Stage::Moved),
-            (Some(Stage::Moved), Ok(())) => None,
+            (Some(RepairState::Moved), Err(_)) => Some(RepairState::Moved),
+            (Some(RepairState::Moved), Ok(())) => None,
             (None, Err(reason)) => {
                 self.trace.violated(format!(
                     "node {node} refuses shard {shard}, which nobody damaged: {reason}"
                 ));
                 None
             }
-            (Some(_), Err(_)) => Some(Stage::Refused),
+            (Some(_), Err(_)) => Some(RepairState::Refused),
             // A node that restarts before discarding the replica may not notice the damage again at
             // once.
-            (Some(Stage::Refused), Ok(())) if !is_whole => Some(Stage::Hidden),
-            (Some(Stage::Refused), Ok(())) => Some(Stage::Blank),
+            (Some(RepairState::Refused), Ok(())) if !is_whole => Some(RepairState::Hidden),
+            (Some(RepairState::Refused), Ok(())) => Some(RepairState::Blank),
             // The damaged data was overwritten.
-            (Some(Stage::Hidden), Ok(())) if is_whole => None,
-            (Some(Stage::Blank), Ok(())) if is_whole && votes => {
+            (Some(RepairState::Hidden), Ok(())) if is_whole => None,
+            (Some(RepairState::Blank), Ok(())) if is_whole && votes => {
                 tally.repairs += 1;
                 None
             }
@@ -144,7 +144,7 @@ impl Wounds {
         if next == stage {
             return;
         }
-        tally.refusals += u32::from(next == Some(Stage::Refused));
+        tally.refusals += u32::from(next == Some(RepairState::Refused));
         self.trace.note(&format!(
             "node {node}, shard {shard}: damaged copy {stage:?} -> {next:?}"
         ));

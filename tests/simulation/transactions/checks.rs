@@ -15,7 +15,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::record::{Record, RecordView};
 
 use super::request::{AccountAt, Form, Leg, MISMATCH, OUTSIDE, Outcome, Rejection, Step};
-use super::{ACCOUNTS, Ledger, Operation, PARTITIONS, owns};
+use super::{ACCOUNTS, Operation, PARTITIONS, TransactionLog, owns};
 use crate::chance::Trace;
 
 /// Counts of what a run exercised.
@@ -77,11 +77,11 @@ pub(crate) fn every_entry_conserves_money(trace: &Trace, node: u64, log: &[LogEn
 pub(crate) fn transactions_fit(
     trace: &Trace,
     logs: &BTreeMap<ShardId, Vec<LogEntry>>,
-    ledger: &Ledger,
+    transaction_log: &TransactionLog,
 ) -> TransactionTally {
-    let operations = ledger.operations.lock();
+    let operations = transaction_log.operations.lock();
     let mut tally = TransactionTally {
-        replays: ledger.replays.load(Ordering::Relaxed),
+        replays: transaction_log.replays.load(Ordering::Relaxed),
         ..TransactionTally::default()
     };
     for (partition, name) in PARTITIONS.into_iter().enumerate() {

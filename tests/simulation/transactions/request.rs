@@ -85,7 +85,7 @@ pub(super) enum Outcome {
 
 /// What an attempt led to.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(super) enum AttemptOutcome {
     Decided(Outcome),
     /// The stored reply of another attempt.
     Replayed(Outcome),
@@ -147,7 +147,11 @@ impl Request {
         }
     }
 
-    pub(super) fn understand_transaction(&self, answer: TransactionAnswer, trace: &Trace) -> Heard {
+    pub(super) fn understand_transaction(
+        &self,
+        answer: TransactionAnswer,
+        trace: &Trace,
+    ) -> AttemptOutcome {
         match answer {
             TransactionAnswer::Accepted {
                 position,
@@ -167,7 +171,7 @@ impl Request {
     }
 
     /// The answer to a single command or a read.
-    pub(super) fn understand(&self, answer: Answer, trace: &Trace) -> Heard {
+    pub(super) fn understand(&self, answer: Answer, trace: &Trace) -> AttemptOutcome {
         match answer {
             Answer::Accepted(it) => {
                 self.accepted(it.position.number, vec![it.sequence_number], it.replayed)
@@ -175,39 +179,39 @@ impl Request {
             answer @ Answer::Rejected { .. } => rejected(0, answer),
             Answer::State(view) => {
                 let state: Value = serde_json::from_str(view.state.get()).unwrap();
-                Heard::Decided(Outcome::State(AccountAt {
+                AttemptOutcome::Decided(Outcome::State(AccountAt {
                     sequence: view.sequence_number,
                     balance: state["balance_cents"].as_i64().unwrap(),
                 }))
             }
-            Answer::NotFound => Heard::Decided(Outcome::State(AccountAt::default())),
-            Answer::Failed(failure) if is_not_applied(failure.kind) => Heard::NotApplied,
+            Answer::NotFound => AttemptOutcome::Decided(Outcome::State(AccountAt::default())),
+            Answer::Failed(failure) if is_not_applied(failure.kind) => AttemptOutcome::NotApplied,
             Answer::Failed(failure) if failure.kind == FailureKind::OutcomeUnknown => {
-                Heard::Unknown
+                AttemptOutcome::Unknown
             }
             other => self.unexpected(&other, trace),
         }
     }
 
-    fn accepted(&self, position: u64, sequences: Vec<u64>, replayed: bool) -> Heard {
+    fn accepted(&self, position: u64, sequences: Vec<u64>, replayed: bool) -> AttemptOutcome {
         let stored = Outcome::Stored {
             position,
             sequences,
         };
         match (replayed, self.form) {
-            (true, _) => Heard::Replayed(stored),
-            (false, Form::DryRun) => Heard::Decided(Outcome::NotStored),
-            (false, _) => Heard::Decided(stored),
+            (true, _) => AttemptOutcome::Replayed(stored),
+            (false, Form::DryRun) => AttemptOutcome::Decided(Outcome::NotStored),
+            (false, _) => AttemptOutcome::Decided(stored),
         }
     }
 
-    fn unexpected(&self, answer: &dyn std::fmt::Debug, trace: &Trace) -> Heard {
+    fn unexpected(&self, answer: &dyn std::fmt::Debug, trace: &Trace) -> AttemptOutcome {
         trace.violated(format!("{self:?} was answered with {answer:?}"));
-        Heard::Unknown
+        AttemptOutcome::Unknown
     }
 }
 
-fn rejected(leg: usize, answer: Answer) -> Heard {
+fn rejected(leg: usize, answer: Answer) -> AttemptOutcome {
     let (code, figure) = match answer {
         Answer::Rejected { code, fields, .. } => {
             (code, fields.get("balance_cents").and_then(Value::as_i64))
@@ -217,5 +221,5 @@ fn rejected(leg: usize, answer: Answer) -> Heard {
         } => (MISMATCH.to_owned(), Some(sequence.cast_signed())),
         other => unreachable!("{other:?} is no rejection"),
     };
-    Heard::Decided(Outcome::Rejected(Rejection { leg, code, figure }))
+    AttemptOutcome::Decided(Outcome::Rejected(Rejection { leg, code, figure }))
 }

@@ -16,18 +16,18 @@ use serde_json::json;
 
 use super::stages::Logs;
 use super::{SKIP_CUT, profile};
-use crate::chance::Dice;
+use crate::chance::SeededRng;
 use crate::checks::records;
 
 /// The new log of each shard.
-pub(super) fn restore(dice: &Dice, logs: &Logs, earliest_ends: &[u64]) -> Vec<Vec<Record>> {
-    let lagging = dice.between(0, logs.len() as u64 - 1);
+pub(super) fn restore(rng: &SeededRng, logs: &Logs, earliest_ends: &[u64]) -> Vec<Vec<Record>> {
+    let lagging = rng.between(0, logs.len() as u64 - 1);
     let mut shards = Vec::new();
     for ((&shard, log), &earliest) in logs.iter().zip(earliest_ends) {
         let last = records(log)
             .map(Record::last_position)
             .fold(earliest, u64::max);
-        let offset = dice.between(0, (last - earliest) / 2);
+        let offset = rng.between(0, (last - earliest) / 2);
         let end = if u64::from(shard) == lagging {
             earliest + offset
         } else {

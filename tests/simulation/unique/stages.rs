@@ -45,14 +45,17 @@ pub(crate) async fn run(world: &mut World) -> StageTally {
     let deployed = Box::pin(finish(world, clients)).await;
     Box::pin(world.settle()).await;
     let logs = read_logs(world, |shard| world.copies(shard).next().unwrap());
-    world.contest.lock().check(&world.trace, &logs);
+    world.unique_history.lock().check(&world.trace, &logs);
 
-    let restored_logs = backup::restore(&world.dice, &logs, &earliest_ends);
-    world.contest.lock().rewind(restored_logs.iter().flatten());
+    let restored_logs = backup::restore(&world.rng, &logs, &earliest_ends);
+    world
+        .unique_history
+        .lock()
+        .rewind(restored_logs.iter().flatten());
     world.replace_cluster(restored_logs);
     Box::pin(world.mend()).await;
     let clients = start_clients(world);
-    sleep(world.dice.millis(0, *world.dice.pick(&[30, 1_000]))).await;
+    sleep(world.rng.millis(0, *world.rng.pick(&[30, 1_000]))).await;
     Box::pin(restart(world, &[0], world.nodes[0].build)).await;
     Box::pin(wait_for_pass(world)).await;
     let restored = Box::pin(finish(world, clients)).await;
@@ -60,7 +63,7 @@ pub(crate) async fn run(world: &mut World) -> StageTally {
     // Lets the only replica apply what it has acknowledged.
     sleep(POLL_INTERVAL).await;
     let logs = read_logs(world, |_| &world.nodes[0]);
-    world.contest.lock().check(&world.trace, &logs);
+    world.unique_history.lock().check(&world.trace, &logs);
     StageTally { deployed, restored }
 }
 
@@ -68,7 +71,7 @@ async fn deploy(world: &mut World) {
     let all = Vec::from_iter(0..world.nodes.len());
     let (build, nodes_at_once) = if std::env::var_os(SKIP_PASS).is_some() {
         (profile::CHANGED_UNNOTICED, all.len())
-    } else if world.dice.happens(0.5) {
+    } else if world.rng.happens(0.5) {
         (profile::RENAMED, 1)
     } else {
         (profile::ADDED, 1)
@@ -78,9 +81,9 @@ async fn deploy(world: &mut World) {
         .note(&format!("a deployment to {nodes_at_once} nodes at once"));
     for places in all.chunks(nodes_at_once) {
         Box::pin(restart(world, places, build)).await;
-        sleep(world.dice.millis(100, 1_200)).await;
+        sleep(world.rng.millis(100, 1_200)).await;
     }
-    let victim = *world.dice.pick(&all);
+    let victim = *world.rng.pick(&all);
     Box::pin(restart(world, &[victim], build)).await;
 }
 
@@ -89,15 +92,15 @@ async fn restart(world: &mut World, places: &[usize], build: Build) {
         world.nodes[place].crash();
         world.nodes[place].build = build;
     }
-    world.open_doors();
-    sleep(world.dice.millis(50, 300)).await;
+    world.update_endpoints();
+    sleep(world.rng.millis(50, 300)).await;
     Box::pin(world.mend()).await;
 }
 
 async fn wait_for_pass(world: &World) {
-    let (doors, deadline) = (world.desk.doors.all(), Instant::now() + PASS_TIMEOUT);
+    let (endpoints, deadline) = (world.context.endpoints.all(), Instant::now() + PASS_TIMEOUT);
     while Instant::now() < deadline {
-        let router = &world.dice.pick(&doors).router;
+        let router = &world.rng.pick(&endpoints).router;
         let types = Box::pin(status(router, Duration::from_secs(1))).await;
         let types = types.unwrap_or_default();
         if types
@@ -112,20 +115,20 @@ async fn wait_for_pass(world: &World) {
 }
 
 fn start_clients(world: &World) -> [JoinHandle<()>; 2] {
-    world.desk.closing.store(false, Ordering::SeqCst);
+    world.context.closing.store(false, Ordering::SeqCst);
     std::array::from_fn(|_| tokio::spawn(Client::new(world).run()))
 }
 
 /// Stops the clients after a while. Returns how many requests with names were stored meanwhile.
 async fn finish(world: &World, clients: [JoinHandle<()>; 2]) -> usize {
-    let before = world.contest.lock().operations.len();
+    let before = world.unique_history.lock().operations.len();
     sleep(Duration::from_secs(3)).await;
-    world.desk.closing.store(true, Ordering::SeqCst);
+    world.context.closing.store(true, Ordering::SeqCst);
     for client in clients {
         client.await.unwrap();
     }
     let counts = |it: &&Operation| it.outcome == Outcome::Stored && !it.writes[0].1.is_empty();
-    world.contest.lock().operations[before..]
+    world.unique_history.lock().operations[before..]
         .iter()
         .filter(counts)
         .count()
