@@ -19,19 +19,19 @@ use harness::unique::{USERS, deployment, edited};
 use harness::{load, measured, number_from_env, seeded, temp_dir, wait};
 use rand::Rng as _;
 
-use self::contender::{Contender, Ledger};
+use self::contender::{Contender, SharedHistory};
 
 const CONTENDERS: usize = 4;
 
 /// Contenders at work in one timeline.
-struct Contest {
-    ledger: Arc<Ledger>,
+struct Contenders {
+    ledger: Arc<SharedHistory>,
     threads: Vec<JoinHandle<Contender>>,
 }
 
-impl Contest {
+impl Contenders {
     fn start(contenders: Vec<Contender>, addresses: &[SocketAddr]) -> Self {
-        let (ledger, mut threads) = (Arc::<Ledger>::default(), Vec::new());
+        let (ledger, mut threads) = (Arc::<SharedHistory>::default(), Vec::new());
         let mut addresses = addresses.to_vec();
         for contender in contenders {
             addresses.rotate_left(1);
@@ -88,7 +88,7 @@ impl Contest {
     }
 }
 
-impl Drop for Contest {
+impl Drop for Contenders {
     fn drop(&mut self) {
         self.ledger.is_closing.store(true, Ordering::SeqCst);
     }
@@ -107,7 +107,7 @@ fn no_two_states_share_a_value_under_kills_deployments_and_a_restore() {
     let mut http = Client::anywhere(&cluster.addresses());
     expect_success(&mut http, &deployment(USERS));
     let contenders = (0..CONTENDERS).map(|number| Contender::new(number, random.random()));
-    let contest = Contest::start(contenders.collect(), &cluster.addresses());
+    let contest = Contenders::start(contenders.collect(), &cluster.addresses());
     for round in 0..number_from_env("PHALANX_CLUSTER_KILLS", 10) {
         contest.progress();
         // Two of three kills follow a deployment: one changes the function's text, the next only other code.
@@ -134,5 +134,5 @@ fn no_two_states_share_a_value_under_kills_deployments_and_a_restore() {
     assert!(matches!(restored.code, Some(0 | 3)), "{restored:?}");
     cluster.start(1);
     cluster.wait_ready(1);
-    Contest::start(contenders, &[cluster.address(1)]).finish();
+    Contenders::start(contenders, &[cluster.address(1)]).finish();
 }

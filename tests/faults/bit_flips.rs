@@ -19,7 +19,7 @@ use harness::node::{Node, NodeSetup, NotReady};
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
 
 use image::{Flip, copy_with_flip, places};
-use truth::{Seen, Truth};
+use truth::{CheckResult, ExpectedData};
 
 /// The default number of flips. Far fewer may all miss the bytes of the read models that are in use.
 const FLIPS: u64 = 500;
@@ -59,7 +59,7 @@ fn a_flipped_bit_is_reported_or_harmless_and_never_gives_a_wrong_answer() {
     let _alone = crate::exclusive();
     let directory = temp_dir();
     let setup_of_original = setup(directory.path());
-    let truth = Truth::record(&setup_of_original);
+    let truth = ExpectedData::record(&setup_of_original);
     let original = &setup_of_original.data_dir;
     assert_eq!(
         try_one(original, None, &truth),
@@ -122,7 +122,7 @@ fn a_flipped_bit_is_reported_or_harmless_and_never_gives_a_wrong_answer() {
 }
 
 /// Starts a node on a copy with this bit flipped and asks it everything.
-fn try_one(original: &Path, flip: Option<&Flip>, truth: &Truth) -> Result<Outcome, String> {
+fn try_one(original: &Path, flip: Option<&Flip>, truth: &ExpectedData) -> Result<Outcome, String> {
     let directory = temp_dir();
     let setup = setup(directory.path());
     copy_with_flip(original, &setup.data_dir, flip);
@@ -139,10 +139,12 @@ fn try_one(original: &Path, flip: Option<&Flip>, truth: &Truth) -> Result<Outcom
         Err(NotReady::Refuses(_)) | Ok(()) => {}
     }
     match truth.compare(&node) {
-        Ok(Seen::AllRight) if ready.is_ok() && node.log().contains("building them again") => {
+        Ok(CheckResult::AllRight)
+            if ready.is_ok() && node.log().contains("building them again") =>
+        {
             Ok(Outcome::BuiltAgain)
         }
-        Ok(Seen::AllRight) if ready.is_ok() => Ok(Outcome::Harmless),
+        Ok(CheckResult::AllRight) if ready.is_ok() => Ok(Outcome::Harmless),
         // Read models are derived, so damage to them is never more than a delay.
         Ok(_) if flip.is_some_and(Flip::is_of_views) => Err(format!(
             "the read models did not come back:\n{}",

@@ -2,7 +2,7 @@
 //! given failing disks under load.
 //!
 //! There are two kinds of clients. *Tellers* retry each command with its idempotency key at any node.
-//! *Sentries* use one node, never retry, and record each answer and its time. After the faults, every
+//! *Probers* use one node, never retry, and record each answer and its time. After the faults, every
 //! acknowledged command must be stored once at its sequence number, no refused command may be stored,
 //! no fresh read may have been stale, and all replicas must have the same log. A run with too little
 //! traffic fails.

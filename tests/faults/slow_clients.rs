@@ -76,13 +76,13 @@ impl Slow {
 }
 
 /// Slow clients that reconnect until stopped.
-struct Crowd {
+struct SlowClients {
     stop: Arc<AtomicBool>,
     came: Arc<AtomicUsize>,
     thread: JoinHandle<VecDeque<Slow>>,
 }
 
-impl Crowd {
+impl SlowClients {
     /// Connects the slow clients, spread over one `TIMEOUT`, and waits for the last.
     fn gather(address: SocketAddr) -> Self {
         let (stop, came) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
@@ -207,7 +207,7 @@ fn a_thousand_slow_clients_do_not_keep_others_from_being_served_and_are_thrown_o
     let mut last = VecDeque::new();
     for pair in 1..=pairs {
         let alone = serve_normal_clients(node.address, LASTS / 3);
-        let crowd = Crowd::gather(node.address);
+        let crowd = SlowClients::gather(node.address);
         let came = crowd.came();
         let (beside, connected) = serve_beside(&node);
         let back = crowd.came() - came;

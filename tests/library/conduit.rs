@@ -43,13 +43,13 @@ fn as_conduit(setup: NodeSetup) -> NodeSetup {
 
 /// A front end behind a round-robin balancer: each request, and each retry, goes to the next node.
 #[derive(Clone)]
-struct Visitor {
+struct ApiClient {
     addresses: Vec<SocketAddr>,
     next: Cell<usize>,
     token: Option<String>,
 }
 
-impl Visitor {
+impl ApiClient {
     fn new(addresses: &[SocketAddr]) -> Self {
         Self {
             addresses: addresses.to_vec(),

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 /// The storage backend under test.
 #[derive(Clone, Copy)]
-enum On {
+enum Backend {
     RocksDb,
     Memory,
 }
@@ -40,7 +40,7 @@ fn open(directory: &Path, storage: Storage) -> Journal {
     Journal::open(&options, storage, Arc::new(SystemClock::default())).unwrap()
 }
 
-impl StoreBuilder<TypeConfig, ShardLog, ShardIndex, TempDir> for On {
+impl StoreBuilder<TypeConfig, ShardLog, ShardIndex, TempDir> for Backend {
     async fn build(&self) -> Result<(TempDir, ShardLog, ShardIndex), StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().unwrap();
         let storage = match self {
@@ -53,7 +53,7 @@ impl StoreBuilder<TypeConfig, ShardLog, ShardIndex, TempDir> for On {
     }
 }
 
-fn run(on: On) {
+fn run(on: Backend) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -64,12 +64,12 @@ fn run(on: On) {
 
 #[test]
 fn the_journal_on_rocksdb_passes_the_storage_suite() {
-    run(On::RocksDb);
+    run(Backend::RocksDb);
 }
 
 #[test]
 fn the_journal_on_the_simulated_disk_passes_the_storage_suite() {
-    run(On::Memory);
+    run(Backend::Memory);
 }
 
 #[test]

@@ -26,13 +26,13 @@ fn tiny_limits() -> Fixture {
 
 /// One client's observations while retrying until all its commands were stored.
 #[derive(Debug, Default)]
-struct Met {
+struct Outcomes {
     amounts: Vec<(u64, i64)>,
     refusals: Vec<Duration>,
     faults: Vec<String>,
 }
 
-fn insist(http: &mut Client, request: &Request, met: &mut Met) -> u64 {
+fn insist(http: &mut Client, request: &Request, met: &mut Outcomes) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let started = Instant::now();
@@ -61,12 +61,12 @@ fn insist(http: &mut Client, request: &Request, met: &mut Met) -> u64 {
 fn a_crowd_is_refused_at_once_and_whoever_insists_is_served_exactly_once() {
     let fixture = tiny_limits();
     client::expect_success(&mut fixture.node.client(), &client::open("busy"));
-    let everybody: Vec<Met> = std::thread::scope(|scope| {
+    let everybody: Vec<Outcomes> = std::thread::scope(|scope| {
         let clients: Vec<_> = (1..=CLIENTS)
             .map(|number| {
                 let address = fixture.node.address;
                 scope.spawn(move || {
-                    let (mut http, mut met) = (Client::new(address), Met::default());
+                    let (mut http, mut met) = (Client::new(address), Outcomes::default());
                     for n in 1..=COMMANDS_EACH {
                         let amount = number * 1_000 + n;
                         let request = client::deposit("busy", amount).key(&amount.to_string());
@@ -120,7 +120,7 @@ fn health_and_metrics_answer_while_commands_are_refused() {
     std::thread::scope(|scope| {
         for number in 1..=16 {
             scope.spawn(move || {
-                let (mut http, mut met) = (Client::new(address), Met::default());
+                let (mut http, mut met) = (Client::new(address), Outcomes::default());
                 for n in 1..=40 {
                     let request = client::deposit("busy", number * 1_000 + n);
                     insist(&mut http, &request, &mut met);

@@ -36,7 +36,7 @@ const MOST_MEMBERS: usize = 5;
 
 /// What can be done to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Harm {
+enum Fault {
     Kill,
     KillAll,
     Freeze,
@@ -48,18 +48,18 @@ enum Harm {
 }
 
 /// The faults and their weights.
-const HARMS: [(Harm, u32); 8] = [
-    (Harm::Kill, 6),
-    (Harm::KillAll, 1),
-    (Harm::Freeze, 5),
-    (Harm::Restart, 3),
-    (Harm::Drain, 3),
-    (Harm::Move, 4),
-    (Harm::Join, 3),
-    (Harm::Leave, 3),
+const FAULTS: [(Fault, u32); 8] = [
+    (Fault::Kill, 6),
+    (Fault::KillAll, 1),
+    (Fault::Freeze, 5),
+    (Fault::Restart, 3),
+    (Fault::Drain, 3),
+    (Fault::Move, 4),
+    (Fault::Join, 3),
+    (Fault::Leave, 3),
 ];
 
-struct HarmedCluster {
+struct FaultyCluster {
     cluster: Cluster,
     directory: TempDir,
     /// The HTTP address of each node, including future ones.
@@ -70,10 +70,10 @@ struct HarmedCluster {
     dead: Option<u64>,
     frozen: Option<u64>,
     drained: BTreeSet<u64>,
-    done: BTreeMap<Harm, u32>,
+    done: BTreeMap<Fault, u32>,
 }
 
-impl HarmedCluster {
+impl FaultyCluster {
     /// Starts three members, and reserves addresses for `newcomers` more.
     fn start(newcomers: usize) -> Self {
         let directory = temp_dir();
@@ -118,27 +118,27 @@ impl HarmedCluster {
     }
 
     /// Injects the fault if it is possible now.
-    fn harm(&mut self, harm: Harm, rng: &mut StdRng) {
+    fn fault(&mut self, fault: Fault, rng: &mut StdRng) {
         let node = self.any(rng);
         let whole = self.dead.is_none() && self.frozen.is_none();
-        let done = match harm {
-            Harm::Kill if whole => {
+        let done = match fault {
+            Fault::Kill if whole => {
                 self.cluster.kill(node);
                 self.dead = Some(node);
                 true
             }
-            Harm::KillAll if whole => {
+            Fault::KillAll if whole => {
                 let all = self.members.clone();
                 all.iter().for_each(|node| self.cluster.kill(*node));
                 all.iter().for_each(|node| self.cluster.start(*node));
                 true
             }
-            Harm::Freeze if whole => {
+            Fault::Freeze if whole => {
                 self.cluster.node(node).freeze();
                 self.frozen = Some(node);
                 true
             }
-            Harm::Restart if whole => {
+            Fault::Restart if whole => {
                 let mut stopped = self.process(node).take().expect("it runs");
                 stopped.terminate();
                 let ended = stopped.wait_end(SOON).expect("it ends");
@@ -151,12 +151,12 @@ impl HarmedCluster {
                 self.cluster.start(node);
                 true
             }
-            Harm::Drain => {
+            Fault::Drain => {
                 let drain = Request::post(&format!("/v1/nodes/{node}/drain"), "");
                 self.drained.insert(node);
                 self.ask(rng, &drain).is_some()
             }
-            Harm::Move => {
+            Fault::Move => {
                 let members: Vec<u64> = self.members.iter().copied().collect();
                 let to = *members.choose(rng).expect("there are members");
                 let shard = rng.random_range(0..SHARDS);
@@ -164,21 +164,21 @@ impl HarmedCluster {
                 let transfer = Request::post(&format!("/v1/shards/{shard}/transfer"), body);
                 matches!(self.ask(rng, &transfer), Some((200, _)))
             }
-            Harm::Join if self.members.len() < MOST_MEMBERS => self.join(rng),
-            Harm::Leave if self.leaving.is_none() && self.members.len() > FEWEST_MEMBERS => {
+            Fault::Join if self.members.len() < MOST_MEMBERS => self.join(rng),
+            Fault::Leave if self.leaving.is_none() && self.members.len() > FEWEST_MEMBERS => {
                 let leave = Request::new("DELETE", &format!("/v1/nodes/{node}"));
                 let asked = matches!(self.ask(rng, &leave), Some((200 | 202, _)));
                 self.leaving = asked.then_some(node);
                 asked
             }
-            Harm::Kill
-            | Harm::KillAll
-            | Harm::Freeze
-            | Harm::Restart
-            | Harm::Join
-            | Harm::Leave => false,
+            Fault::Kill
+            | Fault::KillAll
+            | Fault::Freeze
+            | Fault::Restart
+            | Fault::Join
+            | Fault::Leave => false,
         };
-        *self.done.entry(harm).or_default() += u32::from(done);
+        *self.done.entry(fault).or_default() += u32::from(done);
     }
 
     /// Adds a node, if a reserved address is left.
@@ -264,8 +264,8 @@ impl HarmedCluster {
     }
 }
 
-fn choose(rng: &mut StdRng) -> Harm {
-    let chosen = HARMS.choose_weighted(rng, |(_, weight)| *weight);
+fn choose(rng: &mut StdRng) -> Fault {
+    let chosen = FAULTS.choose_weighted(rng, |(_, weight)| *weight);
     chosen.expect("the weights are right").0
 }
 
@@ -275,13 +275,13 @@ fn whatever_happens_in_whatever_order_every_promise_is_kept() {
     let harms = number_from_env("PHALANX_MISCHIEF", 30);
     // Some more than are likely to be needed.
     let newcomers = usize::try_from(harms / 6 + 2).expect("fits");
-    let mut site = HarmedCluster::start(newcomers);
+    let mut site = FaultyCluster::start(newcomers);
     let opened = site.cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.into_iter().map(|(id, _)| id).collect();
     let mut tellers = Workload::start_everywhere(TELLERS, &site.doors, &accounts, PACE, &mut rng);
     for _ in 0..harms {
         tellers.progress(LEAST_BETWEEN);
-        site.harm(choose(&mut rng), &mut rng);
+        site.fault(choose(&mut rng), &mut rng);
         wait::let_pass(Duration::from_millis(rng.random_range(0..1_500)));
         site.assert_alive();
         site.see_off(&mut rng);

@@ -38,18 +38,18 @@ const LOOK: Duration = Duration::from_millis(100);
 struct Account {
     id: String,
     shard: u32,
-    told: Mutex<Told>,
+    told: Mutex<Acknowledgement>,
 }
 
 #[derive(Debug, Default, Clone)]
-struct Told {
+struct Acknowledgement {
     sequence: u64,
     position: String,
 }
 
 /// One command. Times are relative to the start of the workload.
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct CommandTiming {
     account: usize,
     /// The scheduled send time, regardless of earlier delays.
     due: Duration,
@@ -58,7 +58,7 @@ struct Asked {
     done: Duration,
 }
 
-impl Asked {
+impl CommandTiming {
     fn took(&self) -> Duration {
         self.done.saturating_sub(self.due)
     }
@@ -66,7 +66,7 @@ impl Asked {
 
 /// Figures of the living nodes at one moment.
 #[derive(Debug, Clone, Copy, Default)]
-struct Look {
+struct MetricsSample {
     at: Duration,
     activations: f64,
     elections: f64,
@@ -127,7 +127,7 @@ fn open(http: &mut Client, n: usize) -> Account {
     Account {
         id,
         shard: shard.parse().expect("a number"),
-        told: Mutex::new(Told {
+        told: Mutex::new(Acknowledgement {
             sequence: 1,
             position,
         }),
@@ -188,7 +188,7 @@ impl Load<'_> {
         (self.rate * 2).clamp(48, 2_048)
     }
 
-    fn client(&self, number: u64) -> Vec<Asked> {
+    fn client(&self, number: u64) -> Vec<CommandTiming> {
         let mut http = anywhere(self.addresses, usize::try_from(number).expect("fits"));
         let mut asked = Vec::new();
         for turn in (number..).step_by(usize::try_from(self.clients()).expect("fits")) {
@@ -202,7 +202,7 @@ impl Load<'_> {
             let account = usize::try_from(pick % self.accounts.len() as u64).expect("fits");
             let key = format!("load-{turn}");
             let (sent, done) = pay(&mut http, &self.accounts[account], &key, self.began);
-            asked.push(Asked {
+            asked.push(CommandTiming {
                 account,
                 due,
                 sent,
@@ -243,9 +243,9 @@ fn start(directory: &std::path::Path, slots: Option<u32>) -> Cluster {
 }
 
 /// What was seen of one kill.
-struct Seen {
-    asked: Vec<Asked>,
-    looks: Vec<Look>,
+struct FailoverRecord {
+    asked: Vec<CommandTiming>,
+    looks: Vec<MetricsSample>,
     killed: Duration,
     /// Shards that the dead node led.
     orphans: BTreeSet<u32>,
@@ -258,7 +258,7 @@ fn kill_under_load(
     accounts: &[Account],
     rate: u64,
     after: Duration,
-) -> Seen {
+) -> FailoverRecord {
     let addresses = cluster.addresses();
     let stop = AtomicBool::new(false);
     let load = Load {
@@ -284,7 +284,7 @@ fn kill_under_load(
             .filter(|(_, leader)| **leader == victim);
         let orphans = orphans.map(|(shard, _)| shard).collect();
         let heirs: Vec<u64> = (1..=3).filter(|node| *node != victim).collect();
-        let look = |cluster: &Cluster| Look {
+        let look = |cluster: &Cluster| MetricsSample {
             at: load.began.elapsed(),
             activations: sum(cluster, &heirs, "phalanx_activations_total"),
             elections: sum(cluster, &heirs, "phalanx_elections_won_total"),
@@ -300,7 +300,7 @@ fn kill_under_load(
         let asked = clients.into_iter().map(|c| c.join().expect("a client"));
         let asked = asked.flatten().collect();
         looks.push(look(cluster));
-        Seen {
+        FailoverRecord {
             asked,
             looks,
             killed,
@@ -310,8 +310,8 @@ fn kill_under_load(
     })
 }
 
-impl Seen {
-    fn is_orphan(&self, accounts: &[Account], asked: &Asked) -> bool {
+impl FailoverRecord {
+    fn is_orphan(&self, accounts: &[Account], asked: &CommandTiming) -> bool {
         self.orphans.contains(&accounts[asked.account].shard)
     }
 
@@ -336,10 +336,10 @@ impl Seen {
         (from, to): (Duration, Duration),
         orphans: Option<bool>,
     ) -> Vec<Duration> {
-        let of = |a: &&Asked| (from..to).contains(&a.due);
-        let kind = |a: &&Asked| orphans.is_none_or(|o| self.is_orphan(accounts, a) == o);
+        let of = |a: &&CommandTiming| (from..to).contains(&a.due);
+        let kind = |a: &&CommandTiming| orphans.is_none_or(|o| self.is_orphan(accounts, a) == o);
         let asked = self.asked.iter().filter(of).filter(kind);
-        asked.map(Asked::took).collect()
+        asked.map(CommandTiming::took).collect()
     }
 
     /// Seconds from the kill until p99 stays within twice `before` for three seconds.
@@ -378,7 +378,7 @@ impl Seen {
         }
         let of_the_dead = by_shard.iter().filter(|(s, _)| self.orphans.contains(s));
         let of_the_dead: usize = of_the_dead.map(|(_, count)| count).sum();
-        let won = |look: Option<&Look>| look.map_or(0.0, |look| look.elections);
+        let won = |look: Option<&MetricsSample>| look.map_or(0.0, |look| look.elections);
         let elections = won(self.looks.last()) - won(self.looks.first());
         measured("elections after the kill", elections);
         let moved = (elections - self.orphans.len() as f64).max(0.0);

@@ -20,7 +20,7 @@ const RESTORED: &str = "restored";
 
 /// What all contenders did in one timeline. The counts only pace the test.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct SharedHistory {
     pub(super) operations: Mutex<Vec<Operation>>,
     pub(super) streams: Mutex<Streams>,
     pub(super) takeovers: AtomicU64,
@@ -33,7 +33,7 @@ pub(super) struct Ledger {
     owners: Mutex<BTreeMap<String, usize>>,
 }
 
-impl Ledger {
+impl SharedHistory {
     fn next_moment(&self) -> u64 {
         self.moment.fetch_add(1, Ordering::SeqCst) + 1
     }
@@ -109,7 +109,7 @@ impl Contender {
     }
 
     /// Works until `ledger.is_closing` is set.
-    pub(super) fn run(mut self, mut http: Client, ledger: &Ledger) -> Self {
+    pub(super) fn run(mut self, mut http: Client, ledger: &SharedHistory) -> Self {
         self.adopt_restored(&mut http, ledger);
         while !ledger.is_closing.load(Ordering::SeqCst) {
             while self.users.len() < 2 {
@@ -147,7 +147,7 @@ impl Contender {
     }
 
     /// Records the restored states as written at moment 0, so that the check compares them too.
-    fn adopt_restored(&mut self, http: &mut Client, ledger: &Ledger) {
+    fn adopt_restored(&mut self, http: &mut Client, ledger: &SharedHistory) {
         for id in &self.ids {
             let events = event_data(http, id);
             let Some(last) = events.last() else { continue };
@@ -180,7 +180,7 @@ impl Contender {
     }
 
     /// Sets the handles of the first user by a command, or of the first two by a transaction.
-    fn change(&mut self, http: &mut Client, ledger: &Ledger, lists: &[Vec<String>]) {
+    fn change(&mut self, http: &mut Client, ledger: &SharedHistory, lists: &[Vec<String>]) {
         let key = self.new_key();
         let (mut changes, mut writes) = (Vec::new(), Vec::new());
         for (user, handles) in self.users.iter().zip(lists) {
@@ -205,7 +205,7 @@ impl Contender {
         }
     }
 
-    fn erase(&mut self, http: &mut Client, ledger: &Ledger) {
+    fn erase(&mut self, http: &mut Client, ledger: &SharedHistory) {
         let (user, key) = (self.users.swap_remove(0), self.new_key());
         if ledger.note_stream(http, &user) {
             let request = erase_request(&format!("user/{}", user.id));

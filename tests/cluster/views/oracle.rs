@@ -63,7 +63,7 @@ fn run(seed: u64, server: Option<Postgres>) {
     for (name, operation) in operations {
         run.done.push(name.to_owned());
         run.reader = Some(Reader::start(run.cluster.addresses(), &present));
-        let before = Before {
+        let before = Baseline {
             present,
             skips: run.skips.clone(),
             erased: run.erased.len(),
@@ -89,7 +89,7 @@ fn run(seed: u64, server: Option<Postgres>) {
 }
 
 /// How things stood when an operation began.
-struct Before {
+struct Baseline {
     present: Vec<String>,
     skips: Skips,
     erased: usize,
@@ -97,7 +97,7 @@ struct Before {
 }
 
 /// Stops the reader, and returns the answers that were checked.
-fn check_answers(run: &mut Run, log: &[Charge], before: &Before) -> Vec<Answer> {
+fn check_answers(run: &mut Run, log: &[Charge], before: &Baseline) -> Vec<Answer> {
     let mut answers = run.reader.take().map(Reader::finish).unwrap_or_default();
     answers.append(&mut run.answers);
     // Until the purge, a person's total may include charges that the export lacks.

@@ -23,7 +23,7 @@ const REBUILT_WITHIN: Duration = Duration::from_secs(20);
 
 /// The answers of the undamaged node.
 #[derive(Debug)]
-pub(crate) struct Truth {
+pub(crate) struct ExpectedData {
     accounts: Vec<Account>,
     lists: Lists,
 }
@@ -39,14 +39,14 @@ struct Account {
 
 /// The acceptable results of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum CheckResult {
     /// Every answer was right.
     AllRight,
     /// Some were a 5xx problem, the rest right.
     SomeRefused,
 }
 
-impl Truth {
+impl ExpectedData {
     /// Fills a new node so that every kind of file exists, and kills it with records in its log.
     pub(crate) fn record(setup: &NodeSetup) -> Self {
         let mut accounts: Vec<Account> = Vec::new();
@@ -72,16 +72,16 @@ impl Truth {
     }
 
     /// Asks for every history, state and stored reply, then writes to every account.
-    pub(crate) fn compare(&self, node: &Node) -> Result<Seen, String> {
+    pub(crate) fn compare(&self, node: &Node) -> Result<CheckResult, String> {
         let mut all = self.compare_without_writing(node)?;
         let mut http = node.client();
         // Beside a damaged shard the views may never catch up, and the outcome does not depend on them.
         let patience = match all {
-            Seen::AllRight => REBUILT_WITHIN,
-            Seen::SomeRefused => PATIENCE,
+            CheckResult::AllRight => REBUILT_WITHIN,
+            CheckResult::SomeRefused => PATIENCE,
         };
         if self.lists.compare(&mut http, patience)? {
-            all = Seen::SomeRefused;
+            all = CheckResult::SomeRefused;
         }
         for account in &self.accounts {
             let request = client::deposit(&account.id, 1).key("new");
@@ -91,18 +91,18 @@ impl Truth {
                     && reply.header("Idempotent-Replay").is_none()
             })?;
             if refused {
-                all = Seen::SomeRefused;
+                all = CheckResult::SomeRefused;
             }
         }
         Ok(all)
     }
 
-    fn compare_without_writing(&self, node: &Node) -> Result<Seen, String> {
+    fn compare_without_writing(&self, node: &Node) -> Result<CheckResult, String> {
         let mut http = node.client();
-        let mut seen = Seen::AllRight;
+        let mut seen = CheckResult::AllRight;
         for account in &self.accounts {
             if account.compare(&mut http)? {
-                seen = Seen::SomeRefused;
+                seen = CheckResult::SomeRefused;
             }
         }
         Ok(seen)

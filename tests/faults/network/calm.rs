@@ -22,13 +22,13 @@ const TOO_LATE: Duration = Duration::from_millis(300);
 type Stalls = Arc<Mutex<Vec<(Instant, Duration)>>>;
 
 #[derive(Debug)]
-pub(crate) struct Calm {
+pub(crate) struct StallDetector {
     stalls: Stalls,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Calm {
+impl StallDetector {
     pub(crate) fn start() -> Self {
         let (stalls, stop) = (Stalls::default(), Arc::<AtomicBool>::default());
         let watch = |mut look: Box<dyn FnMut() -> (Instant, Duration) + Send>| {
@@ -73,7 +73,7 @@ impl Calm {
     }
 }
 
-impl Drop for Calm {
+impl Drop for StallDetector {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {

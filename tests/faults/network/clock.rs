@@ -18,7 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::net::NODES;
-use super::sentries::{Report, Said, Seen, Sentries};
+use super::sentries::{Observation, ProbeResult, Probers, Report};
 use super::testbed::{SHARDS, Testbed};
 
 const TEST: &str = "clock jumps";
@@ -34,12 +34,12 @@ const AHEAD: SignedDuration = SignedDuration::from_hours(25);
 /// Two days before `AHEAD`. By a correct clock, an idempotency key with this timestamp expires in an
 /// hour.
 const BEHIND: SignedDuration = SignedDuration::from_hours(-23);
-/// Sentries watch only the shards that `JUMPS` leads at first.
+/// Probers watch only the shards that `JUMPS` leads at first.
 const WATCHED_SHARDS: usize = 2;
 const JUMPS_IN_ALL: usize = 3;
 /// The allowed difference between event times and the test's clock.
 const PRECISION: SignedDuration = SignedDuration::from_secs(60);
-/// How long to watch after each jump: longer than a lease, an election and the sentries' timeout.
+/// How long to watch after each jump: longer than a lease, an election and the probers' timeout.
 const WATCHED: Duration = Duration::from_millis(2_700);
 /// Clients with one retry.
 const CLIENTS: i64 = 2;
@@ -62,7 +62,7 @@ fn testbed_with(clock: &FakeClock, test: &str) -> Option<Testbed> {
 }
 
 /// An account in `SHARD` with commands whose keys are used again after each jump.
-struct Witness {
+struct RetryAccount {
     account: String,
     /// Key, amount and reply.
     used: Vec<(String, i64, Response)>,
@@ -72,7 +72,7 @@ struct Witness {
     opened: Vec<String>,
 }
 
-impl Witness {
+impl RetryAccount {
     fn create(testbed: &Testbed) -> Self {
         let account = open_in(testbed, SHARD, "witness");
         let mut witness = Self {
@@ -130,7 +130,7 @@ impl Witness {
 }
 
 /// The observation period after a clock jump.
-struct Watched {
+struct ObservedPeriod {
     when: &'static str,
     from: Instant,
     to: Instant,
@@ -209,8 +209,8 @@ fn jump(
     clock: &FakeClock,
     offset: SignedDuration,
     when: &'static str,
-    witness: &mut Witness,
-) -> Option<Watched> {
+    witness: &mut RetryAccount,
+) -> Option<ObservedPeriod> {
     let before = terms(testbed);
     let led = SHARD + usize::from(before[SHARD].1 != JUMPS);
     let from = Instant::now();
@@ -235,7 +235,7 @@ fn jump(
             testbed.logs()
         );
     }
-    Some(Watched {
+    Some(ObservedPeriod {
         when,
         from,
         to,
@@ -245,7 +245,7 @@ fn jump(
 }
 
 /// Runs all jumps, and moves a shard to a node with a correct clock. Returns the conclusive periods.
-fn jumps(testbed: &Testbed, clock: &FakeClock, witness: &mut Witness) -> Vec<Watched> {
+fn jumps(testbed: &Testbed, clock: &FakeClock, witness: &mut RetryAccount) -> Vec<ObservedPeriod> {
     let mut watched = Vec::new();
     for (offset, when) in [(AHEAD, "a day ahead"), (BEHIND, "two days back")] {
         match jump(testbed, clock, offset, when, witness) {
@@ -279,13 +279,13 @@ fn assert_times(testbed: &Testbed, accounts: &[String]) {
 }
 
 /// After each jump, clients without retries must see no refusal, and throughput must reach `LEAST_RATE`.
-fn assert_unnoticed(report: &Report, deposits: &[Deposit], watched: &[Watched]) {
+fn assert_unnoticed(report: &Report, deposits: &[Deposit], watched: &[ObservedPeriod]) {
     for period in watched {
         // Requests that end later may be hit by the shard's move. A request that the jump blocks times
         // out within the period.
         let within = |at: Instant| (period.from..period.to).contains(&at);
         let all = report.seen.iter();
-        let seen: Vec<&Seen> = all.filter(|s| within(s.began) && within(s.ended)).collect();
+        let seen: Vec<&Observation> = all.filter(|s| within(s.began) && within(s.ended)).collect();
         let done = |writes: bool| {
             let of_kind = seen.iter().filter(|seen| seen.is_write() == writes);
             of_kind.filter(|seen| seen.is_done()).count()
@@ -296,7 +296,7 @@ fn assert_unnoticed(report: &Report, deposits: &[Deposit], watched: &[Watched]) 
         let mut harmed: BTreeMap<String, usize> = BTreeMap::new();
         for seen in seen.iter().filter(|seen| !seen.is_done()) {
             // Fresh reads with a justification are rate limited.
-            if !matches!(&seen.said, Said::Refused { status: 429, .. }) {
+            if !matches!(&seen.said, ProbeResult::Refused { status: 429, .. }) {
                 let which = format!("node {}, shard {}: {:?}", seen.node, seen.shard, seen.said);
                 *harmed.entry(which).or_default() += 1;
             }
@@ -337,17 +337,17 @@ fn a_clock_that_jumps_costs_no_leader_no_request_and_no_key() {
         .collect();
     let (_, right) = offset_seen(&testbed, SHARD, "right");
     assert!(right.abs() < PRECISION, "the clock is off by {right:#}");
-    let mut witness = Witness::create(&testbed);
+    let mut witness = RetryAccount::create(&testbed);
     let addresses = testbed.cluster.addresses();
     let nodes: Vec<(u64, SocketAddr)> = NODES.into_iter().zip(addresses.clone()).collect();
-    let sentries = Sentries::start(&nodes, &testbed.posts[..WATCHED_SHARDS]);
+    let probers = Probers::start(&nodes, &testbed.posts[..WATCHED_SHARDS]);
     let clients = Load::start(CLIENTS, &addresses, &accounts);
     wait::let_pass(Duration::from_millis(500));
 
     let watched = jumps(&testbed, &clock, &mut witness);
 
     let deposits = clients.stop_after(LEAST_DEPOSITS);
-    let report = sentries.stop();
+    let report = probers.stop();
     measured(
         TEST,
         format!("{}; {}", summary(&deposits), report.summary()),
@@ -377,7 +377,7 @@ fn a_key_is_kept_between_leaders_whose_clocks_are_days_apart_from_the_start() {
             .cluster
             .wait_log(HEIR, "the clocks of this node and a peer differ");
         testbed.transfer(SHARD, first);
-        let witness = Witness::create(&testbed);
+        let witness = RetryAccount::create(&testbed);
         if first == JUMPS {
             // No idempotency key was retried while the clock was behind.
             clock.set(0);
@@ -400,7 +400,7 @@ fn a_key_from_a_dead_leader_whose_clock_was_behind_outlives_a_restart_of_the_oth
         return;
     };
     testbed.transfer(SHARD, JUMPS);
-    let witness = Witness::create(&testbed);
+    let witness = RetryAccount::create(&testbed);
     clock.wait_skew(testbed.cluster.node(JUMPS));
     for node in NODES {
         testbed.cluster.kill(node);

@@ -22,7 +22,7 @@ use harness::views::{check_accounts, histories};
 use harness::{measured, ports, skipped, wait};
 
 use super::net::{NODES, Net};
-use super::sentries::Seen;
+use super::sentries::Observation;
 use super::testbed::{Load, Testbed, percentile};
 
 mod changes;
@@ -229,10 +229,10 @@ impl Base {
         told["lag"]["events"].as_u64()
     }
 
-    /// The sentries' acknowledged deposits: per second, and as a share of those sent.
+    /// The probers' acknowledged deposits: per second, and as a share of those sent.
     fn writes(&self, from: Instant, to: Instant) -> (f64, f64) {
-        let seen = self.load.sentries.since(from);
-        let asked: Vec<&Seen> = seen
+        let seen = self.load.probers.since(from);
+        let asked: Vec<&Observation> = seen
             .iter()
             .filter(|s| s.is_write() && s.began < to)
             .collect();

@@ -13,8 +13,8 @@ use harness::scratch_disk::{LoopDisk, MemoryDisk};
 use harness::{client, measured, skipped, temp_dir, wait};
 
 use super::net::NODES;
-use super::sentries::{Said, Seen};
-use super::testbed::{Load, Moment, SHARDS, Testbed, assert_short, assert_within, spread};
+use super::sentries::{Observation, ProbeResult};
+use super::testbed::{FaultTime, Load, SHARDS, Testbed, assert_short, assert_within, spread};
 
 /// The node with the faulty disk.
 const ILL: u64 = 2;
@@ -34,12 +34,12 @@ const IN_THE_END: Duration = Duration::from_secs(60);
 
 /// Throttles some processes' writes to one device, using cgroup v1.
 #[derive(Debug)]
-struct Brake {
+struct DiskThrottle {
     group: PathBuf,
     device: String,
 }
 
-impl Brake {
+impl DiskThrottle {
     const ROOT: &str = "/sys/fs/cgroup/blkio";
 
     fn create(device: &str) -> Result<Self, String> {
@@ -52,12 +52,12 @@ impl Brake {
         let number = fs::read_to_string(format!("/sys/block/{name}/dev")).map_err(text)?;
         let group = root.join(format!("phx-{}", std::process::id()));
         fs::create_dir_all(&group).map_err(text)?;
-        let brake = Self {
+        let throttle = Self {
             group,
             device: number.trim().to_owned(),
         };
-        brake.writes_per_second(0).map_err(text)?;
-        Ok(brake)
+        throttle.writes_per_second(0).map_err(text)?;
+        Ok(throttle)
     }
 
     /// 0 takes the limit away.
@@ -76,7 +76,7 @@ impl Brake {
     }
 }
 
-impl Drop for Brake {
+impl Drop for DiskThrottle {
     fn drop(&mut self) {
         drop(self.writes_per_second(0));
         // Its processes may take a moment to be gone.
@@ -85,29 +85,29 @@ impl Drop for Brake {
 }
 
 /// Slows the disk for a while, and compares performance with the time before.
-fn slow_down(what: &str, testbed: &mut Testbed, load: &mut Load, brake: &Brake) {
+fn slow_down(what: &str, testbed: &mut Testbed, load: &mut Load, throttle: &DiskThrottle) {
     let all: Vec<usize> = (0..SHARDS).collect();
     let before = Instant::now();
     wait::let_pass(Duration::from_secs(1));
-    let slowed = || brake.writes_per_second(SLOW_WRITES);
-    let mut moments = vec![Moment::of(|| slowed().expect("the limit can be set"))];
+    let slowed = || throttle.writes_per_second(SLOW_WRITES);
+    let mut moments = vec![FaultTime::of(|| slowed().expect("the limit can be set"))];
     for _ in 0..4 {
         wait::let_pass(LASTS / 4);
-        moments.push(Moment::now());
+        moments.push(FaultTime::now());
     }
     let outages: Vec<_> = moments
         .iter()
         .flat_map(|moment| testbed.outages(load, &all, &NODES, *moment))
         .collect();
-    brake
+    throttle
         .writes_per_second(0)
         .expect("the limit can be taken away");
     let writes = |from: Instant, to: Instant| {
-        let seen = load.sentries.since(from);
+        let seen = load.probers.since(from);
         let done = seen
             .iter()
             .filter(|s| s.began < to && s.is_write() && s.is_done());
-        let mut times: Vec<Duration> = done.map(Seen::took).collect();
+        let mut times: Vec<Duration> = done.map(Observation::took).collect();
         times.sort_unstable();
         spread(&times)
     };
@@ -131,8 +131,8 @@ fn a_slow_disk_of_one_node_does_not_stop_the_others() {
     let test = "slow disk";
     let directory = temp_dir();
     let made = LoopDisk::create(directory.path(), LOOP_BYTES)
-        .and_then(|disk| Brake::create(disk.device()).map(|brake| (disk, brake)));
-    let (disk, brake) = match made {
+        .and_then(|disk| DiskThrottle::create(disk.device()).map(|throttle| (disk, throttle)));
+    let (disk, throttle) = match made {
         Ok(made) => made,
         Err(why) => return skipped(test, &why),
     };
@@ -145,7 +145,7 @@ fn a_slow_disk_of_one_node_does_not_stop_the_others() {
         let setup = setup.set("JOURNAL__RESERVE_FREE_BYTES", RESERVE_BYTES);
         setup
             .data_in(&disk.path().join("data"))
-            .also_wrapped_by(&brake.wrapper())
+            .also_wrapped_by(&throttle.wrapper())
     });
     let Some(mut testbed) = testbed else {
         return;
@@ -154,11 +154,16 @@ fn a_slow_disk_of_one_node_does_not_stop_the_others() {
     for shard in 0..SHARDS {
         testbed.transfer(shard, if shard % 2 == 0 { 1 } else { 3 });
     }
-    slow_down("slow disk of a follower", &mut testbed, &mut load, &brake);
+    slow_down(
+        "slow disk of a follower",
+        &mut testbed,
+        &mut load,
+        &throttle,
+    );
     for shard in 0..SHARDS {
         testbed.transfer(shard, ILL);
     }
-    slow_down("slow disk of a leader", &mut testbed, &mut load, &brake);
+    slow_down("slow disk of a leader", &mut testbed, &mut load, &throttle);
     testbed.finish(load);
 }
 
@@ -211,7 +216,7 @@ fn a_leader_whose_sync_fails_ends_is_replaced_and_rejoins() {
     let at = usize::try_from(ILL - 1).expect("fits");
     let mut ill = testbed.cluster.nodes[at].take().expect("it runs");
     let status = ill.wait_end(FAILS_WITHIN);
-    let ended = Moment::now();
+    let ended = FaultTime::now();
     let log = ill.log();
     assert_eq!(status.and_then(|status| status.code()), Some(70), "{log}");
     assert!(log.contains("Input/output error"), "{log}");
@@ -267,8 +272,8 @@ fn testbed_with_small_disk(test: &str, disk: &MemoryDisk) -> Option<Testbed> {
     Some(testbed)
 }
 
-fn is_full(seen: &Seen) -> bool {
-    matches!(&seen.said, Said::Refused { status: 507, .. })
+fn is_full(seen: &Observation) -> bool {
+    matches!(&seen.said, ProbeResult::Refused { status: 507, .. })
 }
 
 /// Whether each node's disk is full, as a node sees it.
@@ -284,18 +289,18 @@ fn full_disks(testbed: &Testbed, at: u64) -> Option<Vec<bool>> {
 /// With its disk full up to the reserve, the node hands over its shards, and cannot lead again until it has
 /// space.
 fn hands_over_what_it_leads(testbed: &Testbed, load: &Load, disk: &MemoryDisk, ballast: &Path) {
-    let filled = Moment::of(|| fill(disk, ballast, RESERVE_BYTES / 2));
+    let filled = FaultTime::of(|| fill(disk, ballast, RESERVE_BYTES / 2));
     wait::until("the full node hands over", IN_THE_END, || {
         (testbed.leaders()[LED] != ILL).then_some(())
     });
-    let handed = Moment {
+    let handed = FaultTime {
         began: filled.began,
         done: Instant::now(),
     };
     let elsewhere = testbed.outages(load, &[LED], &NODES, handed);
     assert_within("a shard that left the full disk", &elsewhere, BACK_WITHIN);
     // For the other shards, measure from when the disk was full, not from the handover.
-    let full = Moment {
+    let full = FaultTime {
         began: filled.done,
         ..filled
     };
@@ -312,12 +317,12 @@ fn hands_over_what_it_leads(testbed: &Testbed, load: &Load, disk: &MemoryDisk, b
         (full_disks(testbed, 1)? == [false, true, false]).then_some(())
     });
     testbed.wait_served(load);
-    for seen in load.sentries.since(filled.done) {
+    for seen in load.probers.since(filled.done) {
         assert!(!is_full(&seen) || seen.shard == LED, "{seen:?}");
         assert!(!is_full(&seen) || seen.began < handed.done, "{seen:?}");
     }
     fs::remove_file(ballast).expect("the ballast goes");
-    let freed = Moment::of(|| testbed.transfer(LED, ILL));
+    let freed = FaultTime::of(|| testbed.transfer(LED, ILL));
     let back = testbed.outages(load, &[LED], &NODES, freed);
     assert_within("a disk that has space again", &back, BACK_WITHIN);
     wait::until("a node sees that no disk is full", IN_THE_END, || {
@@ -358,7 +363,7 @@ fn spares_what_is_left(testbed: &mut Testbed, disk: &MemoryDisk, ballast: &Path)
 /// With no space even for Raft, the other nodes continue. The full node may use its log's preallocated space,
 /// wait for space to flush, or exit.
 fn goes_without_any_space(testbed: &mut Testbed, load: &Load, disk: &MemoryDisk, ballast: &Path) {
-    let filled = Moment::of(|| fill(disk, ballast, 0));
+    let filled = FaultTime::of(|| fill(disk, ballast, 0));
     let at = usize::try_from(ILL - 1).expect("fits");
     let mut ill = testbed.cluster.nodes[at].take().expect("it runs");
     let status = ill.wait_end(WITHOUT_SPACE);
@@ -422,7 +427,7 @@ fn a_node_that_spares_its_disk_follows_again_when_a_leader_dies() {
     fill(&disk, &ballast, RESERVE_BYTES / 5);
     testbed.cluster.wait_log(ILL, "handed shards over");
     wait_lagging(&testbed);
-    let killed = Moment::of(|| testbed.cluster.kill(3));
+    let killed = FaultTime::of(|| testbed.cluster.kill(3));
     assert_within(
         test,
         &testbed.outages(&load, &REST, &[1], killed),
@@ -434,9 +439,9 @@ fn a_node_that_spares_its_disk_follows_again_when_a_leader_dies() {
 }
 
 /// Delays every `fdatasync` of a process until dropped.
-struct Hang(Child);
+struct SyncDelay(Child);
 
-impl Hang {
+impl SyncDelay {
     const TRACE: [&str; 4] = ["-f", "-o/dev/null", "-e", "trace=fdatasync"];
 
     /// Whether `strace` works here. If not, reports the test as skipped.
@@ -454,7 +459,7 @@ impl Hang {
     }
 }
 
-impl Drop for Hang {
+impl Drop for SyncDelay {
     fn drop(&mut self) {
         drop(self.0.kill().and_then(|()| self.0.wait()));
     }
@@ -464,7 +469,7 @@ impl Drop for Hang {
 fn a_leader_whose_disk_hangs_hands_over() {
     let _alone = crate::exclusive();
     let test = "hanging disk of a leader";
-    if !Hang::is_possible(test) {
+    if !SyncDelay::is_possible(test) {
         return;
     }
     let Some(mut testbed) = Testbed::start(test) else {
@@ -472,7 +477,7 @@ fn a_leader_whose_disk_hangs_hands_over() {
     };
     let load = testbed.load();
     let (ill, _) = testbed.busiest();
-    let hang = Hang::of(testbed.cluster.node(ill).process(), IN_THE_END * 2);
+    let hang = SyncDelay::of(testbed.cluster.node(ill).process(), IN_THE_END * 2);
     let began = Instant::now();
     wait::until("others lead", IN_THE_END, || {
         let shards = testbed.shards(Testbed::others(ill)[0])?;
@@ -506,7 +511,7 @@ fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
     let _alone = crate::exclusive();
     const SYNC: Duration = Duration::from_millis(500);
     let test = "slow disks and a dead leader";
-    if !Hang::is_possible(test) {
+    if !SyncDelay::is_possible(test) {
         return;
     }
     let Some(mut testbed) = Testbed::start(test) else {
@@ -515,8 +520,8 @@ fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
     let load = testbed.load();
     let (dead, led) = testbed.busiest();
     let others = Testbed::others(dead);
-    let slow = |node: &u64| Hang::of(testbed.cluster.node(*node).process(), SYNC);
-    let hangs: Vec<Hang> = others.iter().map(slow).collect();
+    let slow = |node: &u64| SyncDelay::of(testbed.cluster.node(*node).process(), SYNC);
+    let hangs: Vec<SyncDelay> = others.iter().map(slow).collect();
     wait::let_pass(SYNC);
     let killed = Instant::now();
     testbed.cluster.kill(dead);
@@ -549,7 +554,7 @@ fn a_leader_is_elected_by_nodes_whose_disks_are_slow() {
 fn a_disk_that_takes_longer_for_a_vote_than_the_lease_is_named_in_the_log() {
     let _alone = crate::exclusive();
     let test = "a slow vote";
-    if !Hang::is_possible(test) {
+    if !SyncDelay::is_possible(test) {
         return;
     }
     // Only the test moves leaders.
@@ -561,7 +566,7 @@ fn a_disk_that_takes_longer_for_a_vote_than_the_lease_is_named_in_the_log() {
     };
     let others = Testbed::others(ILL);
     testbed.transfer(0, others[0]);
-    let _hang = Hang::of(testbed.cluster.node(ILL).process(), Duration::from_secs(2));
+    let _hang = SyncDelay::of(testbed.cluster.node(ILL).process(), Duration::from_secs(2));
     let mut turns = others.iter().rev().cycle();
     wait::until("the log says what to do", IN_THE_END, || {
         testbed.transfer(0, *turns.next()?);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use harness::{number_from_env, wait};
 
-use super::net::Harm;
-use super::testbed::{Moment, Outage, Testbed, assert_short};
+use super::net::LinkFault;
+use super::testbed::{FaultTime, Outage, Testbed, assert_short};
 
 #[test]
 fn failovers_are_short() {
@@ -22,14 +22,15 @@ fn failovers_are_short() {
         let (victim, led) = testbed.busiest();
         let others = Testbed::others(victim);
         if number % 2 == 0 {
-            let harmed = Moment::of(|| testbed.cluster.kill(victim));
+            let harmed = FaultTime::of(|| testbed.cluster.kill(victim));
             kills.extend(testbed.outages(&load, &led, &others, harmed));
             testbed.cluster.start(victim);
             testbed.wait_whole();
             // A restarted node refuses to vote for one lease duration.
             wait::let_pass(Duration::from_millis(600));
         } else {
-            let harmed = Moment::of(|| testbed.net.harm(&Testbed::ways_of(victim), Harm::Cut));
+            let harmed =
+                FaultTime::of(|| testbed.net.harm(&Testbed::ways_of(victim), LinkFault::Cut));
             cuts.extend(testbed.outages(&load, &led, &others, harmed));
             testbed.net.mend();
             testbed.wait_whole();

@@ -8,8 +8,8 @@ use harness::http::Request;
 use harness::{measured, skipped, temp_dir, wait};
 use serde_json::json;
 
-use super::net::{Harm, NODES};
-use super::testbed::{Load, Moment, SHARDS, Testbed, assert_within};
+use super::net::{LinkFault, NODES};
+use super::testbed::{FaultTime, Load, SHARDS, Testbed, assert_within};
 
 const LASTS: Duration = Duration::from_secs(4);
 /// The longest that any shard may be without an acknowledged write while links are bad.
@@ -24,7 +24,7 @@ fn all_ways() -> Vec<(u64, u64)> {
 }
 
 /// Every shard makes progress through some node, measured from each of several moments.
-fn assert_progress(what: &str, testbed: &Testbed, load: &Load, moments: &[Moment]) {
+fn assert_progress(what: &str, testbed: &Testbed, load: &Load, moments: &[FaultTime]) {
     let shards: Vec<usize> = (0..SHARDS).collect();
     let outages: Vec<_> = moments
         .iter()
@@ -46,7 +46,7 @@ fn links_that_come_and_go_lose_packets_or_are_reset_stop_nobody() {
     let mut moments = Vec::new();
     let began = Instant::now();
     while began.elapsed() < LASTS {
-        moments.push(Moment::of(|| testbed.net.harm(&ways, Harm::Cut)));
+        moments.push(FaultTime::of(|| testbed.net.harm(&ways, LinkFault::Cut)));
         let cut = testbed.random_ms(150..600);
         wait::let_pass(cut);
         testbed.net.mend();
@@ -57,11 +57,11 @@ fn links_that_come_and_go_lose_packets_or_are_reset_stop_nobody() {
     load.check();
     testbed.mend();
 
-    let lossy = Moment::of(|| testbed.net.harm(&all_ways(), Harm::Loss(100)));
+    let lossy = FaultTime::of(|| testbed.net.harm(&all_ways(), LinkFault::Loss(100)));
     let mut moments = vec![lossy];
     for _ in 0..4 {
         wait::let_pass(LASTS / 4);
-        moments.push(Moment::now());
+        moments.push(FaultTime::now());
     }
     assert_progress("one packet of ten is lost", &testbed, &load, &moments);
     load.check();
@@ -70,7 +70,9 @@ fn links_that_come_and_go_lose_packets_or_are_reset_stop_nobody() {
     let mut moments = Vec::new();
     let began = Instant::now();
     while began.elapsed() < LASTS {
-        moments.push(Moment::of(|| testbed.net.harm(&all_ways(), Harm::Reset)));
+        moments.push(FaultTime::of(|| {
+            testbed.net.harm(&all_ways(), LinkFault::Reset)
+        }));
         let torn = testbed.random_ms(20..150);
         wait::let_pass(torn);
         testbed.net.mend();
@@ -134,7 +136,7 @@ fn drop_large_packets(test: &str, mut testbed: Testbed, is_both_ways: bool) {
     let load = testbed.load();
     let mut ways = Testbed::ways_of(3);
     ways.retain(|(_, to)| is_both_ways || *to == 3);
-    testbed.net.harm(&ways, Harm::Mtu);
+    testbed.net.harm(&ways, LinkFault::Mtu);
     let began = Instant::now();
     let body = json!({"customer": "c".repeat(5_000)}).to_string();
     for (number, node) in (0..24).zip(NODES.into_iter().cycle()) {

@@ -38,7 +38,7 @@ const TOOLS: [(&str, &str); 4] = [
 
 /// What happens to packets on their way from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Harm {
+pub(crate) enum LinkFault {
     /// Drops all packets.
     Cut,
     /// Drops packets on connections that the sender opened, but not on those that the receiver opened.
@@ -54,7 +54,7 @@ pub(crate) enum Harm {
 #[derive(Debug)]
 pub(crate) struct Net {
     number: u8,
-    harms: BTreeMap<(u64, u64), Harm>,
+    harms: BTreeMap<(u64, u64), LinkFault>,
     /// Nodes that are cut off from a port on the test's host.
     parted: BTreeSet<(u64, u16)>,
     /// The rules that each namespace has now.
@@ -158,10 +158,10 @@ impl Net {
     }
 
     /// Applies a fault to several (from, to) links at once.
-    pub(crate) fn harm(&mut self, ways: &[(u64, u64)], harm: Harm) {
+    pub(crate) fn harm(&mut self, ways: &[(u64, u64)], harm: LinkFault) {
         for (from, to) in ways {
             assert_ne!(from, to);
-            if harm == Harm::Mtu {
+            if harm == LinkFault::Mtu {
                 // Otherwise small packets pass the bridge as one large one.
                 let inside = self.namespace(*from);
                 ip(&format!("-n {inside} link set dev eth0 gso_max_segs 1"))
@@ -209,17 +209,17 @@ impl Net {
         for ((from, to), harm) in &self.harms {
             let way = format!("iifname \"node{from}\" oifname \"node{to}\"");
             let line = match harm {
-                Harm::Cut => writeln!(drops, "{way} drop"),
-                Harm::Firewall => {
+                LinkFault::Cut => writeln!(drops, "{way} drop"),
+                LinkFault::Firewall => {
                     writeln!(drops, "{way} meta l4proto tcp tcp dport {MEMBER_PORT} drop")
                 }
-                Harm::Loss(permille) => writeln!(
+                LinkFault::Loss(permille) => writeln!(
                     drops,
                     "{way} ether type ip numgen random mod 1000 < {permille} drop"
                 ),
-                Harm::Mtu => writeln!(drops, "{way} meta length > 1300 drop"),
+                LinkFault::Mtu => writeln!(drops, "{way} meta length > 1300 drop"),
                 // A bridge cannot answer, so the receiver does.
-                Harm::Reset => writeln!(
+                LinkFault::Reset => writeln!(
                     resets.entry(*to).or_default(),
                     "ip saddr {} meta l4proto tcp reject with tcp reset",
                     self.host_of(*from)

@@ -7,9 +7,11 @@ use harness::http::Request;
 use harness::sse::Stream;
 use harness::{client, measured, skipped, wait};
 
-use super::net::{Harm, NODES};
-use super::sentries::{Said, Seen};
-use super::testbed::{Load, Moment, SHARDS, Testbed, assert_short, percentile, shard_of, spread};
+use super::net::{LinkFault, NODES};
+use super::sentries::{Observation, ProbeResult};
+use super::testbed::{
+    FaultTime, Load, SHARDS, Testbed, assert_short, percentile, shard_of, spread,
+};
 
 /// How soon an isolated node must start refusing all requests.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);
@@ -27,12 +29,12 @@ fn a_node_that_is_cut_off_is_replaced_and_says_so() {
     let mut load = testbed.load();
     testbed.wait_served(&load);
     let (victim, led) = testbed.busiest();
-    let cut = Moment::of(|| testbed.net.harm(&Testbed::ways_of(victim), Harm::Cut));
+    let cut = FaultTime::of(|| testbed.net.harm(&Testbed::ways_of(victim), LinkFault::Cut));
     let outages = testbed.outages(&load, &led, &Testbed::others(victim), cut);
     assert_short("two-way cut of a leader", &outages);
     wait::let_pass((KNOWN_WITHIN + Duration::from_secs(5)).saturating_sub(cut.done.elapsed()));
-    let asked: Vec<Seen> = load.sentries.since(cut.done);
-    let asked: Vec<Seen> = asked.into_iter().filter(|s| s.node == victim).collect();
+    let asked: Vec<Observation> = load.probers.since(cut.done);
+    let asked: Vec<Observation> = asked.into_iter().filter(|s| s.node == victim).collect();
     assert_refused(&testbed, &asked, cut.done);
     load.check();
     testbed.mend();
@@ -52,7 +54,7 @@ fn a_leader_that_reaches_the_others_and_is_not_reached_hands_over() {
     let (victim, led) = testbed.busiest();
     let others = Testbed::others(victim);
     let ways: Vec<(u64, u64)> = others.iter().map(|from| (*from, victim)).collect();
-    let cut = Moment::of(|| testbed.net.harm(&ways, Harm::Firewall));
+    let cut = FaultTime::of(|| testbed.net.harm(&ways, LinkFault::Firewall));
     assert_short(test, &testbed.outages(&load, &led, &others, cut));
     testbed.cluster.wait_log(victim, "none of them reaches it");
     wait::let_pass(LASTS.saturating_sub(cut.done.elapsed()));
@@ -63,13 +65,14 @@ fn a_leader_that_reaches_the_others_and_is_not_reached_hands_over() {
 }
 
 /// Checks the answers of an isolated node.
-fn assert_refused(testbed: &Testbed, asked: &[Seen], cut: Instant) {
+fn assert_refused(testbed: &Testbed, asked: &[Observation], cut: Instant) {
     let stored = asked.iter().find(|seen| seen.is_write() && seen.is_done());
     assert!(stored.is_none(), "stored without a majority: {stored:?}");
-    let refuses = |seen: &&Seen| matches!(&seen.said, Said::Refused { status: 503, .. });
+    let refuses =
+        |seen: &&Observation| matches!(&seen.said, ProbeResult::Refused { status: 503, .. });
     let others = asked.iter().filter(|seen| !refuses(seen));
     let known = others.map(|seen| seen.began).max().unwrap_or(cut) - cut;
-    let settled: Vec<&Seen> = asked
+    let settled: Vec<&Observation> = asked
         .iter()
         .filter(|seen| seen.began > cut + known)
         .collect();
@@ -99,7 +102,7 @@ fn cut_some(
 ) {
     testbed.wait_served(load);
     let (victim, led) = testbed.busiest();
-    let cut = Moment::of(|| testbed.net.harm(&ways(victim), Harm::Cut));
+    let cut = FaultTime::of(|| testbed.net.harm(&ways(victim), LinkFault::Cut));
     let outages = testbed.outages(load, &led, &Testbed::others(victim), cut);
     assert_short(what, &outages);
     wait::let_pass(LASTS.saturating_sub(cut.done.elapsed()));
@@ -152,7 +155,7 @@ fn two_nodes_that_cannot_talk_use_the_third_as_a_bridge() {
         let other = Testbed::others(end)[0];
         let ways = [(end, other), (other, end)];
         let ways = if one_way { &ways[..1] } else { &ways[..] };
-        let cut = Moment::of(|| testbed.net.harm(ways, Harm::Cut));
+        let cut = FaultTime::of(|| testbed.net.harm(ways, LinkFault::Cut));
         let all: Vec<usize> = (0..SHARDS).collect();
         let what = if one_way {
             "one way of three"
@@ -184,7 +187,9 @@ fn views_and_streams_go_on_at_a_node_that_cannot_hear_the_leader() {
         testbed.leaders()[shard_of(opened.header("Phalanx-Position").expect("a position"))];
     let far = Testbed::others(leader)[0];
     let mut stream = Stream::open(testbed.cluster.address(far), "/v1/events?after=now", None);
-    testbed.net.harm(&[(leader, far), (far, leader)], Harm::Cut);
+    testbed
+        .net
+        .harm(&[(leader, far), (far, leader)], LinkFault::Cut);
     let paid = testbed
         .cluster
         .store_at(far, &client::deposit("bridged", 7).key("pay"));
@@ -207,7 +212,7 @@ fn leaders_are_moved_from_a_node_that_does_not_reach_them() {
     for shard in [0, 1] {
         testbed.transfer(shard, 2);
     }
-    testbed.net.harm(&[(1, 2), (2, 1)], Harm::Cut);
+    testbed.net.harm(&[(1, 2), (2, 1)], LinkFault::Cut);
     testbed.cluster.wait_log(1, "the connection is lost");
     let done = |request: Request| {
         wait::until("node 1 has it done", SOON, || {
@@ -245,7 +250,7 @@ fn streams_end_at_a_node_that_is_cut_off_and_go_on_at_the_others() {
     let [others, own] = [2, 1].map(|node| {
         targets.map(|target| Stream::open(testbed.cluster.address(node), target, None))
     });
-    testbed.net.harm(&Testbed::ways_of(1), Harm::Cut);
+    testbed.net.harm(&Testbed::ways_of(1), LinkFault::Cut);
     for mut stream in own {
         stream.drain(SOON);
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use harness::wait;
 use rustix::process::Signal;
 
-use super::testbed::{Moment, Testbed, assert_short};
+use super::testbed::{FaultTime, Testbed, assert_short};
 
-/// Well past any lease but within the sentries' timeout, so that the resumed process answers their
+/// Well past any lease but within the probers' timeout, so that the resumed process answers their
 /// pending requests.
 const STANDS_STILL: Duration = Duration::from_millis(2_200);
 const ROUNDS: usize = 2;
@@ -25,7 +25,7 @@ fn a_leader_that_stands_still_is_replaced_and_answers_nothing_old_when_it_goes_o
         let moment = testbed.random_ms(300..800);
         wait::let_pass(moment);
         let (victim, led) = testbed.busiest();
-        let frozen = Moment::of(|| testbed.cluster.node(victim).freeze());
+        let frozen = FaultTime::of(|| testbed.cluster.node(victim).freeze());
         outages.extend(testbed.outages(&load, &led, &Testbed::others(victim), frozen));
         wait::let_pass(STANDS_STILL.saturating_sub(frozen.done.elapsed()));
         testbed.cluster.node(victim).signal(Signal::CONT);

@@ -10,7 +10,7 @@ use harness::cluster::SOON;
 use harness::http::{Client, Request};
 use harness::{measured, skipped, wait};
 
-use super::net::{Harm, NODES};
+use super::net::{LinkFault, NODES};
 use super::testbed::Testbed;
 
 const PACE: Duration = Duration::from_millis(40);
@@ -100,7 +100,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
             .collect();
         let own = Probe::start(&testbed, victim);
         wait::let_pass(Duration::from_millis(500));
-        testbed.net.harm(&Testbed::ways_of(victim), Harm::Cut);
+        testbed.net.harm(&Testbed::ways_of(victim), LinkFault::Cut);
         let unready = wait_says(&testbed, victim, 503, SAID_WITHIN);
         wait::let_pass(Duration::from_secs(2));
         testbed.net.mend();
@@ -139,7 +139,7 @@ fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
     wait::until("the view is up to date", SOON, || {
         lag().is_zero().then_some(())
     });
-    testbed.net.harm(&Testbed::ways_of(1), Harm::Cut);
+    testbed.net.harm(&Testbed::ways_of(1), LinkFault::Cut);
     let cut = Instant::now();
     // The node may not have noticed the cut yet.
     testbed

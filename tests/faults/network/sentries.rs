@@ -1,7 +1,7 @@
-//! Sentries: clients that each use one node and one shard, alternate deposits with fresh reads, and
+//! Probers: clients that each use one node and one shard, alternate deposits with fresh reads, and
 //! record each answer and its time.
 //!
-//! They never retry, so a deposit refused as "not applied" must never appear. Three sentries, one per
+//! They never retry, so a deposit refused as "not applied" must never appear. Three probers, one per
 //! node, share an account. Each read must reflect all answers that any of them got before it began.
 
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ use harness::http::{Client, Request, Response};
 use harness::wait;
 use harness::workload::Known;
 
-/// The pause between requests of one sentry.
+/// The pause between requests of one prober.
 const PACE: Duration = Duration::from_millis(25);
 /// The request timeout. An election takes less.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(2_500);
@@ -24,7 +24,7 @@ const AMOUNTS_PER_NODE: i64 = 10_000_000;
 
 /// What came back.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Said {
+pub(crate) enum ProbeResult {
     /// Stored, or read, at this sequence number and with this balance (reads only).
     Done { sequence: u64, balance: i64 },
     Refused {
@@ -40,27 +40,27 @@ pub(crate) enum Said {
 
 /// One request and what became of it.
 #[derive(Debug, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct Observation {
     pub(crate) node: u64,
     pub(crate) shard: usize,
     pub(crate) began: Instant,
     pub(crate) ended: Instant,
     /// The amount paid in; none for a read.
     pub(crate) amount: Option<i64>,
-    /// The newest sequence number that any sentry of the shard knew when this was asked.
+    /// The newest sequence number that any prober of the shard knew when this was asked.
     known: u64,
-    pub(crate) said: Said,
+    pub(crate) said: ProbeResult,
     /// Who answered a read: the node, its shard and its term.
     served_by: Option<String>,
 }
 
-impl Seen {
+impl Observation {
     pub(crate) fn took(&self) -> Duration {
         self.ended - self.began
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        matches!(self.said, Said::Done { .. })
+        matches!(self.said, ProbeResult::Done { .. })
     }
 
     pub(crate) fn is_write(&self) -> bool {
@@ -70,25 +70,28 @@ impl Seen {
     /// Whether this read returned an older state than a client had seen before it began.
     fn is_stale(&self) -> bool {
         let shown = match self.said {
-            Said::Done { sequence, .. } if !self.is_write() => Some(sequence),
-            Said::Done { .. } | Said::Refused { .. } | Said::Silent | Said::Wrong(_) => None,
+            ProbeResult::Done { sequence, .. } if !self.is_write() => Some(sequence),
+            ProbeResult::Done { .. }
+            | ProbeResult::Refused { .. }
+            | ProbeResult::Silent
+            | ProbeResult::Wrong(_) => None,
         };
         shown.is_some_and(|shown| shown < self.known)
     }
 }
 
-type Log = Arc<Mutex<Vec<Seen>>>;
+type Log = Arc<Mutex<Vec<Observation>>>;
 
-/// Sentries at every node for every shard.
+/// Probers at every node for every shard.
 #[derive(Debug)]
-pub(crate) struct Sentries {
+pub(crate) struct Probers {
     accounts: Vec<String>,
     log: Log,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Sentries {
+impl Probers {
     /// `accounts` has one otherwise unused account per shard.
     pub(crate) fn start(nodes: &[(u64, SocketAddr)], accounts: &[String]) -> Self {
         let (log, stop) = (Log::default(), Arc::<AtomicBool>::default());
@@ -96,7 +99,7 @@ impl Sentries {
         let mut threads = Vec::new();
         for (node, address) in nodes {
             for (shard, account) in accounts.iter().enumerate() {
-                let sentry = Sentry {
+                let prober = Prober {
                     node: *node,
                     shard,
                     account: account.clone(),
@@ -105,7 +108,7 @@ impl Sentries {
                     log: Arc::clone(&log),
                 };
                 let stop = Arc::clone(&stop);
-                threads.push(std::thread::spawn(move || sentry.stand(&stop)));
+                threads.push(std::thread::spawn(move || prober.stand(&stop)));
             }
         }
         Self {
@@ -117,8 +120,8 @@ impl Sentries {
     }
 
     /// What was seen so far of requests that began at this moment or later.
-    pub(crate) fn since(&self, from: Instant) -> Vec<Seen> {
-        let log = self.log.lock().expect("no sentry panics");
+    pub(crate) fn since(&self, from: Instant) -> Vec<Observation> {
+        let log = self.log.lock().expect("no prober panics");
         newest(&log, from).cloned().collect()
     }
 
@@ -130,7 +133,7 @@ impl Sentries {
         nodes: &[u64],
         from: Instant,
     ) -> Option<Instant> {
-        let log = self.log.lock().expect("no sentry panics");
+        let log = self.log.lock().expect("no prober panics");
         newest(&log, from)
             .filter(|seen| seen.shard == shard && nodes.contains(&seen.node))
             .filter(|seen| seen.is_write() && seen.is_done())
@@ -138,13 +141,13 @@ impl Sentries {
             .min()
     }
 
-    /// Stops the sentries and returns their records.
+    /// Stops the probers and returns their records.
     pub(crate) fn stop(mut self) -> Report {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            thread.join().expect("no sentry panics");
+            thread.join().expect("no prober panics");
         }
-        let seen = std::mem::take(&mut *self.log.lock().expect("no sentry panics"));
+        let seen = std::mem::take(&mut *self.log.lock().expect("no prober panics"));
         Report {
             accounts: std::mem::take(&mut self.accounts),
             seen,
@@ -152,21 +155,21 @@ impl Sentries {
     }
 }
 
-impl Drop for Sentries {
+impl Drop for Probers {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 /// The requests that began at or after `from`. Scans only the log's tail, because runs may be long.
-fn newest(log: &[Seen], from: Instant) -> impl Iterator<Item = &Seen> {
+fn newest(log: &[Observation], from: Instant) -> impl Iterator<Item = &Observation> {
     // The log is only roughly ordered by end time, because threads race to append.
-    let near = move |seen: &&Seen| seen.ended + PATIENCE >= from;
+    let near = move |seen: &&Observation| seen.ended + PATIENCE >= from;
     let latest_first = log.iter().rev().take_while(near);
     latest_first.filter(move |seen| seen.began >= from)
 }
 
-struct Sentry {
+struct Prober {
     node: u64,
     shard: usize,
     account: String,
@@ -175,14 +178,14 @@ struct Sentry {
     log: Log,
 }
 
-impl Sentry {
+impl Prober {
     fn stand(mut self, stop: &AtomicBool) {
         let mut number = 0;
         while !stop.load(Ordering::Relaxed) {
             number += 1;
             let node = i64::try_from(self.node).expect("a small number");
             let amount = node * AMOUNTS_PER_NODE + number;
-            let deposit = client::deposit(&self.account, amount).key(&format!("sentry-{amount}"));
+            let deposit = client::deposit(&self.account, amount).key(&format!("prober-{amount}"));
             self.ask(&deposit, Some(amount));
             wait::let_pass(PACE);
             self.ask(&client::fresh(&self.account), None);
@@ -200,48 +203,51 @@ impl Sentry {
             .ok()
             .filter(|response| response.status == 200);
         let served_by = served_by.map(|response| response.json()["served_by"].to_string());
-        let said = answer.map_or(Said::Silent, |response| said(&response));
-        if let Said::Done { sequence, .. } = said {
+        let said = answer.map_or(ProbeResult::Silent, |response| said(&response));
+        if let ProbeResult::Done { sequence, .. } = said {
             self.known.learn(self.shard, sequence);
         }
-        self.log.lock().expect("no sentry panics").push(Seen {
-            node: self.node,
-            shard: self.shard,
-            began,
-            ended,
-            amount,
-            known,
-            said,
-            served_by,
-        });
+        self.log
+            .lock()
+            .expect("no prober panics")
+            .push(Observation {
+                node: self.node,
+                shard: self.shard,
+                began,
+                ended,
+                amount,
+                known,
+                said,
+                served_by,
+            });
     }
 }
 
-fn said(response: &Response) -> Said {
+fn said(response: &Response) -> ProbeResult {
     if response.status == 200 {
         let body = response.json();
         let balance = body["state"]["balance_cents"].as_i64();
-        return Said::Done {
+        return ProbeResult::Done {
             sequence: body["sequence_number"].as_u64().unwrap_or_default(),
             balance: balance.unwrap_or_default(),
         };
     }
     if !client::may_come_again(response) {
-        return Said::Wrong(format!("{} {}", response.status, response.text()));
+        return ProbeResult::Wrong(format!("{} {}", response.status, response.text()));
     }
     let outcome = response.json()["outcome"].as_str().map(str::to_owned);
-    Said::Refused {
+    ProbeResult::Refused {
         status: response.status,
         code: response.code(),
         outcome: outcome.unwrap_or_default(),
     }
 }
 
-/// What all sentries noted.
+/// What all probers noted.
 #[derive(Debug)]
 pub(crate) struct Report {
     accounts: Vec<String>,
-    pub(crate) seen: Vec<Seen>,
+    pub(crate) seen: Vec<Observation>,
 }
 
 impl Report {
@@ -268,13 +274,13 @@ impl Report {
     }
 
     /// For a failure message: the shard's requests from 1.5 s before `seen` began until it ended.
-    fn before(&self, seen: &Seen) -> String {
+    fn before(&self, seen: &Observation) -> String {
         let near = Duration::from_millis(1_500);
         let of_shard = self.seen.iter().filter(|other| other.shard == seen.shard);
         let around = of_shard.filter(|other| other.ended + near > seen.began);
         let around = around.filter(|other| other.began < seen.ended);
         let ago = |at: Instant| seen.ended.saturating_duration_since(at).as_millis();
-        let line = |other: &Seen| {
+        let line = |other: &Observation| {
             let what = other.amount.map_or("read", |_| "write");
             let (began, ended) = (ago(other.began), ago(other.ended));
             format!(
@@ -297,10 +303,10 @@ impl Report {
         for seen in &self.seen {
             let what = if seen.is_write() { "write" } else { "read" };
             let how = match &seen.said {
-                Said::Done { .. } => "done".to_owned(),
-                Said::Refused { code, .. } => code.clone(),
-                Said::Silent => "silent".to_owned(),
-                Said::Wrong(text) => text.clone(),
+                ProbeResult::Done { .. } => "done".to_owned(),
+                ProbeResult::Refused { code, .. } => code.clone(),
+                ProbeResult::Silent => "silent".to_owned(),
+                ProbeResult::Wrong(text) => text.clone(),
             };
             let kind = format!("{what} {how}");
             counts.entry(kind).or_default().push(seen.took());
@@ -317,23 +323,23 @@ impl Report {
     }
 }
 
-fn check(seen: &Seen, deposits: &HashMap<i64, Vec<u64>>, balances: &[i64]) {
+fn check(seen: &Observation, deposits: &HashMap<i64, Vec<u64>>, balances: &[i64]) {
     let places = seen.amount.and_then(|amount| deposits.get(&amount));
     let places = places.map(Vec::as_slice).unwrap_or_default();
     assert!(places.len() <= 1, "paid in twice: {seen:?}: {places:?}");
     match &seen.said {
-        Said::Wrong(text) => panic!("not in the contract: {text}: {seen:?}"),
-        Said::Done { sequence, .. } if seen.is_write() => {
+        ProbeResult::Wrong(text) => panic!("not in the contract: {text}: {seen:?}"),
+        ProbeResult::Done { sequence, .. } if seen.is_write() => {
             assert_eq!(places, [*sequence], "lost or moved: {seen:?}");
             assert!(*sequence > seen.known, "out of order: {seen:?}");
         }
-        Said::Done { sequence, balance } => {
+        ProbeResult::Done { sequence, balance } => {
             let at = usize::try_from(*sequence).expect("fits");
             assert_eq!(balances.get(at), Some(balance), "never existed: {seen:?}");
         }
-        Said::Refused { outcome, .. } if outcome == "not_applied" => {
+        ProbeResult::Refused { outcome, .. } if outcome == "not_applied" => {
             assert!(places.is_empty(), "applied after all: {seen:?}: {places:?}");
         }
-        Said::Refused { .. } | Said::Silent => {}
+        ProbeResult::Refused { .. } | ProbeResult::Silent => {}
     }
 }

@@ -18,9 +18,9 @@ use rand::rngs::StdRng;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::calm::Calm;
+use super::calm::StallDetector;
 use super::net::{NODES, Net};
-use super::sentries::{Report, Sentries};
+use super::sentries::{Probers, Report};
 
 pub(crate) const SHARDS: usize = 4;
 const TELLERS: i64 = 4;
@@ -37,11 +37,11 @@ const FOLLOWS: u64 = 64;
 pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) net: Net,
-    pub(crate) calm: Calm,
+    pub(crate) calm: StallDetector,
     test: String,
     /// The tellers' accounts, with their shards.
     accounts: Vec<(String, usize)>,
-    /// An account of each shard for the sentries.
+    /// An account of each shard for the probers.
     pub(crate) posts: Vec<String>,
     rng: StdRng,
     _directory: TempDir,
@@ -53,7 +53,7 @@ pub(crate) struct Load {
     tellers: Workload,
     /// The tellers' accounts.
     accounts: Arc<[String]>,
-    pub(crate) sentries: Sentries,
+    pub(crate) probers: Probers,
     began: Instant,
 }
 
@@ -88,7 +88,7 @@ impl Testbed {
         let mut testbed = Self {
             cluster,
             net,
-            calm: Calm::start(),
+            calm: StallDetector::start(),
             test: test.to_owned(),
             accounts: Vec::new(),
             posts: Vec::new(),
@@ -125,7 +125,7 @@ impl Testbed {
         Load {
             tellers: Workload::start_paced(TELLERS, &addresses, &accounts, PACE, rng),
             accounts,
-            sentries: Sentries::start(&nodes, &self.posts),
+            probers: Probers::start(&nodes, &self.posts),
             began: Instant::now(),
         }
     }
@@ -255,10 +255,10 @@ impl Testbed {
         load: &Load,
         shards: &[usize],
         through: &[u64],
-        harm: Moment,
+        harm: FaultTime,
     ) -> Vec<Outage> {
         let outage = |shard: &usize| {
-            let first_write = || load.sentries.first_write(*shard, through, harm.done);
+            let first_write = || load.probers.first_write(*shard, through, harm.done);
             let writable = wait::poll(SOON, first_write).unwrap_or_else(|| {
                 panic!("shard {shard} is not writable again\n{}", self.logs());
             });
@@ -274,7 +274,7 @@ impl Testbed {
     pub(crate) fn wait_served(&self, load: &Load) {
         let shards: Vec<usize> = (0..SHARDS).collect();
         for _ in 0..2 {
-            let now = Moment::now();
+            let now = FaultTime::now();
             for node in NODES {
                 self.outages(load, &shards, &[node], now);
             }
@@ -290,7 +290,7 @@ impl Testbed {
     pub(crate) fn finish_and(self, load: Load, look: impl FnOnce(&Self)) -> Report {
         let lasted = load.began.elapsed();
         let books = load.tellers.stop();
-        let report = load.sentries.stop();
+        let report = load.probers.stop();
         let promises: usize = books.iter().map(|books| books.promises.len()).sum();
         let rate = (promises + report.writes()) as f64 / lasted.as_secs_f64();
         self.wait_whole();
@@ -302,7 +302,7 @@ impl Testbed {
             &format!("{}, acknowledged commands", self.test),
             format!("{rate:.0}/s; of tellers {checked:?}"),
         );
-        measured(&format!("{}, sentries", self.test), report.summary());
+        measured(&format!("{}, probers", self.test), report.summary());
         assert!(
             rate >= LEAST_RATE,
             "too little happened to mean anything: {rate:.1}/s"
@@ -327,14 +327,14 @@ impl Load {
 
 /// The interval in which a fault was injected.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
+pub(crate) struct FaultTime {
     /// Just before the injection. Outages are measured from here.
     pub(crate) began: Instant,
     /// Just after the injection. Only later requests are sure to meet the fault.
     pub(crate) done: Instant,
 }
 
-impl Moment {
+impl FaultTime {
     /// Runs and times `deed`.
     pub(crate) fn of(deed: impl FnOnce()) -> Self {
         let began = Instant::now();

@@ -8,7 +8,7 @@ use harness::temp_dir;
 use ring::hmac;
 use serde_json::{Value, json};
 
-use super::{PASSWORD, SECRET, Visitor, article, as_conduit, registration, text};
+use super::{ApiClient, PASSWORD, SECRET, article, as_conduit, registration, text};
 
 const NONE: &Value = &Value::Null;
 
@@ -16,7 +16,7 @@ const NONE: &Value = &Value::Null;
 fn three_nodes_serve_the_specification() {
     let directory = temp_dir();
     let cluster = Cluster::started_with(directory.path(), as_conduit);
-    let guest = Visitor::new(&cluster.addresses());
+    let guest = ApiClient::new(&cluster.addresses());
     let (ada, bob) = (guest.register("ada"), guest.register("bob"));
 
     accounts(&guest);
@@ -39,12 +39,12 @@ fn errors(field: &str, message: &str) -> Value {
     json!({"errors": {field: [message]}})
 }
 
-fn log_in(guest: &Visitor, email: &str, password: &str, status: u16) -> Value {
+fn log_in(guest: &ApiClient, email: &str, password: &str, status: u16) -> Value {
     let body = json!({"user": {"email": email, "password": password}});
     guest.call("POST", "/users/login", &body, status)
 }
 
-fn accounts(guest: &Visitor) {
+fn accounts(guest: &ApiClient) {
     guest.register("cy");
     let session = log_in(guest, " CY@Example.com ", PASSWORD, 200);
     let cy = guest.with_token(text(&session["user"]["token"]));
@@ -65,7 +65,7 @@ fn accounts(guest: &Visitor) {
     guest.call("GET", "/profiles/nobody", NONE, 404);
 }
 
-fn unique_values(guest: &Visitor, bob: &Visitor) {
+fn unique_values(guest: &ApiClient, bob: &ApiClient) {
     let register = |name: &str, email: &str, status| {
         let body = json!({"user": {"username": name, "email": email, "password": PASSWORD}});
         guest.call("POST", "/users", &body, status)
@@ -87,7 +87,7 @@ fn unique_values(guest: &Visitor, bob: &Visitor) {
     assert_eq!(register("eve", "x@example.com", 409), taken("username"));
 }
 
-fn bad_input(guest: &Visitor, ada: &Visitor) {
+fn bad_input(guest: &ApiClient, ada: &ApiClient) {
     for (field, value, message) in [
         ("username", json!("  "), "can't be blank"),
         ("username", json!(7), "must be a string"),
@@ -116,7 +116,7 @@ fn bad_input(guest: &Visitor, ada: &Visitor) {
     assert_eq!(guest.titles("/articles"), (vec![], 0));
 }
 
-fn articles(guest: &Visitor, ada: &Visitor, bob: &Visitor) {
+fn articles(guest: &ApiClient, ada: &ApiClient, bob: &ApiClient) {
     let slug = ada.publish("It's a title!", &["b", " a ", "b", ""]);
     assert!(slug.starts_with("it-s-a-title-"), "{slug}");
     let path = format!("/articles/{slug}");
@@ -162,7 +162,7 @@ fn articles(guest: &Visitor, ada: &Visitor, bob: &Visitor) {
     assert_eq!(guest.get("/tags"), json!({"tags": []}));
 }
 
-fn lists(guest: &Visitor, ada: &Visitor, bob: &Visitor) {
+fn lists(guest: &ApiClient, ada: &ApiClient, bob: &ApiClient) {
     let first = ada.publish("1", &["rust", "it's"]);
     bob.publish("2", &["rust"]);
     for title in ["3", "4", "5"] {
@@ -201,7 +201,7 @@ fn lists(guest: &Visitor, ada: &Visitor, bob: &Visitor) {
     assert_eq!(bob.titles("/articles/feed"), (vec![], 0));
 }
 
-fn comments(guest: &Visitor, ada: &Visitor, bob: &Visitor) {
+fn comments(guest: &ApiClient, ada: &ApiClient, bob: &ApiClient) {
     let article = format!("/articles/{}", ada.publish("Discuss", &[]));
     let path = format!("{article}/comments");
     let body = json!({"comment": {"body": "Well said"}});
@@ -224,7 +224,7 @@ fn comments(guest: &Visitor, ada: &Visitor, bob: &Visitor) {
     bob.call("POST", &path, &body, 404);
 }
 
-fn tokens(guest: &Visitor, user: &str) {
+fn tokens(guest: &ApiClient, user: &str) {
     let bearer = |secret: &str, seconds_left: i64| {
         let exp = jiff::Timestamp::now().as_second() + seconds_left;
         let parts = [json!({"alg": "HS256"}), json!({"sub": user, "exp": exp})];

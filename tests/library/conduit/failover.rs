@@ -7,7 +7,7 @@ use harness::cluster::{Cluster, SOON};
 use harness::{temp_dir, wait};
 use serde_json::json;
 
-use super::{PASSWORD, Visitor, article, as_conduit, registration, text};
+use super::{ApiClient, PASSWORD, article, as_conduit, registration, text};
 
 const WRITERS: [&str; 3] = ["ada", "bob", "cy"];
 const ARTICLES_EACH: usize = 8;
@@ -17,7 +17,7 @@ fn a_kill_loses_nothing_and_retries_duplicate_nothing() {
     let directory = temp_dir();
     let mut cluster =
         Cluster::started_with(directory.path(), |it| as_conduit(it).production_timers());
-    let guest = Visitor::new(&cluster.addresses());
+    let guest = ApiClient::new(&cluster.addresses());
     let register = || guest.send("POST", "/users", &registration("dee"), "sign-up");
     let dee = guest.with_token(text(&register().json()["user"]["token"]));
     let publish = || dee.send("POST", "/articles", &article("Once", &[]), "draft");
@@ -61,7 +61,7 @@ fn a_kill_loses_nothing_and_retries_duplicate_nothing() {
     cluster.wait_ready(1);
     let mut all = Vec::new();
     for address in cluster.addresses() {
-        let guest = Visitor::new(&[address]);
+        let guest = ApiClient::new(&[address]);
         for name in WRITERS {
             let (mut titles, _) = guest.titles(&format!("/articles?author={name}"));
             titles.sort();

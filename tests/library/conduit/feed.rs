@@ -7,7 +7,7 @@ use harness::http::Request;
 use harness::{measured, number_from_env};
 use serde_json::{Value, json};
 
-use super::{Visitor, article, as_conduit, text};
+use super::{ApiClient, article, as_conduit, text};
 
 const AUTHORS: u64 = 20;
 
@@ -15,7 +15,7 @@ const AUTHORS: u64 = 20;
 fn filled(articles: u64) -> (Fixture, Request) {
     let fixture = Fixture::with(as_conduit);
     let node = &fixture.node;
-    let guest = Visitor::new(&[node.address]);
+    let guest = ApiClient::new(&[node.address]);
     let reader = guest.register("reader");
     std::thread::scope(|scope| {
         for number in 0..AUTHORS {
@@ -41,7 +41,7 @@ fn filled(articles: u64) -> (Fixture, Request) {
     (fixture, signed(Request::get("/api/articles/feed"), &reader))
 }
 
-fn signed(request: Request, user: &Visitor) -> Request {
+fn signed(request: Request, user: &ApiClient) -> Request {
     let token = user.token.as_deref().expect("the user is registered");
     request.header("Authorization", &format!("Token {token}"))
 }

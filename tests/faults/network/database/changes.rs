@@ -38,7 +38,7 @@ fn position(text: &str) -> Position {
 
 /// The changes and resets that a `Follower` received.
 #[derive(Debug, Default)]
-struct Book {
+struct ReceivedChanges {
     /// By key, the last position.
     told: BTreeMap<String, Position>,
     /// By shard, the position that resets have covered.
@@ -48,7 +48,7 @@ struct Book {
     streams: usize,
 }
 
-impl Book {
+impl ReceivedChanges {
     fn take(&mut self, message: &Message) {
         if message.data.is_empty() {
             return;
@@ -90,57 +90,66 @@ impl Book {
 
 struct Follower {
     what: String,
-    book: Arc<Mutex<Book>>,
+    received: Arc<Mutex<ReceivedChanges>>,
     thread: JoinHandle<()>,
 }
 
 impl Follower {
-    fn start(what: String, way: Way, stop: &Arc<AtomicBool>) -> Self {
-        let book = Arc::<Mutex<Book>>::default();
-        let (kept, stop) = (Arc::clone(&book), Arc::clone(stop));
-        let thread = std::thread::spawn(move || follow(&way, &kept, &stop));
-        Self { what, book, thread }
+    fn start(what: String, plan: ConnectionPlan, stop: &Arc<AtomicBool>) -> Self {
+        let received = Arc::<Mutex<ReceivedChanges>>::default();
+        let (kept, stop) = (Arc::clone(&received), Arc::clone(stop));
+        let thread = std::thread::spawn(move || follow(&plan, &kept, &stop));
+        Self {
+            what,
+            received,
+            thread,
+        }
     }
 
     /// Waits until changes or resets cover all rows. Returns how many came as individual changes.
     fn settle(&self, opened: &[(String, Position)]) -> usize {
         let missing = || {
-            let book = self.book.lock().expect("no follower panics");
-            let missing = opened.iter().filter(|(key, at)| !book.knows(key, *at));
+            let received = self.received.lock().expect("no follower panics");
+            let missing = opened.iter().filter(|(key, at)| !received.knows(key, *at));
             missing.cloned().collect::<Vec<_>>()
         };
         let settled = wait::poll(BACK_WITHIN, || missing().is_empty().then_some(()));
-        let book = self.book.lock().expect("no follower panics");
+        let received = self.received.lock().expect("no follower panics");
         assert!(
             settled.is_some(),
             "the follower {} never heard of {:?}; {:?} {:?}",
             self.what,
-            missing_of(opened, &book),
-            book.read,
-            book.resets
+            missing_of(opened, &received),
+            received.read,
+            received.resets
         );
-        let told = opened.iter().filter(|(key, at)| book.was_told(key, *at));
+        let told = opened
+            .iter()
+            .filter(|(key, at)| received.was_told(key, *at));
         let told = told.count();
         measured(
             &format!("changes while nodes die, follower {}", self.what),
             format!(
                 "{told} of {} rows told one by one, over {} streams, resets {:?}",
                 opened.len(),
-                book.streams,
-                book.resets
+                received.streams,
+                received.resets
             ),
         );
         told
     }
 }
 
-fn missing_of<'a>(opened: &'a [(String, Position)], book: &Book) -> Vec<&'a (String, Position)> {
-    let missing = opened.iter().filter(|(key, at)| !book.knows(key, *at));
+fn missing_of<'a>(
+    opened: &'a [(String, Position)],
+    received: &ReceivedChanges,
+) -> Vec<&'a (String, Position)> {
+    let missing = opened.iter().filter(|(key, at)| !received.knows(key, *at));
     missing.take(20).collect()
 }
 
 /// How a `Follower` connects.
-struct Way {
+struct ConnectionPlan {
     /// The nodes to use in turn.
     addresses: Vec<SocketAddr>,
     /// How long to stay connected, and then disconnected. `None` stays connected.
@@ -148,9 +157,9 @@ struct Way {
 }
 
 /// Follows until it is stopped and its stream has ended.
-fn follow(way: &Way, book: &Mutex<Book>, stop: &AtomicBool) {
+fn follow(plan: &ConnectionPlan, received: &Mutex<ReceivedChanges>, stop: &AtomicBool) {
     let mut last: Option<String> = None;
-    for address in way.addresses.iter().cycle() {
+    for address in plan.addresses.iter().cycle() {
         if stop.load(Ordering::Relaxed) {
             return;
         }
@@ -159,16 +168,16 @@ fn follow(way: &Way, book: &Mutex<Book>, stop: &AtomicBool) {
             wait::let_pass(Duration::from_millis(50));
             continue;
         };
-        book.lock().expect("nobody panics").streams += 1;
+        received.lock().expect("nobody panics").streams += 1;
         while let Some(message) = stream.try_message() {
-            book.lock().expect("nobody panics").take(&message);
+            received.lock().expect("nobody panics").take(&message);
             last = Some(stream.last_id.clone()).filter(|id| !id.is_empty());
-            if way.leaves.is_some_and(|leaves| came.elapsed() > leaves) {
+            if plan.leaves.is_some_and(|leaves| came.elapsed() > leaves) {
                 break;
             }
         }
         drop(stream);
-        if let Some(leaves) = way.leaves.filter(|_| !stop.load(Ordering::Relaxed)) {
+        if let Some(leaves) = plan.leaves.filter(|_| !stop.load(Ordering::Relaxed)) {
             wait::let_pass(leaves);
         }
     }
@@ -222,25 +231,25 @@ fn changes_at_any_node_are_told_or_called_lost_while_writers_and_leaders_die() {
         addresses.iter().all(told).then_some(())
     });
     let stop = Arc::<AtomicBool>::default();
-    let way = |addresses: &[SocketAddr], leaves| Way {
+    let plan = |addresses: &[SocketAddr], leaves| ConnectionPlan {
         addresses: addresses.to_vec(),
         leaves,
     };
     let ways = [
-        ("anywhere", way(&addresses, None)),
-        (LEAVES, way(&addresses, Some(AWAY))),
+        ("anywhere", plan(&addresses, None)),
+        (LEAVES, plan(&addresses, Some(AWAY))),
     ];
-    let ways = ways.map(|(what, way)| (what.to_owned(), way));
+    let ways = ways.map(|(what, plan)| (what.to_owned(), plan));
     let followers: Vec<Follower> = NODES
         .map(|node| {
             (
                 format!("at node {node}"),
-                way(&[testbed.cluster.address(node)], None),
+                plan(&[testbed.cluster.address(node)], None),
             )
         })
         .into_iter()
         .chain(ways)
-        .map(|(what, way)| Follower::start(what, way, &stop))
+        .map(|(what, plan)| Follower::start(what, plan, &stop))
         .collect();
     let written = Arc::<AtomicBool>::default();
     let opener = {

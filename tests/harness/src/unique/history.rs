@@ -62,7 +62,7 @@ pub struct Verdict {
 
 /// An unbroken period in which an aggregate had a value.
 #[derive(Debug)]
-struct Tenure<'a> {
+struct Ownership<'a> {
     id: &'a str,
     value: &'a String,
     gained: &'a Operation,
@@ -71,7 +71,7 @@ struct Tenure<'a> {
     lost: Option<&'a Operation>,
 }
 
-impl Tenure<'_> {
+impl Ownership<'_> {
     fn surely_overlaps(&self, other: &Self) -> bool {
         let until = |it: &Self| it.lost.map_or(NEVER, |lost| lost.began);
         self.confirmed.max(other.confirmed) < until(self).min(until(other))
@@ -111,8 +111,8 @@ fn tenures_of<'a>(
     keys: &[String],
     operations: &'a [Operation],
     violations: &mut Vec<String>,
-) -> Vec<Tenure<'a>> {
-    let mut tenures: Vec<Tenure<'a>> = Vec::new();
+) -> Vec<Ownership<'a>> {
+    let mut tenures: Vec<Ownership<'a>> = Vec::new();
     for key in keys {
         let mut sent = operations.iter().filter(|it| it.key == *key);
         let Some((operation, values)) = sent.find_map(|it| Some((it, it.values_of(id)?))) else {
@@ -131,7 +131,7 @@ fn tenures_of<'a>(
                 .iter()
                 .any(|it| it.lost.is_none() && it.value == value)
             {
-                tenures.push(Tenure {
+                tenures.push(Ownership {
                     id,
                     value,
                     gained: operation,
@@ -145,7 +145,7 @@ fn tenures_of<'a>(
 }
 
 impl Verdict {
-    fn check_value(&mut self, tenures: &[Tenure<'_>]) {
+    fn check_value(&mut self, tenures: &[Ownership<'_>]) {
         for (index, tenure) in tenures.iter().enumerate() {
             let earlier = &tenures[..index];
             if let Some(other) = earlier.iter().find(|it| it.surely_overlaps(tenure)) {
@@ -162,7 +162,12 @@ impl Verdict {
         }
     }
 
-    fn check_answer(&mut self, operation: &Operation, streams: &Streams, tenures: &[Tenure<'_>]) {
+    fn check_answer(
+        &mut self,
+        operation: &Operation,
+        streams: &Streams,
+        tenures: &[Ownership<'_>],
+    ) {
         let is_stored = |times: usize| {
             operation.writes.iter().all(|(id, _)| {
                 let keys = streams.get(id).into_iter().flatten();

@@ -9,7 +9,7 @@ use phalanx_actors::evolution::Upcasters;
 use phalanx_actors::{Aggregate, Context};
 
 /// Overrides the part of the account that has the bug.
-pub(crate) trait Mistake: Debug + Send + Sync + 'static {
+pub(crate) trait Bug: Debug + Send + Sync + 'static {
     const DESCRIPTION: &'static str;
 
     fn evolve(state: &mut AccountState, event: &AccountEvent) {
@@ -25,7 +25,7 @@ pub(crate) trait Mistake: Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct Broken<M>(PhantomData<M>);
 
-impl<M: Mistake> Aggregate for Broken<M> {
+impl<M: Bug> Aggregate for Broken<M> {
     const TYPE: &'static str = "account";
     const DESCRIPTION: &'static str = M::DESCRIPTION;
     type State = AccountState;
@@ -52,9 +52,9 @@ impl<M: Mistake> Aggregate for Broken<M> {
 
 /// Counts premiums twice.
 #[derive(Debug)]
-pub(crate) struct Generous;
+pub(crate) struct DoubleCounting;
 
-impl Mistake for Generous {
+impl Bug for DoubleCounting {
     const DESCRIPTION: &'static str = "Counts premiums twice.";
 
     fn evolve(state: &mut AccountState, event: &AccountEvent) {
@@ -67,9 +67,9 @@ impl Mistake for Generous {
 
 /// Lacks the upcaster for the first release's deposits.
 #[derive(Debug)]
-pub(crate) struct Forgetful;
+pub(crate) struct WithoutUpcasters;
 
-impl Mistake for Forgetful {
+impl Bug for WithoutUpcasters {
     const DESCRIPTION: &'static str = "Has no upcasters.";
 
     fn upcasters() -> Upcasters<AccountEvent> {
