@@ -24,12 +24,13 @@ use phalanx_journal::Journal;
 pub(crate) use self::changes::{Changes, MAX_FORMER_FIELDS, shown};
 pub(crate) use self::words::Identifiers;
 use super::Modules;
+use super::deadline::Deadline;
 use super::error::{LoadError, not_ready};
 use super::loader::Installed;
 use super::plan::StateChanges;
 
-/// The number of records in the first chunk. Chunks double in size, so the deadline is never overrun by more than the
-/// time already spent.
+/// The number of records in the first chunk. Chunks double in size, so a stream whose records are equally slow overruns
+/// its time by no more than the time already spent.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
 /// A view larger than this is treated as differing, because rebuilding needs less memory than comparing.
@@ -45,6 +46,8 @@ pub(super) struct Comparison {
     pub(super) views: Vec<ChangedView>,
     /// Whether the `unique` functions run on each stream's newest state.
     pub(super) tries_unique: bool,
+    /// The deadline with which both revisions were loaded. The background check has none.
+    pub(super) deadline: Option<Arc<Deadline>>,
 }
 
 #[derive(Debug)]
@@ -206,6 +209,7 @@ impl Modules {
             types,
             views,
             tries_unique: false,
+            deadline: None,
         })
     }
 }
@@ -257,7 +261,6 @@ impl Comparison {
         &self,
         records: &[Record],
         verdict: &mut Verdict,
-        should_continue: &dyn Fn() -> bool,
     ) -> Result<(), Failure> {
         let Some(mut replays) = records
             .first()
@@ -267,9 +270,13 @@ impl Comparison {
         };
         for record in records
             .iter()
-            .take_while(|it| self.covers(it) && !erasure::is_erased(it) && should_continue())
+            .take_while(|it| self.covers(it) && !erasure::is_erased(it))
         {
-            replays.fold(std::slice::from_ref(record), last_sequence(record), verdict)?;
+            let fold =
+                || replays.fold(std::slice::from_ref(record), last_sequence(record), verdict);
+            if Deadline::enforce(self.deadline.as_deref(), fold)?.is_none() {
+                break;
+            }
         }
         Ok(())
     }
@@ -325,10 +332,17 @@ impl Comparison {
             );
             is_newest &= records.len() == read;
             let Some(last) = records.last() else { break };
+            // The first chunk is always folded, so that no aggregate's code is deployed untried.
+            let deadline = self.deadline.as_deref().filter(|_| sequence > 0);
             sequence = last_sequence(last);
-            if let Some(replays) = &mut replays
-                && replays.fold(&records, sequence, &mut verdict)?
-            {
+            let fold = || match &mut replays {
+                Some(replays) => replays.fold(&records, sequence, &mut verdict),
+                None => Ok(false),
+            };
+            let Some(states_differ) = Deadline::enforce(deadline, fold)? else {
+                return Ok(verdict);
+            };
+            if states_differ {
                 // A state view stores whole states, so it differs even if its columns match.
                 differing.extend(
                     self.views
@@ -337,11 +351,9 @@ impl Comparison {
                         .map(|it| it.name.clone()),
                 );
             }
-            previews.apply(
-                &Vec::from_iter(records.into_iter().map(|it| (shard, it))),
-                differing,
-            )?;
-            if !should_continue() {
+            let records = Vec::from_iter(records.into_iter().map(|it| (shard, it)));
+            let apply = || previews.apply(&records, differing);
+            if Deadline::enforce(self.deadline.as_deref(), apply)?.is_none() || !should_continue() {
                 is_newest &= sequence >= *length;
                 break;
             }

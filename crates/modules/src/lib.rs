@@ -17,6 +17,7 @@
 mod background;
 mod comparison;
 mod compatibility;
+mod deadline;
 mod deploy;
 mod directory;
 mod error;

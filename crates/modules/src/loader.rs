@@ -15,6 +15,7 @@ use phalanx_base::settings::ModuleSettings;
 use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program};
 
 use super::compatibility;
+use super::deadline::Deadline;
 use super::error::LoadError;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
 use super::logs::LogBuffer;
@@ -145,6 +146,7 @@ pub(super) struct Loader {
     pub(super) logs: Arc<LogBuffer>,
     is_quiet: bool,
     is_former: bool,
+    deadline: Option<Arc<Deadline>>,
 }
 
 impl Loader {
@@ -167,6 +169,7 @@ impl Loader {
             logs: Arc::default(),
             is_quiet: false,
             is_former: false,
+            deadline: None,
         }
     }
 
@@ -182,6 +185,14 @@ impl Loader {
     pub(super) fn for_former_code(&self) -> Self {
         Self {
             is_former: true,
+            ..self.quiet()
+        }
+    }
+
+    /// A quiet loader whose modules can be interrupted by `deadline`.
+    pub(super) fn with_deadline(&self, deadline: &Arc<Deadline>) -> Self {
+        Self {
+            deadline: Some(Arc::clone(deadline)),
             ..self.quiet()
         }
     }
@@ -299,6 +310,7 @@ impl Loader {
                 version: entry.active_number(),
                 logs: (!self.is_quiet).then(|| Arc::clone(&self.logs)),
                 calls: OnceLock::new(),
+                deadline: self.deadline.clone(),
             };
             let mut activation =
                 Activation::new(name.clone(), entry.revision, manifest, Arc::new(script));
@@ -337,6 +349,7 @@ struct EngineScript {
     /// `None` in deployment checks and replaced code, which log nothing.
     logs: Option<Arc<LogBuffer>>,
     calls: OnceLock<Counter>,
+    deadline: Option<Arc<Deadline>>,
 }
 
 impl EngineScript {
@@ -394,6 +407,15 @@ impl Script for EngineScript {
     }
 
     fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError> {
+        if self
+            .deadline
+            .as_deref()
+            .is_some_and(Deadline::refuses_calls)
+        {
+            return Err(ScriptError::Unavailable(
+                "the check has run out of time".to_owned(),
+            ));
+        }
         let ScriptCall {
             input,
             engine,

@@ -7,6 +7,7 @@ mod pending;
 mod unique;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_actors::format::erasure::is_erased;
@@ -29,6 +30,7 @@ pub(crate) use self::findings::{EventCount, Findings, Survey, undeclared_change}
 use super::Modules;
 use super::comparison::{Comparison, MAX_FORMER_FIELDS, Verdict, shown};
 use super::compatibility::{self, Reason, ReasonCode};
+use super::deadline::Deadline;
 use super::error::{LoadError, not_ready};
 use super::index::Texts;
 use super::loader::Installed;
@@ -39,7 +41,7 @@ use super::service::INSTALL_TIMEOUT;
 const DETAILED_STREAMS: usize = 16;
 /// How many initial records are compared, and have their upcast events checked.
 const DETAILED_RECORDS: usize = 256;
-/// How far the per-record comparison may exceed the time budget. It sends the whole state to an engine for each record.
+/// How far a chunk of records, a page of effects or the per-record comparison may exceed the time budget.
 const MAX_OVERRUN: Duration = Duration::from_secs(1);
 /// Streams among this many newest events are sampled first.
 const NEWEST_EVENTS: u64 = 256;
@@ -84,14 +86,13 @@ impl Modules {
             return Ok(Findings::default());
         }
         let began = Instant::now();
-        let next = self
-            .loader
-            .load_quietly(&trial.index, &trial.texts, &before)?;
+        let end = began + trial.time + MAX_OVERRUN;
+        let deadline = Arc::new(Deadline::new(end));
+        let loader = self.loader.with_deadline(&deadline);
+        let next = loader.load_quietly(&trial.index, &trial.texts, &before)?;
         let before = match before.index.revision {
             0 => Installed::default(),
-            _ => self
-                .loader
-                .load_quietly(&before.sha256, &Texts::new(), &before)?,
+            _ => loader.load_quietly(&before.sha256, &Texts::new(), &before)?,
         };
         let mut comparison = match self.compare(&before, &next) {
             Err(error @ LoadError::Conflicts(_)) => {
@@ -105,6 +106,7 @@ impl Modules {
             assembled => assembled?,
         };
         comparison.tries_unique = true;
+        comparison.deadline = Some(deadline);
         term.barrier().await?;
         let (journal, shard) = (self.journal.clone(), term.shard());
         let run = move || {
@@ -117,7 +119,7 @@ impl Modules {
                 active,
                 candidate,
                 comparison: &comparison,
-                deadline: began + trial.time + MAX_OVERRUN,
+                deadline: end,
                 found: Findings::default(),
                 survey: Survey::default(),
             };
@@ -322,9 +324,7 @@ impl Sampler<'_> {
                     // The per-record comparison is slow, so skip it once a field has changed or disappeared.
                     if is_detailed && verdict.changes.counts(&new.name, None).only_adds() {
                         self.comparison
-                            .compare_first_records(&records, &mut verdict, &|| {
-                                Instant::now() < self.deadline
-                            })?;
+                            .compare_first_records(&records, &mut verdict)?;
                     }
                 }
                 self.record_verdict(stream, verdict, end.min(Instant::now() + time / share))?;

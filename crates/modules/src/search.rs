@@ -253,7 +253,12 @@ impl Modules {
                 .await
                 .map_err(not_ready)?;
             let (queries, types) = (step.queries.clone(), types.clone());
-            hits = blocking::run(move || find(&queries, &types, shard, &records)).await?;
+            let search = move || find(&queries, &types, shard, &records, began + STEP_TIME);
+            let (found, stopped_at) = blocking::run(search).await?;
+            hits = found;
+            if let Some(position) = stopped_at {
+                cursor = FeedCursor::after(shard, position);
+            }
         }
         Ok(Searched {
             position: cursor.position(),
@@ -282,14 +287,20 @@ impl Modules {
     }
 }
 
+/// Searches at least one record. Upcasters may be slow, so it stops at `deadline`, and then also returns the position
+/// that it has reached.
 fn find(
     queries: &[Query],
     types: &TypeRegistry,
     shard: ShardId,
     records: &[Record],
-) -> Result<Vec<Hit>, Failure> {
+    deadline: Instant,
+) -> Result<(Vec<Hit>, Option<u64>), Failure> {
     let mut hits = Vec::new();
-    for record in records {
+    for (index, record) in records.iter().enumerate() {
+        if index > 0 && Instant::now() > deadline {
+            return Ok((hits, Some(record.first_position - 1)));
+        }
         for (query, it) in queries.iter().enumerate() {
             if hits.len() < MAX_HITS
                 && let Some(what) = it.match_record(types, shard, record)?
@@ -303,5 +314,5 @@ fn find(
             }
         }
     }
-    Ok(hits)
+    Ok((hits, None))
 }

@@ -8,6 +8,7 @@ mod plans;
 mod readiness;
 mod rollbacks;
 mod several;
+mod slow_code;
 mod states;
 mod views;
 

@@ -14,7 +14,7 @@ use phalanx_cluster::effects::schedule::{self, Schedule};
 use phalanx_journal::EffectRange;
 use serde_json::Value;
 
-use super::Sampler;
+use super::{MAX_OVERRUN, Sampler};
 use crate::compatibility::{self, ReasonCode};
 use crate::error::not_ready;
 use crate::plan::PendingCommands;
@@ -33,6 +33,8 @@ impl Sampler<'_> {
         if changed.is_empty() {
             return Ok(());
         }
+        let (shard, deadline) = (self.shard, self.deadline.max(Instant::now() + MAX_OVERRUN));
+        let warning = format!("shard {shard} has more timers and effects than could be checked");
         // Calls are never timers, so skip timers if only calls changed.
         let pending = match changed.iter().all(|(kind, _)| *kind == CALL_TYPE) {
             true => EffectRange::ready(self.shard),
@@ -45,15 +47,16 @@ impl Sampler<'_> {
                     .effects(&range, PAGE_EFFECTS, |_| false)
                     .map_err(not_ready)?;
                 for effect in &page.effects {
+                    if Instant::now() > deadline {
+                        self.found.warnings.push(warning);
+                        return Ok(());
+                    }
                     self.check_effect(effect, changed)?;
                 }
                 let Some(next) = page.next.filter(|_| page.has_more) else {
                     break;
                 };
                 if Instant::now() > until {
-                    let shard = self.shard;
-                    let warning =
-                        format!("shard {shard} has more timers and effects than could be checked");
                     self.found.warnings.push(warning);
                     return Ok(());
                 }
