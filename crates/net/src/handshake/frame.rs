@@ -10,6 +10,9 @@
 //! Every frame has every field; fields that its tag does not use are zero. A `Hello` and a
 //! `Welcome` carry the sender's lease in `timeout`, its process number in `id`, and its replication
 //! factor in `kind`.
+//!
+//! The checksum does not cover the tag, so responses repeat their tag in `kind`. Otherwise one flipped bit could turn
+//! an `Answer` into `Busy`, which says that the call had no effect. Older releases send zero there, and ignore it.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
@@ -72,7 +75,7 @@ pub struct Frame {
     pub tag: Tag,
     /// The call id, chosen by the caller and repeated in the response.
     pub id: u64,
-    /// A request's `CallKind`.
+    /// A request's `CallKind`, or a copy of a response's tag.
     pub kind: u8,
     /// How long the caller waits.
     pub timeout_ms: u32,
@@ -91,6 +94,21 @@ impl Frame {
             timeout_ms: 0,
             payload: payload.into(),
         }
+    }
+
+    fn with_repeated_tag(mut self) -> Self {
+        if matches!(
+            self.tag,
+            Tag::Answer | Tag::Failure | Tag::Busy | Tag::GoAway | Tag::Echo
+        ) {
+            self.kind = self.tag as u8;
+        }
+        self
+    }
+
+    /// Whether the tag differs from its copy. This applies only to the frames that follow a `Welcome` from the server.
+    pub(crate) fn has_corrupt_tag(&self) -> bool {
+        self.kind != 0 && self.kind != self.tag as u8
     }
 
     fn covered(&self) -> [u8; COVERED_LEN] {
@@ -112,6 +130,7 @@ impl Encoder for FrameEncoder {
     type Error = Status;
 
     fn encode(&mut self, frame: Frame, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        let frame = frame.with_repeated_tag();
         out.reserve(HEADER_LEN + frame.payload.len());
         out.put_u8(frame.tag as u8);
         out.put_u32_le(frame.checksum());
@@ -175,6 +194,21 @@ pub(crate) mod tests {
         bytes.extend_from_slice(&frame.covered());
         bytes.extend_from_slice(&frame.payload);
         bytes
+    }
+
+    #[test]
+    fn an_altered_tag_of_a_response_is_detected_and_older_responses_pass() {
+        for tag in [Tag::Answer, Tag::Failure, Tag::Busy, Tag::GoAway, Tag::Echo] {
+            let mut frame = Frame::plain(tag, 1, "payload").with_repeated_tag();
+            let mut bytes = encoded(&frame);
+            for byte in 0..=u8::MAX {
+                bytes[0] = byte;
+                let passes = decode(&mut &bytes[..]).is_ok_and(|it| !it.has_corrupt_tag());
+                assert_eq!(passes, byte == tag as u8, "{tag:?} as {byte}");
+            }
+            frame.kind = 0;
+            assert!(!frame.has_corrupt_tag());
+        }
     }
 
     #[test]

@@ -360,6 +360,9 @@ impl LaneLink {
         phalanx_base::info!(peer = self.to, lane = ?self.lane, protocol, "connected");
         loop {
             match frames.message().await {
+                Ok(Some(frame)) if frame.has_corrupt_tag() => {
+                    return LaneError::Broken("a frame has a corrupt tag".to_owned());
+                }
                 Ok(Some(frame)) if frame.tag == Tag::Refusal => {
                     identity.refused(self.to, frame.id);
                     return LaneError::refused(&frame);
