@@ -15,6 +15,7 @@ use phalanx_base::settings::ModuleSettings;
 use phalanx_engine::{Call, EngineError, Engines, Host, Limits, Loaded, Output, Program};
 
 use super::compatibility;
+use super::deadline::Deadline;
 use super::error::LoadError;
 use super::index::{Activated, Entry, Index, Texts, Version, add_text};
 use super::logs::LogBuffer;
@@ -155,6 +156,7 @@ pub(super) struct Loader {
     pub(super) logs: Arc<LogBuffer>,
     is_quiet: bool,
     is_former: bool,
+    deadline: Option<Arc<Deadline>>,
 }
 
 impl Loader {
@@ -177,6 +179,7 @@ impl Loader {
             logs: Arc::default(),
             is_quiet: false,
             is_former: false,
+            deadline: None,
         }
     }
 
@@ -192,6 +195,14 @@ impl Loader {
     pub(super) fn for_former_code(&self) -> Self {
         Self {
             is_former: true,
+            ..self.quiet()
+        }
+    }
+
+    /// A quiet loader whose modules can be interrupted by `deadline`.
+    pub(super) fn with_deadline(&self, deadline: &Arc<Deadline>) -> Self {
+        Self {
+            deadline: Some(Arc::clone(deadline)),
             ..self.quiet()
         }
     }
@@ -309,6 +320,7 @@ impl Loader {
                 version: entry.active_number(),
                 logs: (!self.is_quiet).then(|| Arc::clone(&self.logs)),
                 calls: OnceLock::new(),
+                deadline: self.deadline.clone(),
             };
             let mut activation =
                 Activation::new(name.clone(), entry.revision, manifest, Arc::new(script));
@@ -347,6 +359,7 @@ struct EngineScript {
     /// `None` in deployment checks and replaced code, which log nothing.
     logs: Option<Arc<LogBuffer>>,
     calls: OnceLock<Counter>,
+    deadline: Option<Arc<Deadline>>,
 }
 
 impl EngineScript {
@@ -404,6 +417,15 @@ impl Script for EngineScript {
     }
 
     fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError> {
+        if self
+            .deadline
+            .as_deref()
+            .is_some_and(Deadline::refuses_calls)
+        {
+            return Err(ScriptError::Unavailable(
+                "the check has run out of time".to_owned(),
+            ));
+        }
         let ScriptCall {
             input,
             engine,
