@@ -1,4 +1,4 @@
-//! Linked rows and totals obey the grants of both views, also through a node that keeps no views.
+//! Linked rows, totals and groupings obey the grants of both views, also through a node that keeps no views.
 
 use std::fs;
 use std::time::Duration;
@@ -100,15 +100,19 @@ fn a_link_shows_only_rows_that_the_caller_may_read() {
     }
     let [ada, bob] = ["ada", "bob"].map(|id| json!({"id": id, "owner": id}));
     let all = json!([{"id": "a1", "holder": ada}, {"id": "b1", "holder": bob}]);
-    let get = |node: &TestNode, name: &str| {
-        let target = "/v1/views/wallets?page%5Bwith%5D=holder&page[fields]=id&page[count]=true";
+    let send = |node: &TestNode, name: &str, target: &str, media_type: &str| {
         wait::until("the node answers", SOON, || {
             let response = node
                 .get(target)
+                .header("Accept", media_type)
                 .header("Authorization", &bearer(name))
                 .send();
             (response.status != 503).then_some(response)
         })
+    };
+    let get = |node: &TestNode, name: &str| {
+        let target = "/v1/views/wallets?page%5Bwith%5D=holder&page[fields]=id&page[count]=true";
+        send(node, name, target, "application/json")
     };
     for node in nodes.iter().rev() {
         wait::until("the views have both accounts", SOON, || {
@@ -127,5 +131,39 @@ fn a_link_shows_only_rows_that_the_caller_may_read() {
         let refused = get(node, "clerk");
         assert_eq!(refused.status, 403, "{}", refused.body);
         assert!(refused.body.contains("view:owners"), "{}", refused.body);
+
+        for (query, of_ada, of_bob) in [
+            (
+                "group[by]=holder.owner",
+                "holder.owner,count|,1|ada,1|",
+                "holder.owner,count|bob,1|",
+            ),
+            (
+                "group[select]=distinct:holder.id",
+                "distinct:holder.id|1|",
+                "distinct:holder.id|1|",
+            ),
+            (
+                "group[by]=id&and1.holder%2Eowner=bob",
+                "id,count|",
+                "id,count|b1,1|",
+            ),
+            (
+                "group[by]=id&holder.id[is]=null",
+                "id,count|b1,1|",
+                "id,count|",
+            ),
+            (
+                "group[by]=id&group[having]=max:holder.id:eq:bob",
+                "id,count|",
+                "id,count|b1,1|",
+            ),
+        ] {
+            let target = format!("/v1/views/wallets?{query}");
+            let csv = |name: &str| send(node, name, &target, "text/csv");
+            assert_eq!(csv("ada").body.replace("\r\n", "|"), of_ada, "{query}");
+            assert_eq!(csv("bob").body.replace("\r\n", "|"), of_bob, "{query}");
+            assert_eq!(csv("clerk").status, 403, "{query}");
+        }
     }
 }

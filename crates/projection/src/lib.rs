@@ -61,7 +61,9 @@ pub use self::query::live::{
     Health, Interest, LiveCursor, LiveQuery, LiveResult, Mark, Offsets, Term, ViewUpdate,
 };
 pub use self::query::page::{Access, MAX_TOTAL};
-pub use self::query::report::{MAX_DEPTH, ReportKind, group_choices, listed};
+pub use self::query::report::{
+    MAX_DEPTH, ReportKind, filtered_link, group_choices, listed, named_links,
+};
 pub use self::query::row_filter::{ColumnFilter, RowFilter};
 pub use self::query::selection::{GRANTED_PREFIX, MAX_IN_VALUES, MAX_LIMIT, MAX_OFFSET};
 pub use self::query::sql::{SqlQuery, SqlRows, SqlValue};

@@ -107,6 +107,30 @@ fn outdated_rows_stand_still_at_an_event_that_their_code_lacks() {
 }
 
 #[test]
+fn a_grouping_uses_the_old_rows_of_a_linked_view_during_its_rebuild() {
+    let linking = "m.views.tallies = {
+        from: 'tally', key: 'id', columns: {id: 'text'}, row: () => ({}),
+        links: {totals: {column: 'id', view: 'tally_totals'}},
+    };";
+    let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0));
+    site.deploy("tally", &scaled(1, "", linking));
+    add_zeros(&site);
+    let reply = site.add("tally/a", 1);
+    site.row("tally_totals/a", &reply);
+    site.row("tallies/a", &reply);
+    let change = format!(
+        "{linking} view.version = 2; view.columns.note = {{type: 'text', nullable: true}};"
+    );
+    site.deploy("tally", &scaled(10, STALLS, &change));
+
+    let report = site.get("/v1/views/tallies?group[select]=sum:totals.total");
+    assert_eq!(report["groups"][0]["sum"]["totals.total"], 1);
+    assert_eq!(report["lag"]["outdated"], true);
+    let by_new_column = Request::get("/v1/views/tallies?group[by]=totals.note");
+    assert_eq!(site.node.client().send_once(&by_new_column).status, 503);
+}
+
+#[test]
 fn a_changed_helper_gives_no_mixture_before_the_check_has_found_it() {
     let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0));
     let version = |factor: u32, spins: u32| {

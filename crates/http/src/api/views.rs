@@ -115,19 +115,23 @@ fn page_parameters() -> [Value; 2] {
     ]
 }
 
-fn report_parameters() -> [Value; 6] {
+fn report_parameters() -> [Value; 7] {
     let list = |name: &str, description: &str, items: Value| {
         let mut parameter = query(name, description, array(items));
         parameter["explode"] = false.into();
         parameter
     };
-    let by = "Up to three columns. A time takes `:minute`, `:hour`, `:day`, `:week`, `:month` or `:year`.";
-    let select = "`count` (the default), `sum:column`, `min:column`, `max:column` or `avg:column`.";
+    let by = "Up to three columns, each written as `column` or `link.column`. A time takes `:minute`, `:hour`, `:day`, \
+        `:week`, `:month`, `:quarter` or `:year`.";
+    let select = "`count` (the default), `sum:column`, `min:column`, `max:column`, `avg:column` or `distinct:column`.";
+    let having = "Keeps the groups that meet a condition, such as `count:gte:22` or `sum:cents:lt:0`. The operators are \
+        `eq`, `ne`, `gt`, `gte`, `lt` and `lte`. Repeat the parameter for each condition.";
     let edge = "The two columns at which an edge begins and ends. The first is the key, or begins an index.";
     let depth = json!({"type": "integer", "minimum": 1, "maximum": MAX_DEPTH});
     [
         list("group[by]", by, slot("dimension")),
         list("group[select]", select, slot("measure")),
+        query("group[having]", having, array(string())),
         query(
             "group[zone]",
             "The IANA zone of time buckets; UTC by default.",
@@ -188,7 +192,7 @@ async fn list(
     };
     let page = Box::pin(async {
         if ReportKind::of(&rest).is_some() {
-            return Box::pin(views.report(&view, &rest, &fresh, access.rows)).await;
+            return Box::pin(views.report(&view, &rest, &fresh, access)).await;
         }
         Ok(views.page(&view, &rest, &fresh, access).await?.to_json())
     });

@@ -68,7 +68,7 @@ pub(crate) fn document(
         add_inbox(inbox, &operations, &mut paths);
     }
     for definition in views {
-        add_view(definition, &operations, &mut paths, &mut schemas);
+        add_view(definition, views, &operations, &mut paths, &mut schemas);
     }
     let tags = tags
         .iter()
@@ -225,6 +225,7 @@ fn add_inbox(inbox: &InboxDefinition, operations: &[Rendered<'_>], paths: &mut V
 
 fn add_view(
     definition: &ProjectionDefinition,
+    definitions: &[Arc<ProjectionDefinition>],
     operations: &[Rendered<'_>],
     paths: &mut Value,
     schemas: &mut Components,
@@ -232,7 +233,7 @@ fn add_view(
     let Some(table) = definition.tables.first() else {
         return;
     };
-    let slots = views::slots(definition, table, schemas);
+    let slots = views::slots(definition, table, definitions, schemas);
     for rendered in operations {
         let Some(suffix) = rendered.suffix("view") else {
             continue;

@@ -108,6 +108,7 @@ impl Views {
     async fn read_live(&self, query: &LiveQuery) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
         let LiveQuery { view, pairs, .. } = query;
         let (fresh, rows) = (&Freshness::default(), query.rows.as_ref());
+        let links = query.links.as_ref();
         match (&query.key, self.0.on_demand.get(view)) {
             (Some(key), Some(definition)) => {
                 let table = definition.tables.first().ok_or(ViewError::Unknown)?;
@@ -124,10 +125,9 @@ impl Views {
             }
             (Some(key), None) => Box::pin(self.read_live_row(query, key)).await,
             (None, _) if ReportKind::of(pairs).is_some() => {
-                Box::pin(self.read_report(view, pairs, fresh, rows)).await
+                Box::pin(self.read_report(view, pairs, fresh, Access { rows, links })).await
             }
             (None, _) => {
-                let links = query.links.as_ref();
                 let page = self.read_page(view, pairs, fresh, Access { rows, links }, true);
                 let (page, cursor) = Box::pin(page).await?;
                 Ok((page.to_json(), cursor, page.is_outdated))

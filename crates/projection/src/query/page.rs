@@ -284,23 +284,13 @@ impl Views {
     }
 }
 
-fn parse(entry: &Entry, build: &Build, pairs: &Pairs<'_>) -> Result<Selection, ViewError> {
-    parse_with(entry, build, |table, version| {
-        Selection::parse(table, version, pairs)
-    })
-}
-
 /// Parses a query for the live build, which may still lack a column, a search, a link or an index that the code
 /// declares.
-pub(super) fn parse_with<T>(
-    entry: &Entry,
-    build: &Build,
-    parse: impl Fn(&Table, u32) -> Result<T, ViewError>,
-) -> Result<T, ViewError> {
-    parse(view_table(build)?, build.version).map_err(|error| {
+fn parse(entry: &Entry, build: &Build, pairs: &Pairs<'_>) -> Result<Selection, ViewError> {
+    Selection::parse(view_table(build)?, build.version, pairs).map_err(|error| {
         let definition = entry.definition();
         let declared = definition.tables.first();
-        if declared.is_some_and(|table| parse(table, build.version).is_ok()) {
+        if declared.is_some_and(|table| Selection::parse(table, build.version, pairs).is_ok()) {
             let view = &build.name;
             let reason = format!(
                 "the view `{view}` is being rebuilt and cannot serve this query yet: {error}"

@@ -1,32 +1,39 @@
 //! Serves *reports*: groupings and graph walks, without pagination.
 //!
-//! Invariant: a report comes from one snapshot of a caught-up or outdated view, and only from rows that the
+//! Invariant: a report comes from one snapshot of caught-up or outdated views, and only from rows that the
 //! reader may see.
 
 mod buckets;
 mod group;
+mod having;
+mod join;
 mod measure;
 mod tally;
 mod walk;
+
+use std::sync::Arc;
 
 use phalanx_actors::projection::Table;
 
 use self::group::Grouping;
 pub use self::group::group_choices;
+use self::join::{Join, joined_links, joined_rows};
+pub use self::join::{filtered_link, named_links};
 pub use self::walk::MAX_DEPTH;
 use self::walk::Walk;
+use super::links::LinkGrants;
 use super::live::LiveCursor;
-use super::page::{MAX_PAGE_BYTES, parse_with};
-use super::row_filter::RowFilter;
+use super::page::{Access, MAX_PAGE_BYTES};
 use super::selection::{DEFAULT_LIMIT, Selection, parse_limit, refused};
-use super::views::{Freshness, Pairs, Views, view_table};
+use super::views::{Deadlines, Freshness, Pairs, Views, view_table};
 use crate::state::coverage::Coverage;
+use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 use crate::store::dead_letters;
 
 /// No filter has one of these operators, so a column may be named `group` or `walk`.
-const GROUP: [&str; 3] = ["group[by]", "group[select]", "group[zone]"];
-const WALK: [&str; 3] = ["walk[edge]", "walk[from]", "walk[depth]"];
+const GROUP: &[&str] = &["group[by]", "group[select]", "group[having]", "group[zone]"];
+const WALK: &[&str] = &["walk[edge]", "walk[from]", "walk[depth]"];
 const PAGING: [&str; 5] = [
     "cursor",
     "page[offset]",
@@ -61,12 +68,20 @@ enum Shape {
 struct Report {
     shape: Shape,
     selection: Selection,
+    joins: Vec<Join>,
     /// `None` for `limit=all`.
     limit: Option<u32>,
 }
 
 impl Report {
-    fn parse(table: &Table, version: u32, pairs: &Pairs<'_>) -> Result<Self, ViewError> {
+    /// `table_of` looks up the table of `view` and those of its linked views.
+    fn parse(
+        view: &str,
+        pairs: &Pairs<'_>,
+        grants: &LinkGrants,
+        table_of: impl Fn(&str) -> Result<Table, ViewError>,
+    ) -> Result<Self, ViewError> {
+        let table = &table_of(view)?;
         let is_walk = ReportKind::of(pairs) == Some(ReportKind::Walk);
         let (own, other, what) = if is_walk {
             (WALK, GROUP, "a walk")
@@ -83,10 +98,22 @@ impl Report {
                 filters.push(pair.clone());
             }
         }
+        let mut joins = Vec::new();
+        for link in joined_links(table, pairs)? {
+            let permitted = grants.filter(link.view)?;
+            joins.push(Join::parse(
+                table,
+                link,
+                table_of(link.view)?,
+                permitted,
+                pairs,
+            )?);
+            filters.retain(|(name, _)| filtered_link(name) != Some(link.name));
+        }
         let shape = if is_walk {
             Shape::Walk(Walk::parse(table, pairs)?)
         } else {
-            Shape::Groups(Grouping::parse(table, pairs)?)
+            Shape::Groups(Grouping::parse(table, &joins, pairs)?)
         };
         let limit = match single(pairs, "limit")? {
             None => Some(DEFAULT_LIMIT),
@@ -95,7 +122,9 @@ impl Report {
         };
         Ok(Self {
             shape,
-            selection: Selection::parse(table, version, &filters)?,
+            // The version matters only to cursors, which reports do not have.
+            selection: Selection::parse(table, 0, &filters)?,
+            joins,
             limit,
         })
     }
@@ -111,6 +140,12 @@ fn single<'a>(pairs: &'a Pairs<'_>, name: &str) -> Result<Option<&'a str>, ViewE
             format!("query parameter `{name}` appears twice"),
         )),
     }
+}
+
+/// The values of a parameter that may be repeated.
+fn repeated<'a>(pairs: &'a Pairs<'_>, name: &str) -> Vec<&'a str> {
+    let found = pairs.iter().filter(|(it, _)| it == name);
+    found.map(|(_, value)| &**value).collect()
 }
 
 /// The items of a comma-separated parameter. Some generated clients repeat the parameter instead.
@@ -142,6 +177,17 @@ impl Items {
     }
 }
 
+/// Returns the first view that has not caught up. Outdated rows are served during their rebuild, or each deployment would
+/// take dashboards down.
+fn first_incomplete(entries: &[Arc<Entry>]) -> Option<&'static str> {
+    let found = entries.iter().find(|entry| match entry.coverage() {
+        Coverage::Whole => false,
+        Coverage::Stale => !entry.live().is_outdated(),
+        Coverage::Partial => true,
+    });
+    found.map(|entry| entry.name)
+}
+
 impl Views {
     /// Runs a grouping or a graph walk, and returns the response body. Dropping the future stops the query.
     #[doc(hidden)]
@@ -150,9 +196,72 @@ impl Views {
         view: &str,
         pairs: &Pairs<'_>,
         fresh: &Freshness,
-        rows: Option<&RowFilter>,
+        access: Access<'_>,
     ) -> Result<Vec<u8>, ViewError> {
-        Ok(self.read_report(view, pairs, fresh, rows).await?.0)
+        Ok(Box::pin(self.read_report(view, pairs, fresh, access))
+            .await?
+            .0)
+    }
+
+    /// Returns the report's view and the linked views that it reads, once they are available. A bad query is refused
+    /// here, before it waits for `after`.
+    async fn report_entries(
+        &self,
+        view: &str,
+        pairs: &Pairs<'_>,
+        grants: &LinkGrants,
+        deadlines: &Deadlines,
+    ) -> Result<Vec<Arc<Entry>>, ViewError> {
+        let entry = self.entry(view)?;
+        self.wait_until_available(&entry, deadlines).await;
+        let (build, _) = self.shown(&entry)?;
+        let mut entries = vec![entry];
+        for link in joined_links(view_table(&build)?, pairs)? {
+            grants.filter(link.view)?;
+            if entries.iter().all(|it| it.name != link.view) {
+                // An outdated build may link to a view that has since been removed or moved.
+                let linked = self.entry(link.view).map_err(|_| ViewError::Away {
+                    reason: format!(
+                        "the linked view `{}` is not in the same store as `{view}`",
+                        link.view
+                    ),
+                })?;
+                self.wait_until_available(&linked, deadlines).await;
+                self.shown(&linked)?;
+                entries.push(linked);
+            }
+        }
+        self.parse_report(view, pairs, grants, |name| {
+            let live = self.entry(name)?.live();
+            view_table(&live).cloned()
+        })?;
+        Ok(entries)
+    }
+
+    /// Parses a report for the live builds, which may still lack a column, a search, a link or an index that the code
+    /// declares.
+    fn parse_report(
+        &self,
+        view: &str,
+        pairs: &Pairs<'_>,
+        grants: &LinkGrants,
+        live_table: impl Fn(&str) -> Result<Table, ViewError>,
+    ) -> Result<Report, ViewError> {
+        Report::parse(view, pairs, grants, live_table).map_err(|error| {
+            let declared = Report::parse(view, pairs, grants, |name| {
+                let definition = self.entry(name)?.definition();
+                definition.tables.first().cloned().ok_or(ViewError::Unknown)
+            });
+            let others = match declared {
+                Ok(report) if report.joins.is_empty() => "",
+                Ok(_) => " or a linked view",
+                Err(_) => return error,
+            };
+            let reason = format!(
+                "the view `{view}`{others} is being rebuilt and cannot serve this query yet: {error}"
+            );
+            ViewError::Away { reason }
+        })
     }
 
     /// Returns the response body, its cursor, and whether the rows are outdated.
@@ -161,24 +270,14 @@ impl Views {
         view: &str,
         pairs: &Pairs<'_>,
         fresh: &Freshness,
-        rows: Option<&RowFilter>,
+        access: Access<'_>,
     ) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
-        let entry = &self.entry(view)?;
+        let grants = access.links.unwrap_or(&LinkGrants::All);
         let deadlines = self.deadlines(fresh);
-        self.wait_until_available(entry, &deadlines).await;
-        let parse = |table: &Table, version: u32| Report::parse(table, version, pairs);
-        // A bad query is refused before it waits for `after`.
-        parse_with(entry, &self.shown(entry)?.0, parse)?;
-        // Serve outdated rows during their rebuild, or each deployment would take dashboards down.
-        let can_report = || match entry.coverage() {
-            Coverage::Whole => true,
-            Coverage::Stale => entry.live().is_outdated(),
-            Coverage::Partial => false,
-        };
-        let could_report = can_report();
-        let mut session =
-            Box::pin(self.session(std::slice::from_ref(entry), fresh, &deadlines)).await?;
-        if !could_report || !can_report() {
+        let entries = Box::pin(self.report_entries(view, pairs, grants, &deadlines)).await?;
+        let incomplete_before = first_incomplete(&entries);
+        let mut session = Box::pin(self.session(&entries, fresh, &deadlines)).await?;
+        if let Some(view) = incomplete_before.or(first_incomplete(&entries)) {
             session.reader.finish();
             let reason = format!(
                 "the view `{view}` has not caught up, so a grouping or a walk would be incomplete; \
@@ -186,24 +285,38 @@ impl Views {
             );
             return Err(ViewError::Away { reason });
         }
-        let (reader, build) = (&mut session.reader, session.builds.get(view)?);
+        let (reader, builds) = (&mut session.reader, &session.builds);
+        let build = builds.get(view)?;
         let Report {
             shape,
             mut selection,
+            mut joins,
             limit,
-        } = parse_with(entry, build, parse)?;
+        } = self.parse_report(view, pairs, grants, |name| {
+            view_table(builds.get(name)?).cloned()
+        })?;
         let table = view_table(build)?;
-        selection.visible = rows.map(|filter| filter.predicate(table));
+        selection.visible = access.rows.map(|filter| filter.predicate(table));
 
         // A PostgreSQL session is already in a transaction, and does not sort large results in memory.
         if !self.is_shared() {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }
-        let cursor = session.builds.cursor(self, reader.connection()).await?;
+        let cursor = builds.cursor(self, reader.connection()).await?;
         // Count in this snapshot: the cached count may lag another node's writes.
-        let letters = Box::pin(dead_letters::count(reader.connection(), build.id)).await;
-        let letters = letters.map_err(|error| self.failed(error))?;
+        let mut letters = 0;
+        for entry in &entries {
+            let id = builds.get(entry.name)?.id;
+            let counted = Box::pin(dead_letters::count(reader.connection(), id)).await;
+            letters += counted.map_err(|error| self.failed(error))?;
+        }
         Box::pin(self.find_spellings(reader.connection(), build, &mut selection)).await?;
+        for join in &mut joins {
+            if let Some(filtered) = &mut join.filtered {
+                let linked = builds.get(&join.view)?;
+                Box::pin(self.find_spellings(reader.connection(), linked, filtered)).await?;
+            }
+        }
         let mut items = Items {
             json: Vec::new(),
             room: limit.unwrap_or(u32::MAX),
@@ -213,7 +326,8 @@ impl Views {
         // The released schema of the route requires `rows` and `next_cursor`.
         let head = match shape {
             Shape::Groups(grouping) => {
-                Box::pin(grouping.run(self, reader.connection(), build, &selection, &mut items))
+                let (matching, bound) = joined_rows(builds, build, &selection, &joins)?;
+                Box::pin(grouping.run(self, reader.connection(), &matching, bound, &mut items))
                     .await?;
                 r#"{"rows":[],"groups":["#
             }

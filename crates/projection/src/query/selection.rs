@@ -20,7 +20,7 @@ use phalanx_actors::projection::{Column, ColumnType, Table, Value, moment, quote
 pub use self::options::MAX_OFFSET;
 use self::options::PageOptions;
 use self::terms::Terms;
-pub(super) use self::values::{comparable, is_text, parse_key, parse_value};
+pub(super) use self::values::{comparable, is_text, parse_key, parse_typed, parse_value};
 use super::row_filter::{Predicate, upper_bound};
 use crate::state::build::{BuildId, stored_as};
 use crate::state::error::ViewError;
@@ -227,6 +227,15 @@ impl Selection {
             .chain(listed)
     }
 
+    /// Whether the filters accept a missing linked row, all of whose columns count as null.
+    pub(super) fn accepts_missing_row(&self) -> bool {
+        let accepts_null =
+            |it: &Filter| matches!(it.operator, Operator::NotEqual | Operator::IsNull);
+        self.filters.iter().all(accepts_null)
+            && self.one_of.is_empty()
+            && self.terms.accepts_no_terms()
+    }
+
     /// A hash of the query, which a cursor must match in order to continue it.
     fn fingerprint(&self, table: &Table, version: u32) -> u32 {
         let mut text = format!(
@@ -352,7 +361,7 @@ impl Selection {
 }
 
 /// A filter's name without a prefix such as `and1.`, which lets a query have it more than once.
-fn without_prefix(parameter: &str) -> &str {
+pub(super) fn without_prefix(parameter: &str) -> &str {
     let split = parameter
         .strip_prefix("and")
         .and_then(|rest| rest.split_once('.'));
@@ -428,7 +437,7 @@ fn parse_filter(table: &Table, name: &str, value: &str) -> Result<Filter, ViewEr
             let operator = Operator::parse(word).ok_or_else(|| {
                 let known = match column {
                     "page" if column_at(table, column).is_none() => "offset, count, fields, with",
-                    "group" if column_at(table, column).is_none() => "by, select, zone",
+                    "group" if column_at(table, column).is_none() => "by, select, having, zone",
                     "walk" if column_at(table, column).is_none() => "edge, from, depth",
                     _ => "gte, gt, lte, lt, ne, is, in, prefix, has, search, any, lacks, match",
                 };
@@ -455,8 +464,15 @@ pub(super) fn filtered_column(
     parameter: &str,
     name: &str,
 ) -> Result<usize, ViewError> {
-    column_at(table, name)
-        .ok_or_else(|| refused(parameter, format!("{}; {}", no_column(name), known(table))))
+    column_at(table, name).ok_or_else(|| {
+        let hint = match name.split_once('.') {
+            Some((link, _)) if table.links().any(|it| it.name == link) => {
+                "only a grouping of this view can use the columns of its links".to_owned()
+            }
+            _ => known(table),
+        };
+        refused(parameter, format!("{}; {hint}", no_column(name)))
+    })
 }
 
 /// Adds the comma-separated values of an `[in]` filter, or the one value of an `[any]` filter.

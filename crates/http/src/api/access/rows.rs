@@ -11,7 +11,9 @@ use http::uri::{PathAndQuery, Uri};
 use http::{StatusCode, request};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use phalanx_auth::{Caller, Match, Need, Scope};
-use phalanx_projection::{ColumnFilter, GRANTED_PREFIX, Lag, LinkGrants, RowFilter, ViewError};
+use phalanx_projection::{
+    ColumnFilter, GRANTED_PREFIX, Lag, LinkGrants, RowFilter, ViewError, named_links,
+};
 use serde_json::Value;
 
 use super::{caller, check, claims};
@@ -101,7 +103,7 @@ pub(super) fn restrict(
     Ok(())
 }
 
-/// Attaches the caller's row filters for the views that `page[with]` names. No other link is followed, even on
+/// Attaches the caller's row filters for the views that the query links to. No other link is followed, even on
 /// a member whose links differ.
 ///
 /// # Errors
@@ -115,8 +117,7 @@ pub(super) fn restrict_links(
     let mut grants = BTreeMap::new();
     for (link, target) in app.served().view_links.get(view).into_iter().flatten() {
         let pairs = query::pairs(parts.uri.query())?;
-        let mut lists = pairs.iter().filter(|(name, _)| name == "page[with]");
-        if !lists.any(|(_, list)| list.split(',').any(|name| name == link)) {
+        if !named_links(&pairs).contains(link.as_str()) {
             continue;
         }
         claims::require_read(caller, Need::View(target))?;

@@ -43,6 +43,7 @@ fn add_projections(components: &mut Components) {
         "min": any_object(),
         "max": any_object(),
         "avg": numbers,
+        "distinct": {"type": "object", "additionalProperties": count},
     });
     let about = "One group of rows: its key values, and the results of `group[select]` by column.";
     components.add("Group", described(object(&["by"], group), about));

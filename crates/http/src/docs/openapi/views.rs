@@ -1,11 +1,27 @@
 //! The row schema and the filter parameters of one view.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use phalanx_actors::projection::{Column, ColumnKind, ColumnType, ProjectionDefinition, Table};
-use phalanx_projection::{MAX_IN_VALUES, group_choices};
+use phalanx_projection::{MAX_IN_VALUES, filtered_link, group_choices};
 use serde_json::{Map, Value, json};
 
-use crate::docs::schema::Components;
+use crate::docs::schema::{Components, folded};
 use crate::routes::operation::{any_object, query, reference, string};
+
+/// The parameters of every list whose names resemble `LINK.COLUMN`.
+const COMMON_PARAMETERS: [&str; 9] = [
+    "page[offset]",
+    "page[count]",
+    "group[by]",
+    "group[select]",
+    "group[having]",
+    "group[zone]",
+    "walk[edge]",
+    "walk[from]",
+    "walk[depth]",
+];
 
 /// The placeholder values for the generic view endpoints.
 pub(super) fn general_slots() -> Value {
@@ -16,14 +32,29 @@ pub(super) fn general_slots() -> Value {
 pub(super) fn slots(
     definition: &ProjectionDefinition,
     table: &Table,
+    definitions: &[Arc<ProjectionDefinition>],
     components: &mut Components,
 ) -> Value {
     let key = table.columns.get(table.key_at());
     let filters = table.shown().flat_map(|column| filters(table, column));
-    let filters: Vec<Value> = filters.chain(choices(table)).collect();
+    let mut filters: Vec<Value> = filters.chain(choices(table)).collect();
     let key_filters =
         |key: &Column| vec![equals(table, key), one_of(table, key), any_of(table, key)];
-    let [dimensions, measures] = group_choices(table);
+    let [mut dimensions, mut measures] = group_choices(table);
+    for link in table.links() {
+        let linked = definitions.iter().find(|it| it.name == link.view);
+        let Some(linked) = linked.and_then(|it| it.tables.first()) else {
+            continue;
+        };
+        let (name, [by, selected]) = (link.name, group_choices(linked));
+        dimensions.extend(by.iter().map(|it| format!("{name}.{it}")));
+        let selected = selected.iter().filter_map(|it| it.split_once(':'));
+        measures.extend(selected.map(|(function, column)| format!("{function}:{name}.{column}")));
+        filters.extend(link_filters(name, linked));
+    }
+    drop_clashes(&mut dimensions, String::as_str, &[]);
+    drop_clashes(&mut measures, String::as_str, &[]);
+    drop_clashes(&mut filters, parameter_name, &COMMON_PARAMETERS);
     json!({
         "row": components.add(&format!("{}.Row", definition.name), row_schema(definition, table)),
         "filters": filters,
@@ -31,6 +62,37 @@ pub(super) fn slots(
         "measure": {"type": "string", "enum": measures},
         "key_filters": key.map_or_else(Vec::new, key_filters),
     })
+}
+
+/// The parameters that filter a grouping by the columns of a linked view.
+fn link_filters(link: &str, table: &Table) -> Vec<Value> {
+    let mut parameters: Vec<Value> = Vec::new();
+    for mut column in table.shown().cloned() {
+        // The linked row may be missing.
+        column.nullable = true;
+        parameters.extend(filters(table, &column));
+    }
+    for parameter in &mut parameters {
+        let name = format!("{link}.{}", parameter_name(parameter));
+        parameter["name"] = name.into();
+        parameter["description"] = "Filters a grouping by a column of the linked row.".into();
+    }
+    parameters.retain(|it| filtered_link(parameter_name(it)) == Some(link));
+    parameters
+}
+
+fn parameter_name(parameter: &Value) -> &str {
+    parameter["name"].as_str().unwrap_or_default()
+}
+
+/// Removes the linked columns and quarters that would get the same identifier as another item in a generated client, as
+/// `customer.id` and `customer_id` would. A generator may silently replace one with the other.
+fn drop_clashes<T>(items: &mut Vec<T>, name_of: fn(&T) -> &str, reserved: &[&str]) {
+    let may_drop = |name: &str| name.contains('.') || name.ends_with(":quarter");
+    let kept = items.iter().map(name_of).filter(|name| !may_drop(name));
+    let mut taken: BTreeSet<String> = kept.map(folded).collect();
+    taken.extend(reserved.iter().copied().map(folded));
+    items.retain(|item| !may_drop(name_of(item)) || taken.insert(folded(name_of(item))));
 }
 
 /// `page[fields]`, and `page[with]` if the view has links.
@@ -181,4 +243,17 @@ fn row_schema(definition: &ProjectionDefinition, table: &Table) -> Value {
         "required": required,
         "properties": properties,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_would_clash_in_a_generated_client_are_left_out() {
+        let names = "at:quarter at_quarter due:quarter shop_id shop.id shop.city page.count";
+        let mut names: Vec<String> = names.split(' ').map(str::to_owned).collect();
+        drop_clashes(&mut names, String::as_str, &COMMON_PARAMETERS);
+        assert_eq!(names, ["at_quarter", "due:quarter", "shop_id", "shop.city"]);
+    }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::LiveQuery;
-use crate::query::report::ReportKind;
+use crate::query::report::{ReportKind, filtered_link};
 use crate::query::row_filter::{RowFilter, list_items};
 use crate::query::selection::{Selection, column_at, parse_key, parse_value};
 use crate::query::views::{Views, view_table};
@@ -109,6 +109,7 @@ fn conditions(table: &Table, query: &LiveQuery) -> Vec<Alternatives> {
     let mut filters = query.pairs.clone();
     filters.retain(|pair| {
         ReportKind::of(std::slice::from_ref(pair)).is_none()
+            && filtered_link(&pair.0).is_none()
             && !matches!(&*pair.0, "sort" | "limit" | "cursor")
     });
     // Ignore an invalid query here. The error is reported when the query runs.

@@ -17,16 +17,18 @@ pub(super) enum Bucket {
     Day,
     Week,
     Month,
+    Quarter,
     Year,
 }
 
 impl Bucket {
-    pub(super) const ALL: [(&str, Self); 6] = [
+    pub(super) const ALL: [(&str, Self); 7] = [
         ("minute", Self::Minute),
         ("hour", Self::Hour),
         ("day", Self::Day),
         ("week", Self::Week),
         ("month", Self::Month),
+        ("quarter", Self::Quarter),
         ("year", Self::Year),
     ];
 
@@ -36,7 +38,7 @@ impl Bucket {
         let widest = match self {
             Self::Minute => 60,
             Self::Hour => HOUR_S,
-            Self::Day | Self::Week | Self::Month | Self::Year => DAY_S,
+            Self::Day | Self::Week | Self::Month | Self::Quarter | Self::Year => DAY_S,
         };
         let january_and_july = [1_735_689_600, 1_751_328_000].map(clamped);
         let offsets = january_and_july.map(|time| i64::from(zone.to_offset(time).seconds()));
@@ -60,6 +62,9 @@ impl Bucket {
             Self::Day => date,
             Self::Week => date.saturating_sub(date.weekday().to_monday_zero_offset().days()),
             Self::Month => date.first_of_month(),
+            Self::Quarter => date
+                .first_of_month()
+                .saturating_sub(((date.month() - 1) % 3).months()),
             Self::Year => date.first_of_year(),
         };
         // A skipped midnight resolves to the end of the gap, a repeated one to its first occurrence.

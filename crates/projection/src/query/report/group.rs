@@ -1,21 +1,23 @@
 //! Reads the parameters `group[...]`, and has the store compute the partial groups that `Tally` merges.
 
 use jiff::tz::TimeZone;
-use phalanx_actors::projection::{ColumnKind, ColumnType, Dialect, Table, Value, quoted};
+use phalanx_actors::projection::{ColumnKind, ColumnType, Dialect, Table, Value};
 
 use super::buckets::{Bucket, find_zone, slot_sql};
+use super::having::{Condition, HAVING};
+use super::join::Join;
 use super::measure::{Field, Function, Measure, SELECT};
 use super::tally::{Stop, Tally};
-use super::{Items, listed, single};
-use crate::query::selection::{Selection, refused};
-use crate::query::views::{Pairs, Views, view_table};
-use crate::state::build::Build;
+use super::{Items, listed, repeated, single};
+use crate::query::selection::refused;
+use crate::query::views::{Pairs, Views};
 use crate::state::error::ViewError;
 use crate::store::database::Connection;
 
 pub(super) const BY: &str = "group[by]";
 const MAX_DIMENSIONS: usize = 3;
 const MAX_SELECTED: usize = 16;
+const MAX_CONDITIONS: usize = 16;
 
 /// A column to group by.
 pub(super) struct Dimension {
@@ -25,9 +27,14 @@ pub(super) struct Dimension {
 }
 
 impl Dimension {
-    fn parse(table: &Table, zone: &TimeZone, text: &str) -> Result<Self, ViewError> {
+    fn parse(
+        table: &Table,
+        joins: &[Join],
+        zone: &TimeZone,
+        text: &str,
+    ) -> Result<Self, ViewError> {
         let name = column_of(text);
-        let field = Field::parse(table, BY, name)?;
+        let field = Field::parse(table, joins, BY, name)?;
         if field.kind == ColumnKind::Json {
             return Err(refused(
                 BY,
@@ -79,14 +86,22 @@ pub(super) enum SortKey {
 pub(super) struct Grouping {
     pub(super) dimensions: Vec<Dimension>,
     pub(super) shows_count: bool,
+    /// The selected measures, followed by those that only `having` uses.
     pub(super) measures: Vec<Measure>,
+    /// The number of selected measures.
+    pub(super) shown_measures: usize,
+    pub(super) having: Vec<Condition>,
     pub(super) zone: TimeZone,
     /// `true` means descending.
     pub(super) sort: Vec<(SortKey, bool)>,
 }
 
 impl Grouping {
-    pub(super) fn parse(table: &Table, pairs: &Pairs<'_>) -> Result<Self, ViewError> {
+    pub(super) fn parse(
+        table: &Table,
+        joins: &[Join],
+        pairs: &Pairs<'_>,
+    ) -> Result<Self, ViewError> {
         let (by, mut selected) = (listed(pairs, BY), listed(pairs, SELECT));
         if by.is_empty() && selected.is_empty() {
             return Err(refused(
@@ -125,12 +140,25 @@ impl Grouping {
                 })?;
             sort.push((key, name != part));
         }
-        let dimensions = by.iter().map(|it| Dimension::parse(table, &zone, it));
-        let measures = selected.iter().map(|it| Measure::parse(table, it));
+        let dimensions = by
+            .iter()
+            .map(|it| Dimension::parse(table, joins, &zone, it));
+        let dimensions: Vec<Dimension> = dimensions.collect::<Result<_, _>>()?;
+        let measures = selected
+            .iter()
+            .map(|it| Measure::parse(table, joins, SELECT, it));
+        let mut measures: Vec<Measure> = measures.collect::<Result<_, _>>()?;
+        let having = parse_having(table, joins, pairs, &mut measures)?;
+        let merges_groups = !dimensions.iter().all(Dimension::is_plain);
+        for measure in &mut measures {
+            measure.collects_values = merges_groups && measure.function == Function::Distinct;
+        }
         Ok(Self {
-            dimensions: dimensions.collect::<Result<_, _>>()?,
+            dimensions,
             shows_count,
-            measures: measures.collect::<Result<_, _>>()?,
+            measures,
+            shown_measures: selected.len(),
+            having,
             zone,
             sort,
         })
@@ -143,7 +171,7 @@ impl Grouping {
         let mut outputs = vec![("count(*)".to_owned(), ColumnType::Integer)];
         let mut keys = Vec::new();
         for (at, dimension) in self.dimensions.iter().enumerate() {
-            let name = quoted(&dimension.field.name);
+            let name = dimension.field.sql();
             let (input, column_type) = match dimension.bucket {
                 Some((_, slot_s)) => (slot_sql(dialect, &name, slot_s), ColumnType::Integer),
                 None => (name, dimension.field.column_type),
@@ -152,41 +180,46 @@ impl Grouping {
             outputs.push((format!("d{at}"), column_type));
             keys.push((!dimension.is_plain(), dimension.bucket.is_none(), at));
         }
+        keys.sort_unstable();
+        let mut keys: Vec<String> = keys.iter().map(|(.., at)| format!("d{at}")).collect();
         for (at, measure) in self.measures.iter().enumerate() {
             inputs.push(format!("{} AS m{at}", measure.input()));
             outputs.extend(measure.outputs(dialect, &format!("m{at}")));
+            if measure.collects_values {
+                keys.push(format!("m{at}"));
+            }
         }
         let (outputs, types): (Vec<String>, Vec<ColumnType>) = outputs.into_iter().unzip();
         let (inputs, outputs) = (inputs.join(", "), outputs.join(", "));
         let mut text =
             format!("SELECT {outputs} FROM (SELECT {inputs} {matching} LIMIT {rows}) AS matching");
         if !keys.is_empty() {
-            keys.sort_unstable();
-            let keys: Vec<String> = keys.iter().map(|(.., at)| format!("d{at}")).collect();
             text.push_str(&format!(" GROUP BY {0} ORDER BY {0}", keys.join(", ")));
         }
         (text, types)
     }
 
+    /// Groups the rows that the clauses in `matching` select. `bound` holds their parameters.
     pub(super) async fn run(
         mut self,
         views: &Views,
         mut connection: Connection<'_>,
-        build: &Build,
-        selection: &Selection,
+        matching: &str,
+        bound: Vec<&Value>,
         items: &mut Items,
     ) -> Result<(), ViewError> {
         let max_rows = views.0.max_group_rows;
         loop {
-            let (matching, bound) = selection.matching(view_table(build)?, build.id);
-            let (text, types) = self.statement(views.dialect(), &matching, max_rows + 1);
+            let (text, types) = self.statement(views.dialect(), matching, max_rows + 1);
             let mut tally = Tally::new(&self, max_rows, items.room);
             let mut added = Ok(());
             let mut take = |row: Vec<Value>| {
                 added = tally.add(row);
                 added.is_ok()
             };
-            let read = connection.each(text, bound, &types, &mut take).await;
+            let read = connection
+                .each(text, bound.clone(), &types, &mut take)
+                .await;
             read.map_err(|error| views.store_error(error))?;
             match added {
                 Ok(()) => return tally.write(items),
@@ -205,6 +238,37 @@ impl Grouping {
     }
 }
 
+/// Parses the conditions on groups, and adds the measures that they need to `measures`.
+fn parse_having(
+    table: &Table,
+    joins: &[Join],
+    pairs: &Pairs<'_>,
+    measures: &mut Vec<Measure>,
+) -> Result<Vec<Condition>, ViewError> {
+    let mut conditions = Vec::new();
+    for text in repeated(pairs, HAVING) {
+        if conditions.len() == MAX_CONDITIONS {
+            let reason =
+                format!("a grouping takes at most {MAX_CONDITIONS} conditions in `{HAVING}`");
+            return Err(refused(HAVING, reason));
+        }
+        let [name, operator, value] = Condition::split(text)?;
+        let mut at = None;
+        if name != "count" {
+            let measure = Measure::parse(table, joins, HAVING, name)?;
+            at = measures.iter().position(|it| {
+                it.function == measure.function && it.field.name == measure.field.name
+            });
+            if at.is_none() {
+                at = Some(measures.len());
+                measures.push(measure);
+            }
+        }
+        conditions.push(Condition::parse(measures, at, operator, value)?);
+    }
+    Ok(conditions)
+}
+
 fn require_distinct(parameter: &str, items: &[&str], max: usize) -> Result<(), ViewError> {
     if items.len() > max {
         return Err(refused(
@@ -221,7 +285,7 @@ fn require_distinct(parameter: &str, items: &[&str], max: usize) -> Result<(), V
     }
 }
 
-/// The items that `group[by]` and `group[select]` take for a view.
+/// The items that `group[by]` and `group[select]` take for a view's own columns.
 pub fn group_choices(table: &Table) -> [Vec<String>; 2] {
     let (mut by, mut selected) = (Vec::new(), Vec::new());
     for name in table.shown().map(|column| &column.name) {
@@ -229,8 +293,8 @@ pub fn group_choices(table: &Table) -> [Vec<String>; 2] {
         by.extend(Bucket::ALL.map(|(bucket, _)| format!("{name}:{bucket}")));
         selected.extend(Function::ALL.map(|(function, _)| format!("{function}:{name}")));
     }
-    by.retain(|it| Dimension::parse(table, &TimeZone::UTC, it).is_ok());
-    selected.retain(|it| Measure::parse(table, it).is_ok());
+    by.retain(|it| Dimension::parse(table, &[], &TimeZone::UTC, it).is_ok());
+    selected.retain(|it| Measure::parse(table, &[], SELECT, it).is_ok());
     selected.insert(0, "count".to_owned());
     [by, selected]
 }

@@ -10,7 +10,7 @@ use phalanx_actors::projection::{ColumnKind, Value};
 
 use super::Items;
 use super::group::{BY, Dimension, Grouping, SortKey};
-use super::measure::{Function, Total};
+use super::measure::{Function, Total, text_bytes};
 use crate::query::json::{append_name, append_value};
 use crate::query::selection::refused;
 use crate::state::error::ViewError;
@@ -184,15 +184,21 @@ impl<'a> Tally<'a> {
         }
     }
 
-    /// Sorts complete groups and keeps `limit + 1`; the extra one reveals truncation.
+    /// Filters and sorts complete groups, and keeps `limit + 1`; the extra one reveals truncation.
     fn first(&self, mut groups: Vec<Group>) -> Result<Vec<Group>, ViewError> {
         let measures = &self.grouping.measures;
-        for (measure, total) in groups
-            .iter()
-            .flat_map(|(_, it)| measures.iter().zip(&it.measures))
-        {
-            measure.check(total)?;
+        for (_, totals) in &mut groups {
+            for (measure, total) in measures.iter().zip(&mut totals.measures) {
+                total.finish();
+                measure.check(total)?;
+            }
         }
+        let having = &self.grouping.having;
+        groups.retain(|(_, totals)| {
+            having
+                .iter()
+                .all(|it| it.holds(totals.count, &totals.measures))
+        });
         groups.sort_unstable_by(|one, other| self.compare(one, other));
         groups.truncate(self.limit.saturating_add(1));
         Ok(groups)
@@ -249,6 +255,7 @@ impl<'a> Tally<'a> {
         for (name, function) in Function::ALL {
             let measures = grouping.measures.iter().zip(&totals.measures);
             let mut measures = measures
+                .take(grouping.shown_measures)
                 .filter(|(it, _)| it.function == function)
                 .peekable();
             if measures.peek().is_some() {
@@ -282,18 +289,11 @@ fn append_object<T>(
 
 /// Roughly what a group takes in memory.
 fn bytes_of(key: &[Value], totals: &Totals) -> usize {
-    let extremes = totals.measures.iter().filter_map(|total| match total {
-        Total::Extreme(value) => Some(value),
-        _ => None,
-    });
-    let texts = key.iter().chain(extremes).map(|value| match value {
-        Value::Text(text) => text.len(),
-        _ => 0,
-    });
     size_of::<Group>()
         + size_of_val(key)
         + size_of_val(totals.measures.as_slice())
-        + texts.sum::<usize>()
+        + key.iter().map(text_bytes).sum::<usize>()
+        + totals.measures.iter().map(Total::heap_bytes).sum::<usize>()
 }
 
 fn unreadable() -> ViewError {

@@ -110,6 +110,11 @@ impl Terms {
         Ok(true)
     }
 
+    /// Whether a row without any list items or words meets the conditions.
+    pub(super) fn accepts_no_terms(&self) -> bool {
+        !self.is_unmatchable && self.required.is_empty() && self.words.is_empty()
+    }
+
     /// Renders the filters as SQL conditions, and appends their parameters to `bound`.
     pub(super) fn sql<'a>(
         &'a self,

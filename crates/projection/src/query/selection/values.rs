@@ -36,7 +36,17 @@ pub(crate) fn parse_value(
 ) -> Result<Value, ViewError> {
     let is_float = comparable(table, column, parameter)? == ColumnKind::Float;
     let column_type = table.columns.get(column).map(|c| c.column_type);
-    let (value, expected) = match column_type.unwrap_or(ColumnType::Text) {
+    parse_typed(column_type.unwrap_or(ColumnType::Text), is_float, text)
+        .map_err(|expected| refused(parameter, format!("`{parameter}` must be {expected}")))
+}
+
+/// Parses a value into its stored form. The error describes what was expected.
+pub(crate) fn parse_typed(
+    column_type: ColumnType,
+    is_float: bool,
+    text: &str,
+) -> Result<Value, &'static str> {
+    let (value, expected) = match column_type {
         ColumnType::Text => (Some(Value::from(text)), "text"),
         ColumnType::Integer if is_float => {
             let stored = text.parse().ok().and_then(float_to_stored);
@@ -59,7 +69,7 @@ pub(crate) fn parse_value(
             (parse_time(text).map(Value::from), expected)
         }
     };
-    value.ok_or_else(|| refused(parameter, format!("`{parameter}` must be {expected}")))
+    value.ok_or(expected)
 }
 
 /// Parses a timestamp. The end of year 9999 is out of range but commonly means "no end", so it is clamped to the

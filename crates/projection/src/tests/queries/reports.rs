@@ -1,21 +1,23 @@
 //! Groupings, walks and the filters on terms, over a view whose rows the test chooses.
 
+mod links;
 mod random;
 
 use jiff::Timestamp;
 use phalanx_actors::projection::{
-    Projection, ProjectionRegistry, Row, Subscriptions, Table, Value,
+    HandlerError, Projection, ProjectionRegistry, Row, Subscriptions, Table, Value,
 };
 use phalanx_domain::{Account, AccountEvent};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use crate::tests::kit::{World, on_both_stores};
-use crate::{Access, NodeOptions, Projections, ReportKind, RowFilter, ViewError};
+use crate::{Access, Freshness, NodeOptions, Projections, ReportKind, RowFilter, ViewError};
 
 on_both_stores!(
     buckets_begin_at_local_times,
     a_sum_is_exact_or_refused,
+    having_compares_integers_exactly,
     bad_reports_are_refused_with_the_cause,
     every_filter_of_a_query_holds,
     a_match_ignores_accents_and_completes_its_last_word,
@@ -36,45 +38,102 @@ struct Fact {
     tags: Option<Vec<String>>,
 }
 
+impl Fact {
+    fn add_columns(table: Table) -> Table {
+        let table = table.integer("id").text("owner");
+        let table = table.text("group").nullable().text("walk").nullable();
+        let table = table.integer("cents").nullable().float("score").nullable();
+        let table = table.time("at").nullable().time("due").nullable();
+        let table = table.boolean("paid").nullable().list("tags").nullable();
+        let table = table.json("meta").text("secret").hidden();
+        table.index(["group"]).searchable(["owner"])
+    }
+
+    fn commit(&self, world: &mut World) {
+        let reference = Some(json!(self).to_string());
+        world.commit::<Account>(
+            "a",
+            &[AccountEvent::MoneyDeposited {
+                amount_cents: 1,
+                reference,
+            }],
+        );
+    }
+
+    fn from_event(event: &AccountEvent) -> Option<Self> {
+        match event {
+            AccountEvent::MoneyDeposited {
+                reference: Some(json),
+                ..
+            } => Some(serde_json::from_str(json).unwrap()),
+            _ => None,
+        }
+    }
+
+    fn into_row(self) -> Result<Row, HandlerError> {
+        Ok(Row::default()
+            .with("id", self.id)
+            .with("owner", self.owner)
+            .with("group", self.group)
+            .with("walk", self.walk)
+            .with("cents", self.cents)
+            .with("score", self.score)
+            .with("paid", self.paid)
+            .with("at", self.at)
+            .with("due", self.due)
+            .with("tags", self.tags)
+            .with("meta", Value::json(&1)?)
+            .with("secret", "s"))
+    }
+}
+
 impl Projection for Fact {
     const NAME: &'static str = "facts";
     const VERSION: u32 = 1;
     const DESCRIPTION: &'static str = "The references of deposits, read as rows.";
 
     fn tables() -> Vec<Table> {
-        let table = Table::new("facts", "id").integer("id").text("owner");
-        let table = table.text("group").nullable().text("walk").nullable();
-        let table = table.integer("cents").nullable().float("score").nullable();
-        let table = table.time("at").nullable().time("due").nullable();
-        let table = table.boolean("paid").nullable().list("tags").nullable();
-        let table = table.json("meta").text("secret").hidden();
-        vec![table.index(["group"]).searchable(["owner"])]
+        let table = Self::add_columns(Table::new("facts", "id"))
+            .link("source", "group", "vertices")
+            .link("target", "walk", "vertices")
+            .link("granted", "group", "vertices")
+            .link("parent", "cents", "facts")
+            .link("same", "id", "facts");
+        vec![table]
+    }
+
+    fn subscriptions() -> Subscriptions {
+        Subscriptions::default().on::<Account>(|event, _, rows| match Self::from_event(event) {
+            Some(fact) => rows.put("facts", fact.into_row()?),
+            None => Ok(()),
+        })
+    }
+}
+
+/// The number of facts that are also rows of `vertices`.
+const VERTICES: i64 = 30;
+
+#[derive(Debug)]
+struct Vertices;
+
+impl Projection for Vertices {
+    const NAME: &'static str = "vertices";
+    const VERSION: u32 = 1;
+    const DESCRIPTION: &'static str = "The first facts, under the keys v0, v1 and so on.";
+
+    fn tables() -> Vec<Table> {
+        vec![Fact::add_columns(
+            Table::new("vertices", "name").text("name"),
+        )]
     }
 
     fn subscriptions() -> Subscriptions {
         Subscriptions::default().on::<Account>(|event, _, rows| {
-            let AccountEvent::MoneyDeposited {
-                reference: Some(json),
-                ..
-            } = event
-            else {
+            let Some(fact) = Fact::from_event(event).filter(|it| it.id < VERTICES) else {
                 return Ok(());
             };
-            let fact: Self = serde_json::from_str(json).unwrap();
-            let row = Row::default()
-                .with("id", fact.id)
-                .with("owner", fact.owner)
-                .with("group", fact.group)
-                .with("walk", fact.walk)
-                .with("cents", fact.cents)
-                .with("score", fact.score)
-                .with("paid", fact.paid)
-                .with("at", fact.at)
-                .with("due", fact.due)
-                .with("tags", fact.tags)
-                .with("meta", Value::json(&1)?)
-                .with("secret", "s");
-            rows.put("facts", row)
+            let name = format!("v{}", fact.id);
+            rows.put("vertices", fact.into_row()?.with("name", name))
         })
     }
 }
@@ -88,16 +147,10 @@ impl Site {
     /// Numbers the facts from 0.
     async fn start(mut world: World, facts: &[Fact], max_group_rows: u64) -> Self {
         for (id, fact) in (0..).zip(facts) {
-            let reference = Some(json!(Fact { id, ..fact.clone() }).to_string());
-            world.commit::<Account>(
-                "a",
-                &[AccountEvent::MoneyDeposited {
-                    amount_cents: 1,
-                    reference,
-                }],
-            );
+            Fact { id, ..fact.clone() }.commit(&mut world);
         }
         let mut registry = ProjectionRegistry::default();
+        registry.register::<Vertices>().unwrap();
         registry.register::<Fact>().unwrap();
         let node = NodeOptions {
             max_group_rows,
@@ -111,14 +164,24 @@ impl Site {
     }
 
     async fn ask(&self, query: &str, rows: Option<&RowFilter>) -> Result<Json, ViewError> {
+        self.ask_with(query, Access { rows, links: None }, &self.world.now())
+            .await
+    }
+
+    async fn ask_with(
+        &self,
+        query: &str,
+        access: Access<'_>,
+        fresh: &Freshness,
+    ) -> Result<Json, ViewError> {
         let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
         let pairs: Vec<_> = pairs
             .map(|(name, value)| (name.into(), value.into()))
             .collect();
-        let (views, fresh) = (self.projections.views(), self.world.now());
+        let views = self.projections.views();
         let body = match ReportKind::of(&pairs) {
-            Some(_) => Box::pin(views.report("facts", &pairs, &fresh, rows)).await?,
-            None => Box::pin(views.page("facts", &pairs, &fresh, Access { rows, links: None }))
+            Some(_) => Box::pin(views.report("facts", &pairs, fresh, access)).await?,
+            None => Box::pin(views.page("facts", &pairs, fresh, access))
                 .await?
                 .to_json(),
         };
@@ -149,6 +212,18 @@ impl Site {
 
 async fn buckets_begin_at_local_times(world: World) {
     let cases = [
+        (
+            "2026-03-31T21:59:59Z",
+            "quarter",
+            "Europe/Berlin",
+            "2026-01-01T00:00:00+01:00",
+        ),
+        (
+            "2026-03-31T22:00:00Z",
+            "quarter",
+            "Europe/Berlin",
+            "2026-04-01T00:00:00+02:00",
+        ),
         (
             "2026-10-25T00:59:59.999999Z",
             "hour",
@@ -261,6 +336,29 @@ async fn a_sum_is_exact_or_refused(world: World) {
     );
 }
 
+async fn having_compares_integers_exactly(world: World) {
+    // A float cannot tell these two numbers apart.
+    let low = 1_i64 << 53;
+    let facts = [low, low + 1].map(|cents| Fact {
+        owner: "a:b,c.d".to_owned(),
+        cents: Some(cents),
+        ..Fact::default()
+    });
+    let site = Site::start(world, &facts, 100).await;
+    for (condition, counts) in [
+        (format!("sum:cents:eq:{}", 2 * low), json!([])),
+        (format!("sum:cents:eq:{}", 2 * low + 1), json!([2])),
+        (format!("avg:cents:gt:{low}"), json!([2])),
+        (format!("avg:cents:gte:{}", low + 1), json!([])),
+        ("min:owner:eq:a:b,c.d".to_owned(), json!([2])),
+    ] {
+        let query = format!("group[select]=count&group[having]={condition}");
+        assert_eq!(site.each(&query, "/count").await, counts, "{query}");
+    }
+    let many = format!("group[by]=id{}", "&group[having]=count:gt:0".repeat(17));
+    site.assert_refused(&many, "at most 16").await;
+}
+
 async fn bad_reports_are_refused_with_the_cause(world: World) {
     let large = |letter: char| Fact {
         walk: Some(letter.to_string().repeat(900_000)),
@@ -277,6 +375,41 @@ async fn bad_reports_are_refused_with_the_cause(world: World) {
         ("group[select]=max:secret", "no column `secret`"),
         ("group[select]=max:_text_score", "no column"),
         ("walk[edge]=group,secret&walk[from]=a", "no column `secret`"),
+        ("group[by]=source.secret", "no column `secret`"),
+        ("group[select]=distinct:source.secret", "no column `secret`"),
+        ("group[by]=id&source.secret=s", "no column `secret`"),
+        (
+            "group[by]=id&group[having]=max:source.secret:eq:s",
+            "no column `secret`",
+        ),
+        ("group[by]=id&source.limit=1", "no column `limit`"),
+        ("group[by]=id&source.cents=a", "in the link `source`"),
+        ("group[by]=id&unknown.id=1", "no column `unknown.id`"),
+        ("group[by]=parent.source.id", "no column `source.id`"),
+        (
+            "group[by]=source.id,target.id,granted.id&parent.id=1&same.id=1",
+            "at most 4 links",
+        ),
+        ("source.id=1", "only a grouping"),
+        (
+            "walk[edge]=group,walk&walk[from]=a&source.id=1",
+            "only a grouping",
+        ),
+        ("group[select]=distinct:tags", "neither a list"),
+        (
+            "group[by]=id&group[having]=count:2",
+            "MEASURE:OPERATOR:VALUE",
+        ),
+        ("group[by]=id&group[having]=count:in:2", "not one of eq"),
+        (
+            "group[by]=id&group[having]=sum:cents:gt:1.5",
+            "64-bit integer",
+        ),
+        (
+            "group[by]=id&group[having]=avg:cents:gt:NaN",
+            "finite number",
+        ),
+        ("group[by]=id&group[having]=max:at:gt:1", "RFC 3339"),
         ("group[by]=meta", "JSON"),
         ("group[by]=id,owner,paid,at", "at most 3"),
         ("group[by]=at:day,at:year", "twice"),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use http::{Request, Uri};
 use phalanx_actors::names::Position;
 use phalanx_auth::Caller;
-use phalanx_projection::{LiveQuery, Offsets, ViewError, listed};
+use phalanx_projection::{LiveQuery, Offsets, ViewError, named_links};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -192,14 +192,14 @@ impl Target {
             None => row_filter(&parts).map(|filter| (**filter).clone()),
         };
         let (_, pairs, _) = freshness(app, &parts)?;
-        let (served, followed) = (app.served(), listed(&pairs, "page[with]"));
+        let (served, followed) = (app.served(), named_links(&pairs));
         let links = served
             .view_links
             .get(self.view.as_str())
             .ok_or(ViewError::Unknown)?;
         let links = links
             .iter()
-            .filter(|(name, _)| followed.contains(&name.as_str()));
+            .filter(|(name, _)| followed.contains(name.as_str()));
         let mut views = vec![self.view.clone()];
         views.extend(links.map(|(_, view)| view.clone()));
         let owned = pairs

@@ -1,0 +1,107 @@
+//! Groupings that follow links: their limits, their errors and the state of the linked view.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{Fact, Site};
+use crate::tests::kit::{World, on_both_stores};
+use crate::{Access, ColumnFilter, Freshness, LinkGrants, RowFilter, ViewError};
+
+on_both_stores!(
+    hidden_linked_rows_cause_no_errors,
+    a_grouping_waits_for_its_linked_view,
+);
+
+async fn hidden_linked_rows_cause_no_errors(world: World) {
+    let facts = ["ada", "bob", "eve"].map(|owner| Fact {
+        owner: owner.to_owned(),
+        group: Some("v0".to_owned()),
+        cents: Some(i64::MAX),
+        ..Fact::default()
+    });
+    let site = Site::start(world, &facts, 2).await;
+    let only_bob = RowFilter(vec![ColumnFilter {
+        column: "owner".to_owned(),
+        values: vec!["bob".to_owned()],
+        prefixes: Vec::new(),
+        is_list: false,
+    }]);
+    let some = LinkGrants::Only(BTreeMap::from([("vertices".to_owned(), Some(only_bob))]));
+    let none = LinkGrants::Only(BTreeMap::new());
+    let [some, none] = [&some, &none].map(|links| Access {
+        rows: None,
+        links: Some(links),
+    });
+    let fresh = site.world.now();
+    for (query, cause, count) in [
+        (
+            "source.owner=ada&group[select]=count",
+            "more than 2 rows",
+            0,
+        ),
+        (
+            "id[lt]=2&group[select]=count&group[having]=sum:source.cents:ne:0",
+            "overflows",
+            2,
+        ),
+    ] {
+        site.assert_refused(query, cause).await;
+        let answer = site.ask_with(query, some, &fresh).await.unwrap();
+        assert_eq!(answer["groups"], json!([{"by": {}, "count": count}]));
+    }
+    for query in ["group[by]=source.owner", "group[by]=source.unknown"] {
+        let refused = site.ask_with(query, none, &fresh).await;
+        assert!(
+            matches!(refused, Err(ViewError::Away { .. })),
+            "{refused:?}"
+        );
+    }
+    // The view has a link named `granted`, but this filter is a permission for its own rows.
+    assert_eq!(
+        site.each("granted.owner=bob&group[by]=granted.owner", "")
+            .await,
+        json!([{"by": {"granted.owner": "ada"}, "count": 1}])
+    );
+}
+
+async fn a_grouping_waits_for_its_linked_view(world: World) {
+    let mut site = Site::start(world, &[Fact::default()], 100).await;
+    let query = "group[by]=source.owner";
+    assert_eq!(site.each(query, "/count").await, json!([1]));
+    site.projections
+        .views()
+        .set_paused("vertices", true)
+        .await
+        .unwrap();
+    let fact = Fact {
+        id: 1,
+        group: Some("v1".to_owned()),
+        ..Fact::default()
+    };
+    fact.commit(&mut site.world);
+    assert_eq!(site.each("group[select]=count", "/count").await, json!([2]));
+
+    let briefly = Freshness {
+        wait: Duration::from_millis(50),
+        ..site.world.now()
+    };
+    let behind = site.ask_with(query, Access::default(), &briefly).await;
+    assert!(
+        matches!(behind, Err(ViewError::Behind { .. })),
+        "{behind:?}"
+    );
+    let lagging = site
+        .ask_with(query, Access::default(), &Freshness::default())
+        .await
+        .unwrap();
+    assert_eq!(lagging["lag"]["events"], 1);
+
+    site.projections
+        .views()
+        .set_paused("vertices", false)
+        .await
+        .unwrap();
+    assert_eq!(site.each(query, "/count").await, json!([1, 1]));
+}
