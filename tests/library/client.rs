@@ -259,6 +259,11 @@ async fn pages_filter_sort_and_continue() {
         (&json!({"id": "b"}), true)
     );
     assert_eq!(top.groups[0].sum["cents"], 30);
+    let large = sums().by("id").having("sum:cents:gte:30");
+    assert_eq!(
+        carts().groups::<Value>(large).await.unwrap().groups,
+        top.groups
+    );
     let none = carts().one_of("id", [0; 0]).groups::<Value>(sums()).await;
     assert_eq!(none.unwrap().groups[0].count, 0);
     let walk = carts()

@@ -45,4 +45,6 @@ with phalanx_client.connect(sys.argv[1]) as db:
     assert InsufficientFunds.from_dict(result.problem.body).balance_cents == 5
     own = {"id[in]": ["typed"]}
     assert db.view("accounts").group([own, {"owner": "ada"}], by=["currency"]).groups[0].count == 1
+    assert db.view("accounts").group(own, select="distinct:id", having="count:eq:1").groups[0].distinct == {"id": 1}
+    assert not db.view("accounts").group(own, having=["count:eq:1", "min:owner:eq:Doe, J"]).groups
     db.view("accounts").csv(own, to=io.BytesIO())

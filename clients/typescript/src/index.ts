@@ -8,7 +8,7 @@ export type { Problem } from "./errors.js";
 export type { LiveGroups, LiveGroupsSnapshot, LiveQuery, LiveSnapshot, Page } from "./live/query.js";
 export type { CallOptions, ClientOptions, TokenSource } from "./options.js";
 export type { Queue, QueueEntry, QueueOptions } from "./queue/queue.js";
-export type { CsvQuery, Group, GroupKey, GroupQuery, Groups, Measure, Walk, WalkQuery, Where } from "./views/reports.js";
+export type { CsvQuery, Group, GroupKey, GroupQuery, Groups, Having, Measure, Walk, WalkQuery, Where } from "./views/reports.js";
 export type { Condition, Version } from "./session.js";
 export { indexedDbStore } from "./queue/store.js";
 export type { QueueStore, Receipt, StoredCommand } from "./queue/store.js";

@@ -44,7 +44,8 @@ export type State<Api, T extends string> = Typed<Api, Numbers<Api, At<Ok<Api, Ag
 export type Row<Api, V extends string> = Typed<Api, Numbers<Api, Ok<Api, `/v1/views/${V}/{key}`, "get">>, Fields>;
 
 type Parameters<Api, Path> = Numbers<Api, At<Api, [Path, "get", "parameters", "query"]>>;
-type Reserved = "after" | "wait" | "ticket" | `group[${"by" | "select" | "zone"}]` | `walk[${"edge" | "from" | "depth"}]`;
+type Reserved = "after" | "wait" | "ticket" | `group[${"by" | "select" | "having" | "zone"}]` | `walk[${"edge" | "from" | "depth"}]`;
+type Linked = `${string}.${string}`;
 
 /** One allowed value of a view's list parameter. */
 export type Choice<Api, V extends string, Name> = Typed<Api, At<Parameters<Api, `/v1/views/${V}`>, [Name, number]>, string> & string;
@@ -52,9 +53,11 @@ export type Choice<Api, V extends string, Name> = Typed<Api, At<Parameters<Api, 
 /** Filters, `sort`, `limit`, `cursor` and `page[...]`, as in the HTTP API. */
 export type ViewQuery<Api, V extends string> = Typed<
   Api,
-  Lenient<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved>>,
+  Lenient<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved | Linked>>,
   Record<string, Query[string] | null>
 >;
+/** The filters on the columns of a view's links, such as `"customer.country"`. Only groupings take them. */
+export type LinkFilters<Api, V extends string, P = Parameters<Api, `/v1/views/${V}`>> = Typed<Api, Lenient<Pick<P, keyof P & Linked>>, unknown>;
 type Lenient<Q> = { [K in keyof Q]: Q[K] | undefined | (K extends `${string}[${"has" | "lacks"}]` ? string[] : K extends "cursor" ? null : never) };
 
 /** An event as CloudEvents 1.0. */

@@ -22,7 +22,7 @@ export function withQuery(path: string, query: Query): string {
     if (value === undefined) continue;
     const texts = (Array.isArray(value) ? value : [value]).map((item: Scalar) => textOf(name, item));
     if (name.endsWith("[any]") && texts.length === 0) throw new TypeError(`${name} needs at least one value`);
-    if (/\[(has|lacks|any|match)\]$/.test(name) || !Array.isArray(value)) {
+    if (/\[(has|lacks|any|match|having)\]$/.test(name) || !Array.isArray(value)) {
       for (const text of texts) pairs.append(name, text);
     } else if (texts.some((text) => text.includes(","))) {
       throw new TypeError(`a value of ${name} has a comma, which would split it in two`);

@@ -28,6 +28,12 @@ test("no filter is dropped or changed in silence", async () => {
   await assert.rejects(async () => view.changes({ where: { "id[any]": [] } }).next(), /at least one value/);
 });
 
+test("each condition on groups is a parameter of its own", async () => {
+  const echo = fakeClient(({ search }) => Response.json({ groups: new URLSearchParams(search).getAll("group[having]") })).view("accounts");
+  for (const having of [[], ["count:gte:2", "min:owner:eq:Doe, J"]]) assert.deepEqual((await echo.group({ having })).groups, having);
+  await assert.rejects(view.list({ "group[having]": "count:gte:2" }), /use group\(\)/);
+});
+
 test("a column may have the name of a parameter or of an object's member", async () => {
   const { rows } = await view.list([{ constructor: "a", "group[in]": ["b"], "page[gt]": 1 }, { "page[gt]": 2 }]);
   assert.equal(rows[0].search, "?constructor=a&group[in]=b&page[gt]=1&and1.page[gt]=2");

@@ -34,6 +34,8 @@ pub struct Grouping(Vec<(&'static str, String)>);
 
 impl Grouping {
     /// Groups by a column, or by a list column's items. Up to three columns can be combined.
+    ///
+    /// A column of a link is written as `customer.country`, and the quarter of a time as `paid_at:quarter`.
     pub fn by(self, column: &str) -> Self {
         self.with("group[by]", column.to_owned())
     }
@@ -67,6 +69,12 @@ impl Grouping {
     /// Adds the mean of an integer or float column.
     pub fn avg(self, column: &str) -> Self {
         self.with("group[select]", format!("avg:{column}"))
+    }
+
+    /// Keeps only the groups that meet a condition, such as `count:gte:22` or `sum:cents:lt:0`. Repeated calls
+    /// accumulate.
+    pub fn having(self, condition: &str) -> Self {
+        self.with("group[having]", condition.to_owned())
     }
 
     fn with(mut self, parameter: &'static str, value: String) -> Self {

@@ -15,7 +15,7 @@ Where: TypeAlias = Mapping[str, object] | Sequence[Mapping[str, object]]
 
 _PREFIX = re.compile(r"^(and[0-9]+\.)+")
 _PAGING = re.compile(r"sort|limit|cursor|after|wait|page\[(offset|count|fields|with)\]")
-_OF_REPORTS = re.compile(r"group\[(by|select|zone)\]|walk\[(edge|from|depth)\]")
+_OF_REPORTS = re.compile(r"group\[(by|select|having|zone)\]|walk\[(edge|from|depth)\]")
 
 
 def query_of(where: Where | None, options: Mapping[str, object]) -> list[tuple[str, str]]:

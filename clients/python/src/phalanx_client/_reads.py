@@ -119,12 +119,13 @@ class AsyncView:
         *,
         by: str | Sequence[str] | None = None,
         select: str | Sequence[str] = "count",
+        having: str | Sequence[str] = (),
         zone: str | None = None,
         sort: str | None = None,
         limit: int | Literal["all"] = "all",
     ) -> AsyncLiveQuery[Groups]:
         """Yields the result of `group` whenever it changes."""
-        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit})
+        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit}) + _having(having)
         return AsyncLiveQuery(self._feeds, self._positions, self._path, query, _groups)
 
     async def group(
@@ -133,6 +134,7 @@ class AsyncView:
         *,
         by: str | Sequence[str] | None = None,
         select: str | Sequence[str] = "count",
+        having: str | Sequence[str] = (),
         zone: str | None = None,
         sort: str | None = None,
         limit: int | Literal["all"] = "all",
@@ -143,8 +145,10 @@ class AsyncView:
         """Groups the matching rows, as in `by=["status", "paid_at:day"], select=["count", "sum:cents"]`.
 
         Without `by`, there is one total. `zone` is the buckets' time zone, by default UTC.
+        `having` keeps the groups that meet all of its conditions, such as `"count:gte:22"`.
+        Any column, also in `where`, may be that of a link, such as `"customer.country"`.
         """
-        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit})
+        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit}) + _having(having)
         return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(_groups)))
 
     async def walk(
@@ -182,6 +186,7 @@ class AsyncView:
         fields: str | Sequence[str] | None = None,
         by: str | Sequence[str] | None = None,
         select: str | Sequence[str] | None = None,
+        having: str | Sequence[str] = (),
         zone: str | None = None,
         sort: str | None = None,
         after: str = "",
@@ -200,7 +205,7 @@ class AsyncView:
             request.headers["Accept"] = media_type
             return await Call(self._cluster).open(request, media_type)
 
-        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "page[fields]": fields})
+        query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "page[fields]": fields}) + _having(having)
         exchange = _required(await self._read(self._path, query, after, allow_stale, max_lag, send))
         try:
             while (chunk := await exchange.read()) is not None:
@@ -242,7 +247,7 @@ def _page(reply: Reply) -> Page:
 
 def _groups(reply: Reply) -> Groups:
     groups = [
-        Group(each["by"], each.get("count"), *(each.get(verb, {}) for verb in ("sum", "avg", "min", "max")))
+        Group(each["by"], each.get("count"), *(each.get(verb, {}) for verb in ("sum", "avg", "min", "max", "distinct")))
         for each in reply.body["groups"]
     ]
     return Groups(groups, reply.body["truncated"], reply.body["lag"])
@@ -250,6 +255,11 @@ def _groups(reply: Reply) -> Groups:
 
 def _grouping(by: Sequence[str] | None, select: Sequence[str] | None, zone: str | None) -> dict[str, object]:
     return {"group[by]": by or None, "group[select]": select, "group[zone]": zone}
+
+
+def _having(conditions: str | Sequence[str]) -> list[tuple[str, str]]:
+    """Sends each condition as a parameter of its own, because its value may contain commas."""
+    return [("group[having]", each) for each in ([conditions] if isinstance(conditions, str) else conditions)]
 
 
 async def read_at(positions: Positions, request: Request, after: str, send: _Send[T]) -> T | Failure:

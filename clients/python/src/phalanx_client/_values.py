@@ -186,7 +186,7 @@ class Page:
 
 @dataclass(frozen=True)
 class Group:
-    """One group's `by` values and selected measures, by column. A measure over no values is `None`."""
+    """One group's `by` values and selected measures, by column. Over no values, all but counts are `None`."""
 
     by: dict[str, Any]
     count: int | None
@@ -194,6 +194,7 @@ class Group:
     avg: dict[str, float | None]
     min: dict[str, Any]
     max: dict[str, Any]
+    distinct: dict[str, int] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

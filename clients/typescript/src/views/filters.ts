@@ -4,7 +4,7 @@ import { hidesContent, kindOf } from "../json.js";
 import type { Query } from "../url.js";
 
 const PAGING = /^(sort|limit|cursor|page\[(offset|count|fields|with)\])$/;
-const OF_REPORTS = /^(group\[(by|select|zone)\]|walk\[(edge|from|depth)\])$/;
+const OF_REPORTS = /^(group\[(by|select|having|zone)\]|walk\[(edge|from|depth)\])$/;
 const TAKES_SEVERAL = /\[(has|lacks|search|match)\]$/;
 
 /** Each argument is a query, an array of them, or `undefined`. */

@@ -2,25 +2,30 @@
 
 import { filtersOf } from "./filters.js";
 import type { Page } from "../live/query.js";
-import type { Choice, Fields, Numbers, Row, Typed, ViewQuery } from "../types.js";
+import type { Choice, Fields, LinkFilters, Numbers, Row, Typed, ViewQuery } from "../types.js";
 import type { Query } from "../url.js";
 
 /** A row must match all filters, even several on one column. */
 export type Where<Api, V extends string> = Filters<Api, V> | readonly Filters<Api, V>[];
 type Filters<Api, V extends string> = Omit<ViewQuery<Api, V>, "sort" | "limit" | "cursor" | `page[${"offset" | "count" | "fields" | "with"}]`>;
+type GroupFilters<Api, V extends string> = Filters<Api, V> & LinkFilters<Api, V>;
 
-/** A column, or a time with its bucket, such as `"paid_at:day"`. */
+/** A column, a column of a link such as `"customer.country"`, or a time with its bucket, such as `"paid_at:day"`. */
 export type GroupKey<Api, V extends string> = Choice<Api, V, "group[by]">;
-/** `"count"`, or `sum`, `avg`, `min` or `max` with a column, such as `"sum:cents"`. */
+/** `"count"`, or `sum`, `avg`, `min`, `max` or `distinct` with a column, such as `"sum:cents"`. */
 export type Measure<Api, V extends string> = Choice<Api, V, "group[select]"> | "count";
+/** A condition on any measure, such as `"count:gte:22"` or `"sum:cents:lt:0"`. */
+export type Having<Api, V extends string> = `${Measure<Api, V>}:${"eq" | "ne" | "gt" | "gte" | "lt" | "lte"}:${string}`;
 type Column<Api, V extends string> = Choice<Api, V, "page[fields]">;
 
 export interface GroupQuery<Api, V extends string, K extends string = GroupKey<Api, V>, M extends string = Measure<Api, V>> {
-  where?: Where<Api, V> | undefined;
+  where?: Where<Api, V> | GroupFilters<Api, V> | readonly GroupFilters<Api, V>[] | undefined;
   /** Up to three grouping columns. Omit for one total. */
   by?: readonly K[] | undefined;
   /** Default `["count"]`. */
   select?: readonly M[] | undefined;
+  /** Keeps only the groups that meet all of these conditions. */
+  having?: readonly Having<Api, V>[] | undefined;
   /** The buckets' time zone, such as `"Europe/Berlin"`. Default UTC. */
   zone?: string | undefined;
   /** Items of `by` and `select`, such as `"-sum:cents,status"`. */
@@ -48,22 +53,24 @@ export interface CsvQuery<Api, V extends string> extends Omit<GroupQuery<Api, V>
   form?: "spreadsheet" | "exact" | undefined;
 }
 
-type Cell<R, C> = C extends keyof R ? R[C] : never;
+type Cell<Api, V extends string, C> = C extends keyof Row<Api, V> ? Row<Api, V>[C] : LinkedCell<LinkFilters<Api, V>, C> | null;
+/** A column of a link has the type of its equality filter. Only a list of strings has no such filter. */
+type LinkedCell<F, C> = C extends keyof F ? NonNullable<F[C]> : string[];
 /** A list column groups by item; empty lists group under `null`. */
 type Item<T> = T extends readonly (infer I)[] ? I | null : T;
 type ColumnOf<K> = K extends `${infer C}:${string}` ? C : K;
 type Measured<M, Verb extends string> = M extends `${Verb}:${infer C}` ? C : never;
-type Measures<Api, R, M extends string> = {
+type Measures<Api, V extends string, M extends string> = {
   [Verb in ColumnOf<M>]: Verb extends "count"
     ? number
-    : { [C in Measured<M, Verb>]: (Verb extends "sum" | "avg" ? Numbers<Api, number> : Cell<R, C>) | null };
+    : { [C in Measured<M, Verb>]: Verb extends "distinct" ? number : (Verb extends "sum" | "avg" ? Numbers<Api, number> : Cell<Api, V, C>) | null };
 };
 
-/** One group with its selected measures. A measure over no values is `null`. */
+/** One group with its selected measures. A measure over no values is `null`, but a count is 0. */
 export type Group<Api, V extends string, K extends string, M extends string> = Typed<
   Api,
-  { by: { [C in ColumnOf<K>]: Item<Cell<Row<Api, V>, C>> } } & Measures<Api, Row<Api, V>, M>,
-  { by: Fields; count?: number; sum?: Fields; avg?: Fields; min?: Fields; max?: Fields }
+  { by: { [C in ColumnOf<K>]: Item<Cell<Api, V, C>> } } & Measures<Api, V, M>,
+  { by: Fields; count?: number; sum?: Fields; avg?: Fields; min?: Fields; max?: Fields; distinct?: Record<string, number> }
 >;
 
 export interface Groups<G> {
@@ -84,9 +91,9 @@ export interface Walk<R> {
 type Untyped<Q> = Omit<Q, "where"> & { where?: unknown };
 
 /** @internal */
-export function groupParameters({ where, by, select, zone, sort, limit = "all", ...rest }: Untyped<GroupQuery<unknown, string>>): Query {
+export function groupParameters({ where, by, select, having, zone, sort, limit = "all", ...rest }: Untyped<GroupQuery<unknown, string>>): Query {
   refuseUnknown(rest);
-  return { ...filtersOf(where, { sort, limit }), ...grouping(by, select ?? ["count"], zone) };
+  return { ...filtersOf(where, { sort, limit }), ...grouping(by, select ?? ["count"], having, zone) };
 }
 
 /** @internal */
@@ -96,13 +103,15 @@ export function walkParameters({ where, edge, from, depth, limit = "all", ...res
 }
 
 /** @internal */
-export function csvParameters({ where, by, select, zone, sort, fields, ...rest }: Untyped<CsvQuery<unknown, string>>): Query {
+export function csvParameters({ where, by, select, having, zone, sort, fields, ...rest }: Untyped<CsvQuery<unknown, string>>): Query {
   refuseUnknown(rest);
-  return { ...filtersOf(where, { sort, "page[fields]": fields }), ...grouping(by, select, zone) };
+  return { ...filtersOf(where, { sort, "page[fields]": fields }), ...grouping(by, select, having, zone) };
 }
 
-function grouping(by: readonly string[] | undefined, select: readonly string[] | undefined, zone: string | undefined): Query {
-  return { "group[by]": by?.length ? by : undefined, "group[select]": select, "group[zone]": zone };
+type List = readonly string[] | undefined;
+
+function grouping(by: List, select: List, having: List, zone: string | undefined): Query {
+  return { "group[by]": by?.length ? by : undefined, "group[select]": select, "group[having]": having, "group[zone]": zone };
 }
 
 /** A filter outside `where` would be ignored, and the answer would cover all rows. */

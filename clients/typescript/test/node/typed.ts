@@ -48,6 +48,8 @@ export async function run(urls: string): Promise<void> {
   if (!group) throw new Error("there is no group");
   same<[string, number, number | null, string | null]>([group.by.currency, group.count, group.sum.balance_cents, group.max.id], ["EUR", 2, 50, "acme!b"]);
   same<number | undefined>((await accounts.group()).groups[0]?.count, 2);
+  const owners = await accounts.group({ select: ["distinct:owner"], having: ["count:gte:2", "sum:balance_cents:eq:50"] });
+  same<number[]>(owners.groups.map(({ distinct }) => distinct.owner), [1]);
   const days = await db.view("maintenance_jobs").group({ by: ["start:day"], zone: "Europe/Berlin" });
   same<(string | null)[]>(days.groups.map(({ by }) => by.start), []);
   const walk = await accounts.walk({ edge: ["id", "owner"], from: "acme!a" }, { maxLagMs: 60_000 });
@@ -142,6 +144,8 @@ export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, 
   await accounts.group({ by: ["owner:day"] });
   // @ts-expect-error: a text has no sum
   await accounts.group({ select: ["sum:owner"] });
+  // @ts-expect-error: no such operator
+  await accounts.group({ having: ["count:above:2"] });
   // @ts-expect-error: groups have no pages
   await accounts.group({ where: { cursor: "c" } });
   // @ts-expect-error: no such column
@@ -173,4 +177,23 @@ export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, 
     // @ts-expect-error: a field of another event
     if (event.type === "AccountOpened") void event.data.amount_cents;
   }
+}
+
+/** Compiled only. The test deploys the view `sales`, whose link `buyer` leads to `accounts`. */
+export async function links(db: Client<Api>): Promise<void> {
+  const sales = db.view("sales");
+  const where = { "buyer.balance_cents[gt]": 0, "id[ne]": "a" };
+  const { groups } = await sales.group({ where, by: ["buyer.owner", "at:quarter"], select: ["max:buyer.balance_cents"] });
+  for (const { by, max } of groups) {
+    same<[string | null, string, number | null]>([by["buyer.owner"], by.at, max["buyer.balance_cents"]], ["ada", "", 0]);
+    // @ts-expect-error: the linked row may be missing
+    by["buyer.owner"].trim();
+  }
+  await sales.group({ where: [{ "buyer.owner[is]": "null" }, { id: "a" }], having: ["distinct:buyer.owner:eq:0"] });
+  // @ts-expect-error: the linked view has no such column
+  await sales.group({ where: { "buyer.colour": "red" } });
+  // @ts-expect-error: the column is a number
+  await sales.group({ where: { "buyer.balance_cents": "many" } });
+  // @ts-expect-error: only a grouping can filter by a link
+  await sales.list({ "buyer.owner": "ada" });
 }

@@ -1,5 +1,6 @@
 // Generates types from a node with the README's command, compiles typed.ts against them, and runs it.
 
+import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { copyFileSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -7,8 +8,22 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { PACKAGE, TIMEOUT_MS, startNode } from "./harness.mjs";
 
+const SALES = `export default {
+  api: 1,
+  views: {
+    sales: {
+      key: "id",
+      columns: { id: "text", buyer_id: "text", at: "time" },
+      links: { buyer: { column: "buyer_id", view: "accounts" } },
+      on: { account: { AccountOpened() {} } },
+    },
+  },
+};`;
+
 test("generated types name the node's aggregates, and a program that uses them runs", { timeout: TIMEOUT_MS }, async (t) => {
   const node = await startNode(t);
+  const deployed = await fetch(`${node}/v1/modules/sales`, { method: "PUT", headers: { "Content-Type": "text/javascript" }, body: SALES });
+  assert(deployed.ok, await deployed.text());
   const project = mkdtempSync(join(tmpdir(), "phalanx-types-"));
   t.after(() => rmSync(project, { recursive: true }));
   mkdirSync(join(project, "node_modules"));
