@@ -25,6 +25,7 @@ const MODULE = `
         store: "reports",
         key: "id",
         columns: { id: "text", shop: { type: "text", searchable: true }, cents: "integer", at: { type: "time", nullable: true }, tags: "list" },
+        links: { same: { column: "id", view: "sales" } },
       },
     },
   };`;
@@ -98,6 +99,14 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
 
   await open("views/sales?group[by]=at:hour&group[zone]=Europe/Berlin&cents[in]=300,500");
   await tableIs("2026-10-25 02:00 +02:00", 1, "2026-10-25 02:00 +01:00", 1);
+
+  await open("views/sales?group[select]=count");
+  await tableIs(5);
+  await choose("Group by", "same.at by quarter");
+  await choose("Measure", "distinct values of shop");
+  await fill("Having", "count:gte:2");
+  await press("Group");
+  await tableIs("2026-10", 2);
 
   // A truncated result says so, but its CSV download is complete.
   await open("views/sales?group[by]=shop&limit=2");

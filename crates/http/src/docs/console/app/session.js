@@ -11,7 +11,8 @@ import { href } from "./router.js";
  * @typedef {{principal: string | null, roles: string[], permissions: string[],
  *   claims?: Record<string, string[]>, unbound?: {permission: string}[]}} Caller
  */
-/** @typedef {{paths: Record<string, {get?: {parameters?: {name?: string}[]}}>, components: {schemas: Record<string, Schema>}}} OpenApi */
+/** @typedef {{name?: string, schema?: {items?: {enum?: string[]}}}} Parameter */
+/** @typedef {{paths: Record<string, {get?: {parameters?: Parameter[]}}>, components: {schemas: Record<string, Schema>}}} OpenApi */
 
 export const session = {
   node: document.documentElement.dataset.node ?? "",

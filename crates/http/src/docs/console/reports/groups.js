@@ -27,6 +27,7 @@ const BUCKETS = new Map([
   ["day", { ms: DAY_MS, characters: 10 }],
   ["week", { ms: 7 * DAY_MS, characters: 10 }],
   ["month", { ms: 30 * DAY_MS, characters: 7 }],
+  ["quarter", { ms: 91 * DAY_MS, characters: 7 }],
   ["year", { ms: 365 * DAY_MS, characters: 4 }],
 ]);
 
@@ -47,18 +48,18 @@ function keyName(key) {
 
 /** @param {string} measure Such as `sum:cents`. */
 function measureName(measure) {
-  return measure.replace(":", " of ");
+  return measure.replace("distinct:", "distinct values:").replace(":", " of ");
 }
 
 /** A view's available grouping keys and measures. @param {string} view */
 function choicesOf(view) {
-  const { properties = {}, required = [] } = session.api.components.schemas[`${view}.Row`] ?? {};
-  // A JSON column has no type.
-  const typed = required.filter((name) => properties[name]?.type);
-  const numbers = typed.filter((name) => [properties[name]?.type].flat().some((type) => type === "integer" || type === "number"));
+  const parameters = session.api.paths[`/v1/views/${view}`]?.get?.parameters ?? [];
+  const itemsOf = (/** @type {string} */ name) => parameters.find((one) => one.name === name)?.schema?.items?.enum ?? [];
+  const [keys, measures] = [itemsOf("group[by]"), itemsOf("group[select]")];
   return {
-    keys: typed.flatMap((name) => (properties[name]?.format === "date-time" ? [...BUCKETS.keys()].map((bucket) => `${name}:${bucket}`) : name)),
-    measures: ["count", ...numbers.flatMap((name) => ["sum", "avg", "min", "max"].map((verb) => `${verb}:${name}`))],
+    // Offer times only in buckets, and only the measures that are numbers, which a chart can show.
+    keys: keys.filter((key) => !keys.includes(`${key}:day`)),
+    measures: measures.filter((measure) => measures.includes(measure.replace(/^(min|max):/, "sum:"))),
   };
 }
 
@@ -71,16 +72,20 @@ function groupForm(view, query) {
   const measure = select(offered.measures.map((one) => [one, measureName(one)]), chosen.measures[0]);
   const order = select([["", "by group"], ["-", "largest first"]], query.get("sort")?.[0]);
   const zone = h("input", { value: query.get("group[zone]") ?? Intl.DateTimeFormat().resolvedOptions().timeZone, autocomplete: "off" });
+  const condition = query.get("group[having]") ?? "";
+  const having = h("input", { value: condition, placeholder: "count:gte:2", autocomplete: "off" });
   const submit = () => {
     const by = [...new Set([first.value, second.value])].filter(Boolean).join(",");
     go(withQuery({
       "group[by]": by,
       "group[select]": measure.value,
+      // The address may hold several conditions. They stay until the field is edited.
+      ...(having.value !== condition && { "group[having]": having.value.trim() }),
       "group[zone]": by.includes(":") ? zone.value.trim() : null,
       sort: order.value && `-${measure.value}`,
     }));
   };
-  return form("toolbar", submit, field("Group by", first), field("Then by", second), field("Measure", measure), field("Order", order),
+  return form("toolbar", submit, field("Group by", first), field("Then by", second), field("Measure", measure), field("Having", having), field("Order", order),
     offered.keys.some((key) => key.includes(":")) && field("Time zone", zone), h("button", {}, "Group"));
 }
 
@@ -151,7 +156,7 @@ export function groupsOf(view, { query, signal }) {
     const { groups } = found;
     const setAside = found.lag.dead_letters ?? 0;
     const incomplete = setAside > 0 && notice("warn", `The view has ${count(setAside, "dead letter")}, so these figures are missing some events.`);
-    if (!groups.length) return [incomplete, empty("No rows")];
+    if (!groups.length) return [incomplete, empty(query.has("group[having]") ? "No groups" : "No rows")];
     const zone = keys.some(bucketOf) && ` in ${query.get("group[zone]") ?? "UTC"}`;
     return [
       incomplete,

@@ -37,9 +37,14 @@ function parametersOf(view) {
   return new Set(session.api.paths[`/v1/views/${view}`]?.get?.parameters?.flatMap(({ name }) => name ?? []));
 }
 
+/** Whether a filter is on a column of a link, which only a grouping accepts. @param {string} name */
+function isLinkFilter(name) {
+  return name.replace(/^and\d+\./, "").includes(".");
+}
+
 /** A field for each searchable column. @param {string} view @param {URLSearchParams} query */
 function searchForm(view, query) {
-  const inputs = [...parametersOf(view)].filter((name) => name.endsWith("[search]")).map((name) =>
+  const inputs = [...parametersOf(view)].filter((name) => name.endsWith("[search]") && !isLinkFilter(name)).map((name) =>
     ({ name, input: h("input", { type: "search", value: query.get(name), placeholder: "Whole words, case-insensitive" }) }));
   const submit = () => go(withQuery({ ...Object.fromEntries(inputs.map(({ name, input }) => [name, input.value.trim()])), cursor: null }));
   return inputs.length > 0 && form("toolbar", submit,
@@ -56,7 +61,8 @@ function filters(view, query) {
   const parameters = parametersOf(view);
   const operatorsOf = (/** @type {string} */ name) => OPERATORS.filter(([suffix]) => parameters.has(name + suffix));
   const columns = Object.keys(session.api.components.schemas[`${view}.Row`]?.properties ?? {}).filter((name) => operatorsOf(name).length > 0);
-  const column = select(columns, "id");
+  const linked = isGrouped(query) ? [...parameters].filter(isLinkFilter).map((name) => name.replace(/\[.*/, "")) : [];
+  const column = select([...columns, ...new Set(linked)], "id");
   const [operator, value] = [select(operatorsOf(column.value)), h("input", { autocomplete: "off" })];
   column.addEventListener("change", () => {
     operator.replaceChildren(...select(operatorsOf(column.value), operator.value).children);
@@ -110,8 +116,9 @@ function rowsOf(view, { query, signal }) {
 export function rowsCard(view, page) {
   const { query, signal } = page;
   const grouped = isGrouped(query);
-  const filtered = (/** @type {[string, string][]} */ ...more) => href(["views", view], new URLSearchParams([...activeFilters(query), ...more]));
+  const groups = href(["views", view], new URLSearchParams([...activeFilters(query), ["group[select]", "count"]]));
+  const list = href(["views", view], new URLSearchParams(activeFilters(query).filter(([name]) => !isLinkFilter(name))));
   return card("Rows", downloadButton(view, query, signal), searchForm(view, query), filters(view, query),
-    tabs([["List", filtered(), !grouped], ["Groups", filtered(["group[select]", "count"]), grouped]]),
+    tabs([["List", list, !grouped], ["Groups", groups, grouped]]),
     grouped ? groupsOf(view, page) : rowsOf(view, page));
 }
