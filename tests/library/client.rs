@@ -2,6 +2,7 @@
 
 mod cart;
 mod erasure;
+mod groups;
 mod stores;
 mod transactions;
 

@@ -25,6 +25,8 @@ pub enum Bucket {
     Month,
     /// A calendar year.
     Year,
+    /// A calendar quarter, which starts in January, April, July or October.
+    Quarter,
 }
 
 /// What [`ViewQuery::groups`] groups by and computes. The default counts all rows in one group.
@@ -35,7 +37,7 @@ pub struct Grouping(Vec<(&'static str, String)>);
 impl Grouping {
     /// Groups by a column, or by a list column's items. Up to three columns can be combined.
     ///
-    /// A column of a link is written as `customer.country`, and the quarter of a time as `paid_at:quarter`.
+    /// A column of a link is written as `customer.country`, here as well as in measures and filters.
     pub fn by(self, column: &str) -> Self {
         self.with("group[by]", column.to_owned())
     }
@@ -71,6 +73,11 @@ impl Grouping {
         self.with("group[select]", format!("avg:{column}"))
     }
 
+    /// Adds the number of distinct values in a column, not counting null.
+    pub fn distinct(self, column: &str) -> Self {
+        self.with("group[select]", format!("distinct:{column}"))
+    }
+
     /// Keeps only the groups that meet a condition, such as `count:gte:22` or `sum:cents:lt:0`. Repeated calls
     /// accumulate.
     pub fn having(self, condition: &str) -> Self {
@@ -95,7 +102,7 @@ pub struct Groups<B> {
     pub lag: ViewLag,
 }
 
-/// One group. Its maps are keyed by column, and hold null where no row has a value.
+/// One group. Its maps are keyed by column. Where no row has a value, `distinct` holds 0 and the others hold null.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[non_exhaustive]
 pub struct Group<B> {
@@ -115,6 +122,9 @@ pub struct Group<B> {
     /// See [`Grouping::avg`].
     #[serde(default)]
     pub avg: BTreeMap<String, Option<f64>>,
+    /// See [`Grouping::distinct`].
+    #[serde(default)]
+    pub distinct: BTreeMap<String, u64>,
 }
 
 /// The result of a walk.
