@@ -2,6 +2,7 @@
 
 use harness::cluster::Cluster;
 use harness::http::Request;
+use harness::live::Live;
 use harness::postgres::Postgres;
 use harness::{skipped, temp_dir, wait};
 use serde_json::{Value, json};
@@ -128,6 +129,38 @@ fn a_grouping_uses_the_old_rows_of_a_linked_view_during_its_rebuild() {
     assert_eq!(report["lag"]["outdated"], true);
     let by_new_column = Request::get("/v1/views/tallies?group[by]=totals.note");
     assert_eq!(site.node.client().send_once(&by_new_column).status, 503);
+}
+
+#[test]
+fn a_live_query_refuses_a_link_that_a_rebuild_has_yet_to_redirect() {
+    let linking = |version: u32, target: &str| {
+        format!(
+            "m.views.first = {{from: 'tally', key: 'id', columns: {{id: 'text'}}, row: () => ({{}})}};
+            m.views.second = {{...m.views.first}};
+            view.version = {version}; view.links = {{other: {{column: 'id', view: '{target}'}}}};"
+        )
+    };
+    let site = Fixture::with(|setup| two_shards(setup).set("MODULES__VERIFY_SAMPLE", 0));
+    site.deploy("tally", &scaled(1, "", &linking(1, "first")));
+    add_zeros(&site);
+    let queries = json!({
+        "groups": format!("{ROWS}?id=0&group[by]=other.id"),
+        "page": format!("{ROWS}?id=0&page[with]=other"),
+    });
+    let mut live = Live::open(site.node.address, &queries);
+    live.expect("groups", "/result/groups/0/by/other.id", "0");
+    live.expect("page", "/result/rows/0/other/id", "0");
+
+    site.deploy("tally", &scaled(1, STALLS, &linking(2, "second")));
+    for name in ["groups", "page"] {
+        live.expect(name, "/problem/status", 503);
+        // A stream does not repeat a problem code, so only a new stream is sure to show the current cause.
+        wait::until("the link is refused", SOON, || {
+            let seen = Live::open(site.node.address, &queries).expect(name, "/problem/status", 503);
+            let detail = seen["problem"]["detail"].as_str()?;
+            detail.contains("this link to `first`").then_some(())
+        });
+    }
 }
 
 #[test]

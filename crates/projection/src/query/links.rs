@@ -49,8 +49,8 @@ impl LinkGrants {
         };
         let filter = views.get(view).ok_or_else(|| ViewError::Away {
             reason: format!(
-                "the node that forwarded the request does not know this link to `{view}`, and \
-                 cannot check who may follow it"
+                "the node that received the request does not know this link to `{view}`; \
+                 a deployment, a rebuild or an upgrade may be under way"
             ),
         })?;
         Ok(filter.as_ref())

@@ -9,6 +9,7 @@ mod offsets;
 mod updates;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,7 @@ pub struct LiveQuery {
     pub key: Option<String>,
     pub pairs: Vec<(Cow<'static, str>, Cow<'static, str>)>,
     pub rows: Option<RowFilter>,
+    /// The linked views that the sender watches for changes. Only release 0.4.0 sends `None`, if it has no policy.
     pub links: Option<LinkGrants>,
 }
 
@@ -68,6 +70,9 @@ impl LiveSlots {
         }
     }
 }
+
+/// The grants of a live grouping from release 0.4.0, which watches only the links of pages for changes.
+static NO_LINKS: LinkGrants = LinkGrants::Only(BTreeMap::new());
 
 fn row_body(members: &[u8]) -> Vec<u8> {
     [b"{", members, br#","lag":{}}"#].concat()
@@ -125,6 +130,7 @@ impl Views {
             }
             (Some(key), None) => Box::pin(self.read_live_row(query, key)).await,
             (None, _) if ReportKind::of(pairs).is_some() => {
+                let links = links.or(Some(&NO_LINKS));
                 Box::pin(self.read_report(view, pairs, fresh, Access { rows, links })).await
             }
             (None, _) => {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use http::{Request, Uri};
 use phalanx_actors::names::Position;
 use phalanx_auth::Caller;
-use phalanx_projection::{LiveQuery, Offsets, ViewError, named_links};
+use phalanx_projection::{LinkGrants, LiveQuery, Offsets, ViewError, named_links};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -202,6 +202,12 @@ impl Target {
             .filter(|(name, _)| followed.contains(name.as_str()));
         let mut views = vec![self.view.clone()];
         views.extend(links.map(|(_, view)| view.clone()));
+        // Even without a policy, the query may read only the views that are watched for changes. During a rebuild, a
+        // link of the old rows may lead to another view.
+        let grants = link_grants(&parts).cloned().unwrap_or_else(|| {
+            let watched = views.iter().skip(1).map(|view| (view.clone(), None));
+            LinkGrants::Only(watched.collect())
+        });
         let owned = pairs
             .iter()
             .map(|(name, value)| (name.to_string().into(), value.to_string().into()));
@@ -210,7 +216,7 @@ impl Target {
             key: self.key.clone(),
             pairs: owned.collect(),
             rows,
-            links: link_grants(&parts).cloned(),
+            links: Some(grants),
         };
         Ok((query, views))
     }

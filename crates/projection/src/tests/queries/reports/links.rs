@@ -7,11 +7,12 @@ use serde_json::json;
 
 use super::{Fact, Site};
 use crate::tests::kit::{World, on_both_stores};
-use crate::{Access, ColumnFilter, Freshness, LinkGrants, RowFilter, ViewError};
+use crate::{Access, ColumnFilter, Freshness, LinkGrants, LiveQuery, RowFilter, ViewError};
 
 on_both_stores!(
     hidden_linked_rows_cause_no_errors,
     a_grouping_waits_for_its_linked_view,
+    a_live_grouping_reads_only_the_links_that_its_sender_watches,
 );
 
 async fn hidden_linked_rows_cause_no_errors(world: World) {
@@ -104,4 +105,32 @@ async fn a_grouping_waits_for_its_linked_view(world: World) {
         .await
         .unwrap();
     assert_eq!(site.each(query, "/count").await, json!([1, 1]));
+}
+
+async fn a_live_grouping_reads_only_the_links_that_its_sender_watches(world: World) {
+    let site = Site::start(world, &[Fact::default()], 100).await;
+    site.ask("group[by]=source.owner", None).await.unwrap();
+    let watched = LinkGrants::Only(BTreeMap::from([("vertices".to_owned(), None)]));
+    // Release 0.4.0 sends no grants if it has no policy.
+    for (name, value, links, is_served) in [
+        ("group[by]", "source.owner", Some(watched), true),
+        ("group[by]", "source.owner", None, false),
+        ("group[by]", "parent.owner", None, false),
+        ("group[by]", "owner", None, true),
+        ("page[with]", "source", None, true),
+    ] {
+        let query = LiveQuery {
+            view: "facts".to_owned(),
+            key: None,
+            pairs: vec![(name.into(), value.into())],
+            rows: None,
+            links,
+        };
+        let views = site.projections.views();
+        match Box::pin(views.run_live(&query, Duration::from_secs(60))).await {
+            Ok(Some(_)) if is_served => {}
+            Err(ViewError::Away { reason }) if !is_served && reason.contains("this link") => {}
+            other => panic!("{query:?}: {other:?}"),
+        }
+    }
 }
