@@ -8,5 +8,5 @@ pub(crate) mod commit_digest;
 pub(crate) mod disk_quota;
 pub(crate) mod file;
 pub(crate) mod list_slots;
-pub(super) mod update;
+pub(crate) mod update;
 mod vacuum;

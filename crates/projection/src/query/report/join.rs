@@ -20,6 +20,7 @@ use crate::query::snapshot::Builds;
 use crate::query::views::{Pairs, view_table};
 use crate::state::build::Build;
 use crate::state::error::ViewError;
+use crate::store::sqlite::update::MAX_VARIABLES;
 
 /// The maximum number of links that one grouping follows.
 const MAX_LINKS: usize = 4;
@@ -72,7 +73,8 @@ pub(super) struct Join {
     pub(super) table: Table,
     /// Selects the linked rows that the reader may see.
     visible: Selection,
-    /// Selects the visible rows that pass the query's filters on this link, if it has any.
+    /// Selects the rows that pass the query's filters on this link, if it has any. If the filters accept a missing row,
+    /// the columns are read through `visible`. Otherwise this selection includes the reader's row filter.
     pub(super) filtered: Option<Selection>,
 }
 
@@ -106,7 +108,7 @@ impl Join {
         })?;
         let mut visible = Selection::parse(&table, 0, &[])?;
         visible.visible = permitted.map(|filter| filter.predicate(&table));
-        if let Some(filtered) = &mut filtered {
+        if let Some(filtered) = filtered.as_mut().filter(|it| !it.accepts_missing_row()) {
             filtered.visible.clone_from(&visible.visible);
         }
         Ok(Self {
@@ -193,6 +195,13 @@ pub(super) fn joined_rows<'a>(
     }
     if !conditions.is_empty() {
         clauses.push(format!("WHERE {}", conditions.join(" AND ")));
+    }
+    // PostgreSQL allows more parameters, but both stores must accept the same queries.
+    if !joins.is_empty() && bound.len() > MAX_VARIABLES {
+        let reason = format!(
+            "the filters and the caller's permissions need more than {MAX_VARIABLES} values: follow fewer links"
+        );
+        return Err(refused(BY, reason));
     }
     Ok((clauses.join(" "), bound))
 }

@@ -13,6 +13,7 @@ on_both_stores!(
     hidden_linked_rows_cause_no_errors,
     a_grouping_waits_for_its_linked_view,
     a_live_grouping_reads_only_the_links_that_its_sender_watches,
+    large_permissions_count_once_for_each_link,
 );
 
 async fn hidden_linked_rows_cause_no_errors(world: World) {
@@ -133,4 +134,39 @@ async fn a_live_grouping_reads_only_the_links_that_its_sender_watches(world: Wor
             other => panic!("{query:?}: {other:?}"),
         }
     }
+}
+
+async fn large_permissions_count_once_for_each_link(world: World) {
+    let facts = [("0", "v0"), ("1", "v1"), ("hidden", "v2")].map(|(owner, vertex)| Fact {
+        owner: owner.to_owned(),
+        group: Some(vertex.to_owned()),
+        ..Fact::default()
+    });
+    let site = Site::start(world, &facts, 100).await;
+    let owners = RowFilter(vec![ColumnFilter {
+        column: "owner".to_owned(),
+        values: (0..17_000).map(|it: u32| it.to_string()).collect(),
+        prefixes: Vec::new(),
+        is_list: false,
+    }]);
+    let links = LinkGrants::Only(BTreeMap::from([("vertices".to_owned(), Some(owners))]));
+    let access = Access {
+        rows: None,
+        links: Some(&links),
+    };
+    let fresh = site.world.now();
+    // The hidden row counts as null, whether or not its real value passes the filters.
+    for filter in ["", "and1.source.owner[ne]=hidden"] {
+        let query = format!("group[by]=source.owner&source.owner[ne]=0&{filter}");
+        let answer = site.ask_with(&query, access, &fresh).await.unwrap();
+        let expected = [None, Some("1")].map(|it| json!({"by": {"source.owner": it}, "count": 1}));
+        assert_eq!(answer["groups"], json!(expected));
+    }
+    let refused = site
+        .ask_with("group[by]=source.owner,target.owner", access, &fresh)
+        .await;
+    assert!(
+        matches!(&refused, Err(ViewError::Query { reason, .. }) if reason.contains("fewer links")),
+        "{refused:?}"
+    );
 }
