@@ -81,8 +81,9 @@ pub mod settings {
         HttpSettings, HttpTlsSettings, InboxSettings, IssuerSettings, JournalSettings,
         LoadedSettings, LogFormat, LogSettings, ModuleSettings, NodeSettings, Origin, Peer,
         Problem, ProblemKind, ProjectionSettings, PublicUrl, RaftSettings, ReadMode, SaslMechanism,
-        Settings, SettingsError, SignatureScheme, SinkKind, SinkSettings, StandbySettings,
-        StoreText, TlsSettings, TracingSettings, TransportSettings, values,
+        Settings, SettingsError, SignatureScheme, SinkKind, SinkSettings, SourceKind,
+        SourceSettings, SourceStart, StandbySettings, StoreText, TlsSettings, TracingSettings,
+        TransportSettings, values,
     };
 }
 

@@ -44,6 +44,7 @@ pub use self::sections::cluster::{
 pub use self::sections::effects::EffectSettings;
 pub use self::sections::erasure::ErasureSettings;
 pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings};
+pub use self::sections::inboxes::sources::{SourceKind, SourceSettings, SourceStart};
 pub use self::sections::inboxes::{InboxSettings, SignatureScheme};
 pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};

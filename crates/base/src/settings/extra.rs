@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AppSettings, CallSettings, EndpointSettings, ErasureSettings, ExtraClusterSettings,
     ExtraHttpSettings, ExtraProjectionSettings, InboxSettings, ModuleSettings, Settings,
-    StandbySettings, StoreSettings,
+    SourceSettings, StandbySettings, StoreSettings,
 };
 
 /// The settings that [`Settings`] has no field for.
@@ -38,6 +38,8 @@ pub struct ExtraSettings {
     pub stores: BTreeMap<String, StoreSettings>,
     /// `[inboxes.NAME]`: the secrets of inboxes, by name.
     pub inboxes: BTreeMap<String, InboxSettings>,
+    /// `[sources.NAME]`: the topics and streams that feed inboxes, by name.
+    pub sources: BTreeMap<String, SourceSettings>,
     /// `[calls.NAME]`: the limits of calls, by name.
     pub calls: BTreeMap<String, CallSettings>,
     /// `[endpoints.NAME]`: the services that modules may call, by name.

@@ -293,6 +293,11 @@ fn merge(
             resolve(&format!("sinks.{name}.{key}"), path);
         }
     }
+    for (name, source) in &mut extra.sources {
+        for (key, path) in source.paths() {
+            resolve(&format!("sources.{name}.{key}"), path);
+        }
+    }
     for (name, it) in &mut extra.endpoints {
         for (key, path) in [
             ("headers_file", &mut it.headers_file),

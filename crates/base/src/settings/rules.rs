@@ -175,6 +175,7 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
     stores::check(extra, &mut found);
     backup::check_standby(&extra.standby, &mut found);
     cluster::check_boundaries(&extra.cluster.boundaries, &mut found);
+    sinks::check_sources(extra, &mut found);
     sinks::check_endpoints(extra, &mut found);
     for (name, call) in &extra.calls {
         for (key, value, least, most) in [

@@ -10,7 +10,7 @@ use super::sections::auth::IssuerSettings;
 use super::sections::cluster::Peer;
 use super::{
     CallSettings, EndpointSettings, ExtraSettings, InboxSettings, Settings, SinkSettings,
-    StoreSettings, extra, tree,
+    SourceSettings, StoreSettings, extra, tree,
 };
 
 /// The prefix of environment variables that override keys.
@@ -66,6 +66,8 @@ impl Schema {
             retryable: vec![String::new()],
         };
         extra_example.inboxes.insert(ANY_NAME.to_owned(), inbox);
+        let source = SourceSettings::example();
+        extra_example.sources.insert(ANY_NAME.to_owned(), source);
         let store = StoreSettings {
             nodes: vec![1],
             ..StoreSettings::default()
@@ -112,7 +114,15 @@ impl Schema {
         let (section, name) = split(&key);
         let named = section.split_once('.');
         let named = named.filter(|(kind, _)| {
-            ["sinks", "calls", "endpoints", "inboxes", "stores"].contains(kind)
+            [
+                "sinks",
+                "sources",
+                "calls",
+                "endpoints",
+                "inboxes",
+                "stores",
+            ]
+            .contains(kind)
         });
         let mut names = Vec::new();
         collect_names(&self.example, "", &mut names);

@@ -1,53 +1,78 @@
-//! The rules of `[sinks.NAME]` and `[endpoints.NAME]`. Messages never repeat an address, which may hold a secret.
+//! The rules of `[sinks.NAME]`, `[sources.NAME]` and `[endpoints.NAME]`. Messages never repeat an address, which may
+//! hold a secret.
 
 use figment::value::Value;
 use http::{HeaderName, HeaderValue, Uri};
+use serde::Serialize;
 
 use super::{Violation, is_host_port};
-use crate::settings::{ExtraSettings, Settings, SinkKind, SinkSettings};
+use crate::settings::{ExtraSettings, Settings, SinkKind, SinkSettings, SourceKind};
 
-/// Keys valid for every kind of sink.
+/// Keys valid for every kind of sink and source.
 const COMMON_KEYS: &[&str] = &["kind", "ca_file", "timeout_ms"];
 
-pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
-    for (name, sink) in &settings.sinks {
-        let keys = Value::serialize(sink).ok().and_then(Value::into_dict);
-        let keys: Vec<String> = keys.unwrap_or_default().into_keys().collect();
-        let mut broken = |key: &str, rule: &str| {
-            // A missing key has no line number, so fall back to the sink's other keys.
-            let places = std::iter::once(key).chain(keys.iter().map(String::as_str));
-            let places: Vec<String> = places.map(|key| format!("sinks.{name}.{key}")).collect();
-            let places: Vec<&str> = places.iter().map(String::as_str).collect();
-            let rule = format!("`sinks.{name}.{key}` {rule}");
-            found.push(Violation::new(&places, rule));
+/// The section of one sink or source while it is being checked.
+struct Section<'a> {
+    /// Either "sink" or "source".
+    noun: &'static str,
+    name: &'a str,
+    /// The keys that are set.
+    keys: Vec<String>,
+    found: &'a mut Vec<Violation>,
+}
+
+impl<'a> Section<'a> {
+    /// Starts by checking the name.
+    fn new(
+        noun: &'static str,
+        name: &'a str,
+        values: &impl Serialize,
+        found: &'a mut Vec<Violation>,
+    ) -> Self {
+        let keys = Value::serialize(values).ok().and_then(Value::into_dict);
+        let keys = keys.unwrap_or_default().into_keys().collect();
+        let mut section = Self {
+            noun,
+            name,
+            keys,
+            found,
         };
         let in_name = |b: u8| b.is_ascii_alphanumeric() || b"_-".contains(&b);
         if !(1..=64).contains(&name.len()) || !name.bytes().all(in_name) {
-            let rule =
-                "belongs to a sink with an invalid name; use 1 to 64 characters of A-Z a-z 0-9 _ -";
-            broken("kind", rule);
+            let rule = format!(
+                "belongs to a {noun} with an invalid name; use 1 to 64 characters of A-Z a-z 0-9 _ -"
+            );
+            section.report("kind", &rule);
         }
-        let Some(kind) = sink.kind else {
-            broken("kind", "must be set: \"webhook\", \"kafka\" or \"nats\"");
-            continue;
-        };
-        let (kind_name, is_built, required, optional): (_, _, &[&str], &[&str]) = match kind {
+        section
+    }
+
+    fn report(&mut self, key: &str, rule: &str) {
+        let path = format!("{}s.{}", self.noun, self.name);
+        // A missing key has no line number, so fall back to the section's other keys.
+        let places = std::iter::once(key).chain(self.keys.iter().map(String::as_str));
+        let places: Vec<String> = places.map(|key| format!("{path}.{key}")).collect();
+        let places: Vec<&str> = places.iter().map(String::as_str).collect();
+        let rule = format!("`{path}.{key}` {rule}");
+        self.found.push(Violation::new(&places, rule));
+    }
+
+    /// Checks which keys are set. The optional connection keys of `kind` are always allowed.
+    fn check_keys(&mut self, kind: SinkKind, required: &[&str], optional: &[&str]) {
+        let (kind_name, is_built, connection): (_, _, &[&str]) = match kind {
             SinkKind::Webhook => (
                 "webhook",
                 true,
-                &["url", "secret_files"],
                 &["content_type", "headers_file", "proxy", "max_in_flight"],
             ),
             SinkKind::Kafka => (
                 "kafka",
                 cfg!(feature = "kafka"),
-                &["brokers", "topic"],
                 &["tls", "username", "password_file", "sasl_mechanism"],
             ),
             SinkKind::Nats => (
                 "nats",
                 cfg!(feature = "nats"),
-                &["servers", "subject"],
                 &[
                     "tls",
                     "username",
@@ -59,22 +84,81 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
         };
         if !is_built {
             let rule = format!("needs a build with the cargo feature `{kind_name}`");
-            broken("kind", &rule);
+            self.report("kind", &rule);
         }
+        let (noun, keys) = (self.noun, self.keys.clone());
         for key in required {
             if !keys.iter().any(|set| set == key) {
-                broken(key, &format!("must be set for a {kind_name} sink"));
+                self.report(key, &format!("must be set for a {kind_name} {noun}"));
             }
         }
-        let known = [COMMON_KEYS, required, optional].concat();
+        let known = [COMMON_KEYS, connection, required, optional].concat();
         for key in keys.iter().filter(|key| !known.contains(&key.as_str())) {
-            broken(key, &format!("does not apply to a {kind_name} sink"));
+            self.report(key, &format!("does not apply to a {kind_name} {noun}"));
         }
-        for (key, is_valid, rule) in value_rules(sink) {
+    }
+
+    fn check_values(&mut self, rules: &[(&str, bool, &str)]) {
+        for &(key, is_valid, rule) in rules {
             if !is_valid {
-                broken(key, rule);
+                self.report(key, rule);
             }
         }
+    }
+}
+
+pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
+    for (name, sink) in &settings.sinks {
+        let mut section = Section::new("sink", name, sink, found);
+        let Some(kind) = sink.kind else {
+            section.report("kind", "must be set: \"webhook\", \"kafka\" or \"nats\"");
+            continue;
+        };
+        let required = match kind {
+            SinkKind::Webhook => ["url", "secret_files"],
+            SinkKind::Kafka => ["brokers", "topic"],
+            SinkKind::Nats => ["servers", "subject"],
+        };
+        section.check_keys(kind, &required, &[]);
+        section.check_values(&value_rules(sink));
+    }
+}
+
+pub(super) fn check_sources(extra: &ExtraSettings, found: &mut Vec<Violation>) {
+    for (name, source) in &extra.sources {
+        let mut section = Section::new("source", name, source, found);
+        match source.kind {
+            Some(SourceKind::Kafka) => section.check_keys(
+                SinkKind::Kafka,
+                &["brokers", "topic", "inbox"],
+                &["start", "retry_for_s"],
+            ),
+            Some(SourceKind::Nats) => section.check_keys(
+                SinkKind::Nats,
+                &["servers", "stream", "inbox"],
+                &["start", "retry_for_s", "subjects"],
+            ),
+            None => section.report("kind", "must be set: \"kafka\" or \"nats\""),
+        }
+        let stream = &source.stream;
+        section.check_values(&value_rules(&source.as_sink()));
+        section.check_values(&[
+            (
+                "stream",
+                stream.is_empty() || (is_subject_token(stream) && !stream.contains(['.', '/'])),
+                "must be a stream's name, without spaces, dots, slashes or wildcards",
+            ),
+            (
+                "subjects",
+                source.subjects.iter().all(|it| is_subject_filter(it)),
+                "must be a list of subjects, in which `*` stands for one word and a final `>` for the rest",
+            ),
+            (
+                "retry_for_s",
+                source.retry_for().as_secs() <= 604_800,
+                "must be from 0 to 604800",
+            ),
+        ]);
     }
 }
 
@@ -101,9 +185,6 @@ pub(super) fn check_endpoints(extra: &ExtraSettings, found: &mut Vec<Violation>)
 /// A sink's rules, as (key, is satisfied, error message). Unset keys pass.
 fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] {
     let in_topic = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
-    let is_token = |token: &str| {
-        !token.is_empty() && !token.contains(|c: char| c.is_whitespace() || "*>".contains(c))
-    };
     let has_user = !sink.username.is_empty();
     [
         (
@@ -138,7 +219,7 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
         ),
         (
             "subject",
-            sink.subject.is_empty() || sink.subject.split('.').all(is_token),
+            sink.subject.is_empty() || sink.subject.split('.').all(is_subject_token),
             "must be dot-separated words, without spaces or wildcards",
         ),
         (
@@ -177,6 +258,15 @@ fn value_rules(sink: &SinkSettings) -> [(&'static str, bool, &'static str); 14] 
             "must be from 1 to 256",
         ),
     ]
+}
+
+fn is_subject_token(token: &str) -> bool {
+    !token.is_empty() && !token.contains(|c: char| c.is_whitespace() || "*>".contains(c))
+}
+
+fn is_subject_filter(filter: &str) -> bool {
+    let mut tokens = filter.strip_suffix(".>").unwrap_or(filter).split('.');
+    filter == ">" || tokens.all(|token| token == "*" || is_subject_token(token))
 }
 
 fn is_media_type(text: &str) -> bool {

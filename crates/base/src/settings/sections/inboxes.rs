@@ -1,5 +1,7 @@
 //! Sections `[inboxes.NAME]`: the secrets with which senders sign their requests, and retryable rejections.
 
+pub(crate) mod sources;
+
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
