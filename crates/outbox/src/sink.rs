@@ -2,11 +2,11 @@
 //! settings, and never reach a log or an API response.
 
 #[cfg(any(feature = "kafka", feature = "nats"))]
-mod connection;
+pub(crate) mod connection;
 #[cfg(feature = "kafka")]
-mod kafka;
+pub(crate) mod kafka;
 #[cfg(feature = "nats")]
-mod nats;
+pub(crate) mod nats;
 pub(crate) mod sender;
 mod traced;
 mod webhook;
@@ -94,7 +94,7 @@ impl DeliveryError {
     }
 }
 
-async fn within<T>(
+pub(crate) async fn within<T>(
     timeout: Duration,
     attempt: impl Future<Output = Result<T, DeliveryError>>,
 ) -> Result<T, DeliveryError> {
@@ -106,18 +106,23 @@ async fn within<T>(
     attempt.await.unwrap_or_else(late)
 }
 
-/// A sink whose settings name a file that cannot be used.
+/// A sink or source whose settings name a file that cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("`sinks.{sink}`: {source}")]
+#[error("`{section}`: {source}")]
 pub struct SinkError {
-    sink: String,
+    section: String,
     source: SetupError,
 }
 
 impl SinkError {
-    /// A settings key that every sink has. It is used to find where this sink is configured.
+    pub(crate) fn new(table: &str, name: &str, source: SetupError) -> Self {
+        let section = format!("{table}.{name}");
+        Self { section, source }
+    }
+
+    /// A settings key that every sink and source has. It is used to find where this one is configured.
     pub fn key(&self) -> String {
-        format!("sinks.{}.kind", self.sink)
+        format!("{}.kind", self.section)
     }
 }
 
@@ -129,9 +134,7 @@ pub(crate) enum SetupError {
     Url(#[from] http::uri::InvalidUri),
     #[error(transparent)]
     Tls(#[from] HttpClientError),
-    #[error(
-        "`kind` is missing, or this binary was built without the cargo feature for that kind of sink"
-    )]
+    #[error("`kind` is missing, or this binary was built without the cargo feature for that kind")]
     Kind,
 }
 
@@ -151,10 +154,8 @@ impl Sinks {
     pub fn new(settings: &BTreeMap<String, SinkSettings>) -> Result<Self, SinkError> {
         let mut sinks = BTreeMap::new();
         for (name, sink) in settings {
-            let sink = build(sink, settings).map_err(|source| SinkError {
-                sink: name.clone(),
-                source,
-            })?;
+            let sink =
+                build(sink, settings).map_err(|error| SinkError::new("sinks", name, error))?;
             sinks.insert(name.clone(), sink);
         }
         Ok(Self(sinks))

@@ -12,7 +12,7 @@ use super::DeliveryError;
 const FAILURE_LIFETIME: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
-pub(super) struct Connection<T>(Mutex<Option<Attempt<T>>>);
+pub(crate) struct Connection<T>(Mutex<Option<Attempt<T>>>);
 
 #[derive(Debug)]
 struct Attempt<T> {
@@ -21,12 +21,12 @@ struct Attempt<T> {
 }
 
 impl<T> Connection<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Mutex::new(None))
     }
 
     /// The open connection if it `is_usable`, or else the result of `connect`.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         is_usable: impl Fn(&T) -> bool,
         connect: impl Future<Output = Result<T, DeliveryError>>,

@@ -4,8 +4,8 @@
 //! A partition stores a record batch as a whole or not at all, so a batch may hold several messages of one aggregate.
 //! Partitions fail independently, so one without a leader does not hold up the others.
 
-mod broker;
-mod discovery;
+pub(crate) mod broker;
+pub(crate) mod discovery;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ impl Kafka {
         Security::read(settings)?;
         Ok(Self {
             settings: settings.clone(),
-            discovery: Discovery::default(),
+            discovery: Discovery::creating_topic(),
             metadata: Connection::new(),
             links: Mutex::default(),
         })
@@ -226,7 +226,7 @@ fn key(message: &Message) -> Vec<u8> {
     message.stream.to_string().into_bytes()
 }
 
-fn failed(address: &Address, error: &BrokerError) -> DeliveryError {
+pub(crate) fn failed(address: &Address, error: &BrokerError) -> DeliveryError {
     DeliveryError::unavailable(format!("the broker {address}: {}", describe(error)))
 }
 

@@ -1,4 +1,4 @@
-//! The two requests that a producer makes of a Kafka broker.
+//! A connection to a Kafka broker, and the two requests that a producer makes.
 //!
 //! These use rskafka's protocol layer, because its client resends already stored batches whenever a
 //! response has a throttle time.
@@ -33,7 +33,8 @@ use super::super::{SetupError, read_secret};
 use super::key;
 use crate::message::{MEDIA_TYPE, Message};
 
-const MAX_RESPONSE_BYTES: usize = 16 << 20;
+/// This also limits the size of a record batch that a source can fetch.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// `acks` for all in-sync replicas.
 const ALL_REPLICAS: Int16 = Int16(-1);
 
@@ -41,7 +42,7 @@ const ALL_REPLICAS: Int16 = Int16(-1);
 pub(super) type Batches<'a> = BTreeMap<usize, Vec<&'a Message>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Address {
+pub(crate) struct Address {
     host: String,
     port: u16,
 }
@@ -63,7 +64,7 @@ impl Display for Address {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BrokerError {
+pub(crate) enum BrokerError {
     #[error(transparent)]
     Setup(#[from] SetupError),
     #[error(transparent)]
@@ -81,13 +82,13 @@ pub(super) enum BrokerError {
 }
 
 /// TLS and SASL configuration. The files are reread for each connection, so they can be rotated.
-pub(super) struct Security {
+pub(crate) struct Security {
     tls: Option<TlsConnector>,
     sasl: Option<SaslConfig>,
 }
 
 impl Security {
-    pub(super) fn read(settings: &SinkSettings) -> Result<Self, SetupError> {
+    pub(crate) fn read(settings: &SinkSettings) -> Result<Self, SetupError> {
         let (mut tls, mut sasl) = (None, None);
         if settings.uses_tls() {
             tls = Some(Arc::new(tls_config(settings.ca_file.as_deref())?).into());
@@ -105,7 +106,7 @@ impl Security {
     }
 }
 
-trait Socket: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Unpin> Socket for T {}
 
@@ -120,19 +121,19 @@ pub(super) struct Produced {
 
 /// A topic's metadata from one broker.
 #[derive(Debug)]
-pub(super) struct Topic {
+pub(crate) struct Topic {
     /// The leader of each partition, if it has one; never an empty list.
-    pub(super) leaders: Vec<Option<Address>>,
+    pub(crate) leaders: Vec<Option<Address>>,
     /// The brokers that hold any partition.
     pub(super) replicas: BTreeSet<Address>,
 }
 
 /// An authenticated connection.
 #[derive(Debug)]
-pub(super) struct Broker(Messenger<Box<dyn Socket>>);
+pub(crate) struct Broker(pub(crate) Messenger<Box<dyn Socket>>);
 
 impl Broker {
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         address: &Address,
         settings: &SinkSettings,
     ) -> Result<Self, BrokerError> {
@@ -154,12 +155,12 @@ impl Broker {
         Ok(Self(messenger))
     }
 
-    /// Creates the topic if the broker has auto-creation enabled.
-    pub(super) async fn topic(&self, topic: &str) -> Result<Topic, BrokerError> {
+    /// With `may_create`, this creates the topic if the broker has auto-creation enabled.
+    pub(crate) async fn topic(&self, topic: &str, may_create: bool) -> Result<Topic, BrokerError> {
         let name = String_(topic.to_owned());
         let request = MetadataRequest {
             topics: Some(vec![MetadataRequestTopic { name }]),
-            allow_auto_topic_creation: Some(Boolean(true)),
+            allow_auto_topic_creation: Some(Boolean(may_create)),
         };
         let mut response = self.0.request(request).await?;
         let unknown = BrokerError::Topic(ErrorCode::UnknownTopicOrPartition);

@@ -18,7 +18,9 @@ use super::failed;
 const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Default)]
-pub(super) struct Discovery {
+pub(crate) struct Discovery {
+    /// Whether brokers may create the topic if it does not exist.
+    may_create: bool,
     /// From the last metadata response.
     replicas: Mutex<BTreeSet<Address>>,
     /// Leaders that have failed, and the brokers that named them.
@@ -26,25 +28,42 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    pub(super) fn suspect(&self, brokers: [&Address; 2]) {
+    pub(super) fn creating_topic() -> Self {
+        Self {
+            may_create: true,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn suspect<const N: usize>(&self, brokers: [&Address; N]) {
         self.suspects.lock().extend(brokers.into_iter().cloned());
     }
 
+    /// Makes the next lookup prefer any broker but this one.
+    pub(crate) fn suspect_only(&self, broker: &Address) {
+        *self.suspects.lock() = BTreeSet::from([broker.clone()]);
+    }
+
     /// Returns the metadata and its source. Suspects are queried only if no other broker responds.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &self,
         settings: &SinkSettings,
     ) -> Result<(Address, Topic), DeliveryError> {
+        let may_create = self.may_create;
         let mut all = self.replicas.lock().clone();
         all.extend(settings.brokers.iter().filter_map(|it| Address::parse(it)));
         let others = &all - &*self.suspects.lock();
         let (source, topic) = if others.len() < all.len()
-            && let Ok(answer) = within(settings.timeout() / 2, ask_any(&others, settings)).await
+            && let Ok(answer) = within(
+                settings.timeout() / 2,
+                ask_any(&others, settings, may_create),
+            )
+            .await
         {
             answer
         } else {
             self.suspects.lock().clear();
-            ask_any(&all, settings).await?
+            ask_any(&all, settings, may_create).await?
         };
         self.replicas.lock().clone_from(&topic.replicas);
         Ok((source, topic))
@@ -55,6 +74,7 @@ impl Discovery {
 async fn ask_any(
     addresses: &BTreeSet<Address>,
     settings: &SinkSettings,
+    may_create: bool,
 ) -> Result<(Address, Topic), DeliveryError> {
     if addresses.is_empty() {
         return Err(DeliveryError::unavailable("`brokers` has no address"));
@@ -62,7 +82,7 @@ async fn ask_any(
     let mut asks = Vec::new();
     for address in addresses {
         asks.push(Box::pin(async move {
-            match ask(address, settings).await {
+            match ask(address, settings, may_create).await {
                 Ok(topic) => Ok((address.clone(), topic)),
                 Err(error) => Err(failed(address, &error)),
             }
@@ -71,12 +91,16 @@ async fn ask_any(
     Ok(select_ok(asks).await?.0)
 }
 
-async fn ask(address: &Address, settings: &SinkSettings) -> Result<Topic, BrokerError> {
+async fn ask(
+    address: &Address,
+    settings: &SinkSettings,
+    may_create: bool,
+) -> Result<Topic, BrokerError> {
     let broker = Broker::connect(address, settings).await?;
-    match broker.topic(&settings.topic).await {
-        Err(BrokerError::Topic(_)) => {
+    match broker.topic(&settings.topic, may_create).await {
+        Err(BrokerError::Topic(_)) if may_create => {
             tokio::time::sleep(NEW_TOPIC_PAUSE).await;
-            broker.topic(&settings.topic).await
+            broker.topic(&settings.topic, may_create).await
         }
         topic => topic,
     }
