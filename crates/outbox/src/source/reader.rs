@@ -1,0 +1,192 @@
+//! Reads a Kafka topic or a JetStream stream by offset. The caller stores the offsets, not the broker.
+//!
+//! Invariant: a fetch returns every committed message that the broker holds from the requested offset up to `next`.
+
+#![cfg_attr(
+    not(any(feature = "kafka", feature = "nats")),
+    allow(dead_code, reason = "only the brokers' readers construct these types")
+)]
+
+#[cfg(feature = "kafka")]
+mod kafka;
+#[cfg(feature = "nats")]
+mod nats;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use phalanx_actors::replay::ports::BoxFuture;
+#[cfg(any(feature = "kafka", feature = "nats"))]
+use phalanx_base::settings::SourceKind;
+use phalanx_base::settings::SourceSettings;
+use tokio::time::Instant;
+
+use crate::sink::{DeliveryError, SetupError, SinkError};
+
+/// How long a fetch waits for a new message.
+const LONG_POLL: Duration = Duration::from_millis(500);
+/// How much a fetch asks the broker for. A larger message or batch is still returned.
+const FETCH_BYTES: usize = 1 << 20;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A call that took longer than this to fail is not repeated.
+const RETRY_WITHIN: Duration = Duration::from_secs(3);
+
+/// Changes when a topic is deleted and created again. `None` means that it is unknown, and never indicates a change.
+/// A stream that has reported `None` may later report another identity than before, although it is the same stream.
+type Identity = Option<String>;
+
+/// A Kafka topic or a JetStream stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Topic {
+    pub(crate) identity: Identity,
+    /// All partitions, in ascending order. A stream has only partition 0.
+    pub(crate) partitions: Vec<Bounds>,
+}
+
+/// The offsets that can be read in a partition. In a stream, they are sequence numbers and start at 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Bounds {
+    pub(crate) partition: u32,
+    pub(crate) first: u64,
+    /// The offset after the last message that can be read.
+    pub(crate) end: u64,
+}
+
+impl Bounds {
+    /// Checks that a reader can continue at `offset`.
+    fn check(self, offset: u64) -> Result<(), ReadError> {
+        if offset < self.first {
+            Err(ReadError::Dropped { first: self.first })
+        } else if offset > self.end {
+            Err(ReadError::BeyondEnd { end: self.end })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fetched {
+    /// Committed messages in ascending order. This may be empty even though `next` has advanced.
+    pub(crate) messages: Vec<Message>,
+    /// The offset to fetch next.
+    pub(crate) next: u64,
+    /// The end of the partition, which is never less than `next`.
+    pub(crate) end: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) offset: u64,
+    /// Unix time. It is -1 for a Kafka record without a timestamp.
+    pub(crate) time_ms: i64,
+    /// The Kafka record's key, or the NATS subject.
+    pub(crate) key: Option<Bytes>,
+    /// Names keep their case and may repeat. Headers whose value is null are left out.
+    pub(crate) headers: Vec<(String, Bytes)>,
+    /// `None` for a tombstone.
+    pub(crate) body: Option<Bytes>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("the broker has dropped the messages before offset {first}")]
+    Dropped { first: u64 },
+    #[error("the partition ends at offset {end}, before the requested offset")]
+    BeyondEnd { end: u64 },
+    /// A later attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<DeliveryError> for ReadError {
+    fn from(error: DeliveryError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+/// The part of a [`Reader`] that depends on the kind of broker.
+trait Backend: Debug + Send + Sync {
+    fn describe(&self) -> BoxFuture<'_, Result<Topic, ReadError>>;
+
+    /// Also returns the identity of the topic that the messages came from.
+    fn fetch(
+        &self,
+        partition: u32,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<(Fetched, Identity), ReadError>>;
+}
+
+/// The client of one source. It connects on first use, and again after a failure. Its calls may run concurrently, are
+/// bounded in time, and are safe to cancel.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    backend: Box<dyn Backend>,
+    /// The identity that `describe` returned last.
+    described: Mutex<Identity>,
+}
+
+impl Reader {
+    /// Reads the files that the settings name, but does not contact the broker.
+    pub(crate) fn new(name: &str, settings: &SourceSettings) -> Result<Self, SinkError> {
+        let backend =
+            build(name, settings).map_err(|error| SinkError::new("sources", name, error))?;
+        Ok(Self {
+            backend,
+            described: Mutex::new(None),
+        })
+    }
+
+    /// Asks the broker for the current partitions and their offsets. This never creates the topic.
+    pub(crate) async fn describe(&self) -> Result<Topic, ReadError> {
+        let topic = retry_once(self.backend.describe(), self.backend.describe()).await?;
+        self.described.lock().clone_from(&topic.identity);
+        Ok(topic)
+    }
+
+    /// Reads from `offset` on. If there is nothing to read, it waits for up to [`LONG_POLL`].
+    ///
+    /// If the topic has been replaced, this fails until `describe` has told the caller so.
+    pub(crate) async fn fetch(&self, partition: u32, offset: u64) -> Result<Fetched, ReadError> {
+        let expected = self.described.lock().clone();
+        let first = self.backend.fetch(partition, offset);
+        let (fetched, identity) = retry_once(first, self.backend.fetch(partition, offset)).await?;
+        if expected.is_some() && identity.is_some() && identity != expected {
+            let reason = "the topic or stream seems to have been deleted and created again";
+            return Err(ReadError::Unavailable(reason.to_owned()));
+        }
+        Ok(fetched)
+    }
+}
+
+/// Runs `second` if `first` fails quickly. This hides routine failures, such as a closed idle connection or a new
+/// leader, and confirms that an offset really is beyond the end.
+async fn retry_once<T>(
+    first: BoxFuture<'_, Result<T, ReadError>>,
+    second: BoxFuture<'_, Result<T, ReadError>>,
+) -> Result<T, ReadError> {
+    let started = Instant::now();
+    let result = first.await;
+    if matches!(result, Ok(_) | Err(ReadError::Dropped { .. })) || started.elapsed() > RETRY_WITHIN
+    {
+        return result;
+    }
+    tokio::time::sleep(RETRY_PAUSE).await;
+    second.await
+}
+
+#[cfg_attr(
+    not(feature = "nats"),
+    expect(unused_variables, reason = "only NATS needs `name`")
+)]
+fn build(name: &str, settings: &SourceSettings) -> Result<Box<dyn Backend>, SetupError> {
+    match settings.kind {
+        #[cfg(feature = "kafka")]
+        Some(SourceKind::Kafka) => Ok(Box::new(kafka::Kafka::new(settings)?)),
+        #[cfg(feature = "nats")]
+        Some(SourceKind::Nats) => Ok(Box::new(nats::Nats::new(name, settings)?)),
+        Some(_) | None => Err(SetupError::Kind),
+    }
+}

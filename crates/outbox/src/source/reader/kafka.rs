@@ -1,0 +1,216 @@
+//! Reads a Kafka topic with the isolation level `read_committed`, and without a consumer group.
+//!
+//! A broker handles one request per connection at a time. Concurrent fetches therefore use separate connections, so
+//! that the long poll of an idle partition does not delay a busy one.
+
+mod batches;
+mod requests;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::settings::{SinkSettings, SourceSettings};
+use phalanx_base::util::blocking;
+use tokio::time::Instant;
+
+use super::{Backend, Bounds, Fetched, Identity, LONG_POLL, RETRY_PAUSE, ReadError, Topic};
+use crate::sink::connection::Connection;
+use crate::sink::kafka::broker::{Address, Broker, BrokerError, Security};
+use crate::sink::kafka::discovery::Discovery;
+use crate::sink::kafka::failed;
+use crate::sink::{DeliveryError, SetupError, within};
+
+/// A leader that is cut off from its cluster looks like an idle one, so another broker is asked this often.
+const METADATA_MAX_AGE: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct Kafka {
+    settings: SinkSettings,
+    discovery: Discovery,
+    metadata: Connection<Metadata>,
+    /// Open connections without a request in flight.
+    idle: Mutex<BTreeMap<Address, Vec<Arc<Broker>>>>,
+}
+
+#[derive(Debug)]
+struct Metadata {
+    /// The broker that supplied this metadata.
+    source: Address,
+    /// Indexed by partition.
+    leaders: Vec<Option<Address>>,
+    read: Instant,
+    is_outdated: AtomicBool,
+}
+
+impl Metadata {
+    fn is_usable(&self) -> bool {
+        let is_outdated = self.is_outdated.load(Ordering::Relaxed);
+        let age = self.read.elapsed();
+        age < RETRY_PAUSE || (age < METADATA_MAX_AGE && !is_outdated)
+    }
+
+    fn invalidate(&self) {
+        self.is_outdated.store(true, Ordering::Relaxed);
+    }
+
+    fn leader(&self, partition: u32) -> Result<&Address, ReadError> {
+        let leader = self.leaders.get(partition as usize);
+        leader.and_then(Option::as_ref).ok_or_else(|| {
+            self.invalidate();
+            ReadError::Unavailable(format!("partition {partition} has no leader"))
+        })
+    }
+}
+
+impl Kafka {
+    pub(super) fn new(settings: &SourceSettings) -> Result<Self, SetupError> {
+        let settings = settings.as_sink();
+        Security::read(&settings)?;
+        Ok(Self {
+            settings,
+            discovery: Discovery::default(),
+            metadata: Connection::new(),
+            idle: Mutex::default(),
+        })
+    }
+
+    async fn read_metadata(&self) -> Result<Metadata, DeliveryError> {
+        let (source, topic) = self.discovery.read(&self.settings).await?;
+        self.discovery.suspect_only(&source);
+        let leaders = topic.leaders;
+        (self.idle.lock()).retain(|address, _| leaders.iter().flatten().any(|it| it == address));
+        Ok(Metadata {
+            source,
+            leaders,
+            read: Instant::now(),
+            is_outdated: AtomicBool::new(false),
+        })
+    }
+
+    async fn metadata(&self) -> Result<Arc<Metadata>, DeliveryError> {
+        let read = Box::pin(self.read_metadata());
+        let metadata = Box::pin(self.metadata.get(Metadata::is_usable, read));
+        within(self.settings.timeout(), metadata).await
+    }
+
+    /// Runs `exchange` on a connection of its own. The connection is reused only if the exchange succeeds.
+    async fn call<T, F>(
+        &self,
+        metadata: &Metadata,
+        address: &Address,
+        exchange: impl FnOnce(Arc<Broker>) -> F,
+    ) -> Result<T, DeliveryError>
+    where
+        F: Future<Output = Result<T, BrokerError>>,
+    {
+        let open = self.idle.lock().get_mut(address).and_then(Vec::pop);
+        let attempt = async {
+            let broker = match open {
+                Some(broker) => broker,
+                None => Arc::new(Box::pin(Broker::connect(address, &self.settings)).await?),
+            };
+            let answer = Box::pin(exchange(Arc::clone(&broker))).await?;
+            (self.idle.lock().entry(address.clone()).or_default()).push(broker);
+            Ok::<_, BrokerError>(answer)
+        };
+        let attempt = Box::pin(async { attempt.await.map_err(|error| failed(address, &error)) });
+        let result = within(self.settings.timeout() + LONG_POLL, attempt).await;
+        if result.is_err() {
+            self.idle.lock().remove(address);
+            self.discovery.suspect([address]);
+            metadata.invalidate();
+        }
+        result
+    }
+
+    async fn bounds(
+        &self,
+        metadata: &Metadata,
+        leader: &Address,
+        partitions: Vec<u32>,
+    ) -> Result<Vec<Bounds>, DeliveryError> {
+        let topic = self.settings.topic.as_str();
+        let exchange = move |broker: Arc<Broker>| async move {
+            requests::bounds(&broker, topic, &partitions).await
+        };
+        self.call(metadata, leader, exchange).await
+    }
+}
+
+impl Backend for Kafka {
+    fn describe(&self) -> BoxFuture<'_, Result<Topic, ReadError>> {
+        Box::pin(async move {
+            let topic = self.settings.topic.as_str();
+            let metadata = self.metadata().await?;
+            let exchange = move |broker: Arc<Broker>| async move {
+                let leaders = broker.topic(topic, false).await?.leaders;
+                Ok::<_, BrokerError>((leaders, requests::topic_id(&broker, topic).await?))
+            };
+            let (leaders, identity) = self.call(&metadata, &metadata.source, exchange).await?;
+            if leaders != metadata.leaders {
+                metadata.invalidate();
+                let reason = "the topic's partitions or their leaders are changing";
+                return Err(ReadError::Unavailable(reason.to_owned()));
+            }
+            let mut by_leader: BTreeMap<Address, Vec<u32>> = BTreeMap::new();
+            for partition in 0..leaders.len() as u32 {
+                let leader = metadata.leader(partition)?.clone();
+                by_leader.entry(leader).or_default().push(partition);
+            }
+            let mut partitions: Vec<Bounds> = Vec::new();
+            for (leader, led) in by_leader {
+                partitions.extend(self.bounds(&metadata, &leader, led).await?);
+            }
+            partitions.sort_by_key(|bounds| bounds.partition);
+            Ok(Topic {
+                identity,
+                partitions,
+            })
+        })
+    }
+
+    fn fetch(
+        &self,
+        partition: u32,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<(Fetched, Identity), ReadError>> {
+        Box::pin(async move {
+            let topic = self.settings.topic.as_str();
+            let metadata = self.metadata().await?;
+            let leader = metadata.leader(partition)?;
+            let exchange = move |broker: Arc<Broker>| async move {
+                let batches = requests::fetch(&broker, topic, partition, offset).await?;
+                let mut identity = None;
+                if batches.as_ref().is_some_and(|it| !it.bytes.is_empty()) {
+                    identity = requests::topic_id(&broker, topic).await?;
+                }
+                Ok::<_, BrokerError>((batches, identity))
+            };
+            let (batches, identity) = self.call(&metadata, leader, exchange).await?;
+            let Some(mut batches) = batches else {
+                // A former leader with a shorter log gives the same answer.
+                metadata.invalidate();
+                for bounds in self.bounds(&metadata, leader, vec![partition]).await? {
+                    bounds.check(offset)?;
+                }
+                let reason = format!("the broker answered that offset {offset} is out of range");
+                return Err(ReadError::Unavailable(reason));
+            };
+            if batches.end.is_none() {
+                // A throttled response has no offsets, and must not look like a partition without lag.
+                let bounds = self.bounds(&metadata, leader, vec![partition]).await?;
+                batches.end = bounds.first().map(|it| it.end);
+            }
+            let fetched = blocking::run(move || batches.decode(offset)).await?;
+            Ok((fetched, identity))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

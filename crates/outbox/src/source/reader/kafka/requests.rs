@@ -1,0 +1,227 @@
+//! The requests that a consumer makes of a Kafka broker.
+//!
+//! rskafka implements `Fetch` and `Metadata` only up to version 4. Both are encoded here in version 10, which is the
+//! first to allow zstd and the first to report topic ids, respectively.
+
+use std::io::{self, Read};
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use rskafka::messenger::RequestError;
+use rskafka::protocol::api_key::ApiKey;
+use rskafka::protocol::api_version::{ApiVersion, ApiVersionRange};
+use rskafka::protocol::error::Error as ErrorCode;
+use rskafka::protocol::messages::{
+    IsolationLevel, ListOffsetsRequest, ListOffsetsRequestPartition, ListOffsetsRequestTopic,
+    NORMAL_CONSUMER, ReadVersionedError, ReadVersionedType, RequestBody, WriteVersionedError,
+    WriteVersionedType,
+};
+use rskafka::protocol::primitives::{CompactString, Int16, Int32, Int64, String_};
+use rskafka::protocol::traits::{ReadError, WriteType as _};
+
+use super::super::{Bounds, FETCH_BYTES, Identity, LONG_POLL};
+use super::batches::Batches;
+use super::wire::{invalid, skip_compact_string, skip_tagged_fields, take, unsigned_varint};
+use crate::sink::kafka::broker::{Broker, BrokerError};
+
+const VERSION: ApiVersion = ApiVersion(Int16(10));
+/// In `ListOffsets`, these timestamps stand for the two ends of a partition.
+const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
+
+struct RawResponse(Bytes);
+
+impl<R: Read> ReadVersionedType<R> for RawResponse {
+    fn read_versioned(reader: &mut R, _: ApiVersion) -> Result<Self, ReadVersionedError> {
+        let mut bytes = Vec::new();
+        reader.read_to_end(&mut bytes).map_err(ReadError::IO)?;
+        Ok(Self(bytes.into()))
+    }
+}
+
+struct FetchRequest {
+    topic: String_,
+    partition: u32,
+    offset: u64,
+}
+
+impl RequestBody for FetchRequest {
+    type ResponseBody = RawResponse;
+    const API_KEY: ApiKey = ApiKey::Fetch;
+    const API_VERSION_RANGE: ApiVersionRange = ApiVersionRange::new(VERSION, VERSION);
+    const FIRST_TAGGED_FIELD_IN_REQUEST_VERSION: ApiVersion = ApiVersion(Int16(12));
+}
+
+impl WriteVersionedType<Vec<u8>> for FetchRequest {
+    fn write_versioned(&self, out: &mut Vec<u8>, _: ApiVersion) -> Result<(), WriteVersionedError> {
+        out.put_i32(NORMAL_CONSUMER.0); // replica_id
+        out.put_i32(LONG_POLL.as_millis() as i32); // max_wait_ms
+        out.put_i32(1); // min_bytes
+        out.put_i32(FETCH_BYTES as i32); // max_bytes, which the first batch may exceed
+        out.put_i8(1); // isolation_level: read_committed
+        out.put_i32(0); // session_id
+        out.put_i32(-1); // session_epoch: no session
+        out.put_i32(1); // number of topics
+        self.topic.write(out)?;
+        out.put_i32(1); // number of partitions
+        out.put_u32(self.partition);
+        out.put_i32(-1); // current_leader_epoch
+        out.put_u64(self.offset);
+        out.put_i64(-1); // log_start_offset
+        out.put_i32(FETCH_BYTES as i32); // partition_max_bytes
+        out.put_i32(0); // number of forgotten topics
+        Ok(())
+    }
+}
+
+/// Returns `None` if the offset is out of range.
+pub(super) async fn fetch(
+    broker: &Broker,
+    topic: &str,
+    partition: u32,
+    offset: u64,
+) -> Result<Option<Batches>, BrokerError> {
+    let topic = String_(topic.to_owned());
+    let request = FetchRequest {
+        topic,
+        partition,
+        offset,
+    };
+    let response = broker.0.request(request).await?;
+    Ok(parse_fetch(response.0)?)
+}
+
+pub(super) fn parse_fetch(mut input: Bytes) -> io::Result<Option<Batches>> {
+    let _throttle_ms = input.try_get_i32()?;
+    check(ErrorCode::new(input.try_get_i16()?))?;
+    let _session_id = input.try_get_i32()?;
+    let mut batches = Batches::default();
+    // A client that exceeds its quota gets a response without topics, and its next request is delayed.
+    if input.try_get_i32()? == 0 {
+        return Ok(Some(batches));
+    }
+    let name_length = input.try_get_i16()?;
+    take(&mut input, name_length.into())?;
+    let (_partitions, _partition) = (input.try_get_i32()?, input.try_get_i32()?);
+    match ErrorCode::new(input.try_get_i16()?) {
+        Some(ErrorCode::OffsetOutOfRange) => return Ok(None),
+        code => check(code)?,
+    }
+    let (_high_watermark, last_stable) = (input.try_get_i64()?, input.try_get_i64()?);
+    batches.end = u64::try_from(last_stable).ok();
+    let _log_start = input.try_get_i64()?;
+    for _ in 0..input.try_get_i32()? {
+        let (producer, first_offset) = (input.try_get_i64()?, input.try_get_u64()?);
+        batches.aborted.insert((first_offset, producer));
+    }
+    let length = input.try_get_i32()?.max(0);
+    batches.bytes = take(&mut input, length.into())?;
+    Ok(Some(batches))
+}
+
+struct TopicIdRequest(CompactString);
+
+impl RequestBody for TopicIdRequest {
+    type ResponseBody = RawResponse;
+    const API_KEY: ApiKey = ApiKey::Metadata;
+    const API_VERSION_RANGE: ApiVersionRange = ApiVersionRange::new(VERSION, VERSION);
+    const FIRST_TAGGED_FIELD_IN_REQUEST_VERSION: ApiVersion = ApiVersion(Int16(9));
+}
+
+impl WriteVersionedType<Vec<u8>> for TopicIdRequest {
+    fn write_versioned(&self, out: &mut Vec<u8>, _: ApiVersion) -> Result<(), WriteVersionedError> {
+        out.put_u8(2); // number of topics plus one
+        out.put_u128(0); // topic_id
+        self.0.write(out)?;
+        out.put_u8(0); // number of the topic's tagged fields
+        out.put_u8(0); // allow_auto_topic_creation
+        out.put_u8(0); // include_cluster_authorized_operations
+        out.put_u8(0); // include_topic_authorized_operations
+        out.put_u8(0); // number of tagged fields
+        Ok(())
+    }
+}
+
+/// Returns `None` if the broker is too old to have topic ids.
+pub(super) async fn topic_id(broker: &Broker, topic: &str) -> Result<Identity, BrokerError> {
+    let request = TopicIdRequest(CompactString(topic.to_owned()));
+    match broker.0.request(request).await {
+        Err(RequestError::NoVersionMatch { .. }) => Ok(None),
+        response => Ok(parse_topic_id(response?.0)?),
+    }
+}
+
+pub(super) fn parse_topic_id(mut input: Bytes) -> io::Result<Identity> {
+    let _throttle_ms = input.try_get_i32()?;
+    for _ in 1..unsigned_varint(&mut input)? {
+        let _broker_id = input.try_get_i32()?;
+        skip_compact_string(&mut input)?; // host
+        let _port = input.try_get_i32()?;
+        skip_compact_string(&mut input)?; // rack
+        skip_tagged_fields(&mut input)?;
+    }
+    skip_compact_string(&mut input)?; // cluster_id
+    let (_controller, _topics) = (input.try_get_i32()?, unsigned_varint(&mut input)?);
+    check(ErrorCode::new(input.try_get_i16()?))?;
+    skip_compact_string(&mut input)?; // name
+    let id = input.try_get_u128()?;
+    Ok((id != 0).then(|| format!("{id:032x}")))
+}
+
+/// Returns the bounds of partitions that this broker leads. Each ends at its last stable offset.
+pub(super) async fn bounds(
+    broker: &Broker,
+    topic: &str,
+    partitions: &[u32],
+) -> Result<Vec<Bounds>, BrokerError> {
+    let firsts = list_offsets(broker, topic, partitions, EARLIEST).await?;
+    let ends = list_offsets(broker, topic, partitions, LATEST).await?;
+    let all = partitions.iter().zip(firsts).zip(ends);
+    let all = all.map(|((&partition, first), end)| Bounds {
+        partition,
+        first,
+        end,
+    });
+    Ok(all.collect())
+}
+
+/// Returns one offset for each of `partitions`, in the same order.
+async fn list_offsets(
+    broker: &Broker,
+    topic: &str,
+    partitions: &[u32],
+    timestamp: i64,
+) -> Result<Vec<u64>, BrokerError> {
+    let mut wanted = Vec::new();
+    for &partition in partitions {
+        wanted.push(ListOffsetsRequestPartition {
+            partition_index: Int32(partition as i32),
+            timestamp: Int64(timestamp),
+            max_num_offsets: None,
+        });
+    }
+    let request = ListOffsetsRequest {
+        replica_id: NORMAL_CONSUMER,
+        isolation_level: Some(IsolationLevel::ReadCommitted),
+        topics: vec![ListOffsetsRequestTopic {
+            name: String_(topic.to_owned()),
+            partitions: wanted,
+        }],
+    };
+    let response = broker.0.request(request).await?;
+    let mut offsets = Vec::new();
+    for &partition in partitions {
+        let mut answers = response.topics.iter().flat_map(|it| &it.partitions);
+        let answer = answers.find(|it| it.partition_index.0 == partition as i32);
+        check(answer.and_then(|it| it.error_code))?;
+        let offset = answer.and_then(|it| u64::try_from(it.offset?.0).ok());
+        offsets.push(offset.ok_or_else(|| invalid("the answer lacks a partition's offset"))?);
+    }
+    Ok(offsets)
+}
+
+fn check(code: Option<ErrorCode>) -> io::Result<()> {
+    match code {
+        Some(code) => Err(io::Error::other(format!("it answered {code}"))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,130 @@
+//! Reads a JetStream stream by sequence number.
+//!
+//! Consecutive fetches use a temporary consumer. Any other fetch asks the stream's leader for a single message, and so
+//! does a fetch for which the consumer delivers nothing although the stream has more.
+//!
+//! Subjects are filtered here. With a filter on the server, the offset would not advance past other subjects, and their
+//! expiry would look like lost messages.
+
+mod api;
+mod consumer;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_base::settings::SourceSettings;
+
+use self::api::Api;
+use self::consumer::Consumer;
+use super::{Backend, Fetched, Identity, Message, ReadError, Topic};
+use crate::sink::SetupError;
+
+#[derive(Debug)]
+pub(super) struct Nats {
+    api: Api,
+    name: String,
+    subjects: Vec<String>,
+    /// A fetch takes the consumer out while it pulls, so that a cancelled or failed pull abandons it.
+    consumer: Mutex<Option<Consumer>>,
+    /// The offset after the last message that was read without a consumer.
+    after_single_read: AtomicU64,
+}
+
+impl Nats {
+    pub(super) fn new(name: &str, settings: &SourceSettings) -> Result<Self, SetupError> {
+        Ok(Self {
+            api: Api::new(settings)?,
+            name: name.to_owned(),
+            subjects: settings.subjects.clone(),
+            consumer: Mutex::new(None),
+            after_single_read: AtomicU64::new(0),
+        })
+    }
+
+    /// Reads through a consumer if this fetch continues an earlier one, or has to wait for new messages.
+    async fn pull(&self, offset: u64, end: u64) -> Result<Vec<Message>, ReadError> {
+        let is_consecutive = self.after_single_read.swap(0, Ordering::Relaxed) == offset;
+        let current = self.consumer.lock().take_if(|it| it.can_continue(offset));
+        let mut consumer = match current {
+            Some(consumer) => consumer,
+            None if is_consecutive || offset == end => {
+                Consumer::create(&self.api, &self.name, offset).await?
+            }
+            None => return Ok(Vec::new()),
+        };
+        let messages = Box::pin(consumer.pull(&self.api)).await?;
+        let replaced = self.consumer.lock().replace(consumer);
+        if let Some(replaced) = replaced {
+            replaced.delete(&self.api).await;
+        }
+        Ok(messages)
+    }
+
+    fn is_wanted(&self, message: &Message) -> bool {
+        let subject = String::from_utf8_lossy(message.key.as_deref().unwrap_or_default());
+        self.subjects.is_empty() || self.subjects.iter().any(|it| subject_matches(it, &subject))
+    }
+}
+
+impl Backend for Nats {
+    fn describe(&self) -> BoxFuture<'_, Result<Topic, ReadError>> {
+        Box::pin(async move {
+            let info = self.api.stream_info().await?;
+            Ok(Topic {
+                identity: info.identity(),
+                partitions: vec![info.bounds()?],
+            })
+        })
+    }
+
+    fn fetch(
+        &self,
+        _partition: u32,
+        offset: u64,
+    ) -> BoxFuture<'_, Result<(Fetched, Identity), ReadError>> {
+        Box::pin(async move {
+            let info = self.api.stream_info().await?;
+            let bounds = info.bounds()?;
+            bounds.check(offset)?;
+            let mut messages = Box::pin(self.pull(offset, bounds.end)).await?;
+            if messages.is_empty()
+                && offset < bounds.end
+                && let Some(message) = self.api.message_from(offset).await?
+            {
+                (self.after_single_read).store(message.offset + 1, Ordering::Relaxed);
+                messages.push(message);
+            }
+            let next = messages.last().map_or(bounds.end, |last| last.offset + 1);
+            // The server skips missing messages silently. Make sure that retention did not overtake this fetch.
+            if offset + messages.len() as u64 != next {
+                self.api.stream_info().await?.bounds()?.check(offset)?;
+            }
+            messages.retain(|message| self.is_wanted(message));
+            let end = bounds.end.max(next);
+            Ok((
+                Fetched {
+                    messages,
+                    next,
+                    end,
+                },
+                info.identity(),
+            ))
+        })
+    }
+}
+
+fn subject_matches(filter: &str, subject: &str) -> bool {
+    let mut tokens = subject.split('.');
+    for wanted in filter.split('.') {
+        match tokens.next() {
+            Some(_) if wanted == ">" => return true,
+            Some(token) if wanted == "*" || wanted == token => {}
+            _ => return false,
+        }
+    }
+    tokens.next().is_none()
+}
+
+#[cfg(test)]
+mod tests;
