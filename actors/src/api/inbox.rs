@@ -82,7 +82,8 @@ pub trait JsonInbox: Debug + Send + Sync + 'static {
     /// provider sends.
     type Body: DeserializeOwned;
 
-    /// The id by which events are deduplicated. Without one, the sender gets 400.
+    /// The id by which events are deduplicated. Without one, an HTTP sender gets 400, and a message from a source is
+    /// identified by its offset in the broker.
     fn id(body: &Self::Body, headers: &Headers) -> Option<String>;
 
     /// Maps the event to commands, which may be hidden from clients. An event without commands is ignored.

@@ -74,7 +74,7 @@ impl InboxCode {
             data: read_json(data)?,
         });
         let event = event.map_err(|error| MappingError::Failed(error.to_string()))?;
-        self.map(&event, &Headers::new(), commands).map(drop)
+        self.map(&event, &Headers::new(), None, commands).map(drop)
     }
 
     /// Returns the webhook's id.
@@ -82,9 +82,10 @@ impl InboxCode {
         &self,
         body: &[u8],
         headers: &Headers,
+        default_id: Option<&str>,
         commands: &mut Commands,
     ) -> Result<Option<String>, MappingError> {
-        self.map(read_json(body)?.get(), headers, commands)
+        self.map(read_json(body)?.get(), headers, default_id, commands)
     }
 
     /// The error for a result of `map` that the node refuses.
@@ -97,12 +98,14 @@ impl InboxCode {
         &self,
         json: &str,
         headers: &Headers,
+        default_id: Option<&str>,
         commands: &mut Commands,
     ) -> Result<Option<String>, MappingError> {
         let request = Request::Receive {
             inbox: self.name,
             json,
             headers,
+            default_id,
         };
         let mapped: Mapped = request.send(&*self.code.script)?;
         if let Some(reason) = mapped.refusal {

@@ -179,6 +179,8 @@ pub(super) enum Request<'a> {
         inbox: &'a str,
         json: &'a str,
         headers: &'a Headers,
+        #[serde(rename = "defaultId", skip_serializing_if = "Option::is_none")]
+        default_id: Option<&'a str>,
     },
     Upcast {
         r#type: &'a str,

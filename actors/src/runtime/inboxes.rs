@@ -232,13 +232,28 @@ impl InboxDefinition {
         body: &[u8],
         headers: &Headers,
     ) -> Result<(String, Vec<InboxCommand>), MappingError> {
+        self.plain_commands_or(body, headers, None)
+    }
+
+    /// Like [`Self::plain_commands`], but uses `default_id` if the inbox finds no id.
+    ///
+    /// # Errors
+    /// See [`MappingError`].
+    #[doc(hidden)]
+    pub fn plain_commands_or(
+        &self,
+        body: &[u8],
+        headers: &Headers,
+        default_id: Option<&str>,
+    ) -> Result<(String, Vec<InboxCommand>), MappingError> {
         let refused = |reason: &str| MappingError::Refused(reason.to_owned());
         let mut commands = Commands::new();
         let id = match &self.mapping {
             Mapping::Json(map) => run(|| map(body, headers, &mut commands))?,
-            Mapping::Module(code) => code.map_plain(body, headers, &mut commands)?,
+            Mapping::Module(code) => code.map_plain(body, headers, default_id, &mut commands)?,
             Mapping::Typed { .. } => return Err(refused("this inbox accepts only CloudEvents")),
         };
+        let id = id.or_else(|| default_id.map(str::to_owned));
         let id = id.filter(|it| !it.trim().is_empty());
         let id = id.ok_or_else(|| refused("the inbox found no event id in the request"))?;
         // The empty source avoids collisions with CloudEvents, which always have one.

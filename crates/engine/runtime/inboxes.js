@@ -12,15 +12,17 @@ import { VALUE_TAKEN } from "./unique.js";
  * @param {string} name
  * @param {string} json The request's body, or a CloudEvent.
  * @param {Record<string, string>} headers
+ * @param {string} [defaultId] The id of a message from a source, for the case that `id` finds none.
  * @returns {{refusal: string} | {id: string | null, commands: InboxSend[]}} A CloudEvent has an id of its own.
  */
-export function receive(runner, name, json, headers) {
+export function receive(runner, name, json, headers, defaultId) {
   const inbox = runner.module.inboxes[name];
   runner.enter(`the inbox ${name}`, "", inbox.id ? "id" : "map");
   const body = parseExactly(json);
   let id = null;
   if (inbox.id) {
-    const found = inbox.id(body, headers);
+    let found = inbox.id(body, headers);
+    if (defaultId !== undefined) found ??= defaultId;
     if (!isId(found)) return { refusal: `\`id\` must return a string or an integer, but returned ${kindOf(found)}` };
     id = text(String(found), "the id");
     if (id.trim() === "") return { refusal: "`id` returned an empty string" };

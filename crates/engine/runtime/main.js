@@ -115,7 +115,7 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
     present: ({ type, state, id, identity }) => ({ presented: runner.present(type, state, { id, ...identity }) }),
     participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
     transact: ({ transaction, states, body, context }) => transact(runner, transaction, states, body, context),
-    receive: ({ inbox, json, headers }) => receive(runner, inbox, json, headers),
+    receive: ({ inbox, json, headers, defaultId }) => receive(runner, inbox, json, headers, defaultId),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
     replace: ({ type, event }) => runner.replacement(type, event),
     check({ type, kind, name, data, now }) {

@@ -35,7 +35,10 @@ type Mapped<Aggregates> = Retryable & ((Sent<Aggregates> & { id: string | number
 
 export interface Inbox<Aggregates> {
   description?: string;
-  /** Returns the id for deduplication; an event without one is refused. Without this function, the inbox accepts CloudEvents. */
+  /**
+   * Returns the id for deduplication. An HTTP request without one is refused, and a message from a source is identified by its offset in the broker.
+   * Without this function, the inbox accepts CloudEvents.
+   */
   id?: (body: any, headers: Headers) => string | number | undefined;
   /** Return `[]` to ignore the event. `body` is not validated; give the parameter a type of your own, or `CloudEvent`. */
   map: (body: any, headers: Headers) => Returns<keyof Aggregates, readonly Mapped<Aggregates>[] | { refuse: string }>;
