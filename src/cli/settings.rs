@@ -13,7 +13,7 @@ use phalanx_base::settings::{LoadedSettings, SettingsError, StandbySettings};
 use phalanx_http::Inboxes;
 use phalanx_net::otlp;
 use phalanx_net::tls::{HttpsCertificate, TlsFiles};
-use phalanx_outbox::{Sinks, endpoints};
+use phalanx_outbox::{Sinks, SourceReaders, endpoints};
 
 /// Loads the settings and checks the certificates, the policy and the key files.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
@@ -31,6 +31,8 @@ pub(crate) fn check_files(loaded: LoadedSettings) -> Result<LoadedSettings, Sett
     loaded.refuse_for_key(of_endpoints.map(|error| (error.key(), error.to_string())))?;
     let of_sinks = Sinks::new(&loaded.settings.sinks).err();
     loaded.refuse_for_key(of_sinks.map(|error| (error.key(), error.to_string())))?;
+    let of_readers = SourceReaders::new(&loaded.extra.sources).err();
+    loaded.refuse_for_key(of_readers.map(|error| (error.key(), error.to_string())))?;
     for (name, section) in &loaded.extra.inboxes {
         let of_inbox = Inboxes::read_secrets(name, section).err();
         loaded.refuse_for_key(of_inbox.map(|error| (error.key(), error.to_string())))?;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_base::settings::{PublicUrl, Settings};
+use phalanx_base::timeline::Timeline;
 use phalanx_journal::Journal;
-use phalanx_outbox::{Context, Erasures, Outbox, Sinks};
+use phalanx_outbox::{Context, Erasures, Outbox, Sinks, SourceReaders};
 
 use super::core::Core;
 
@@ -16,9 +17,11 @@ pub(super) fn start(
     journal: &Journal,
     publications: PublicationRegistry,
     sinks: Sinks,
+    sources: SourceReaders,
+    timeline: Timeline,
 ) -> Arc<Outbox> {
     let public_url = PublicUrl::parse(&settings.http.public_url).unwrap_or_default();
-    let (outbox, tasks) = Outbox::start(Context {
+    let context = Context {
         router: core.router.clone(),
         model: core.model.clone(),
         journal: Arc::new(journal.clone()),
@@ -27,7 +30,8 @@ pub(super) fn start(
         own_publications: publications,
         sinks,
         base_url: public_url.as_str().to_owned(),
-    });
+    };
+    let (outbox, tasks) = Outbox::start(context, sources, timeline);
     core.background.extend(tasks);
     outbox
 }

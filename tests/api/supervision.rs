@@ -123,6 +123,21 @@ fn the_task_of_a_standby_stops_it() {
 }
 
 #[test]
+fn the_tasks_of_a_source_stop_the_node() {
+    const TEST: &str = "panics in the tasks of a source";
+    if build::lacks_failpoints(TEST) || build::lacks_sink(TEST, "kafka") {
+        return;
+    }
+    let broker = ports::free_address();
+    let section = format!(
+        "[sources.s]\nkind = \"kafka\"\nbrokers = [\"{broker}\"]\ntopic = \"t\"\ninbox = \"payments\"\n"
+    );
+    assert_each_stops_the_node(&["source", "source-settings"], |directory| {
+        NodeSetup::new(directory).with_config(&section)
+    });
+}
+
+#[test]
 fn the_tasks_that_requests_start_stop_the_node() {
     if build::lacks_failpoints("panics in the tasks of requests") {
         return;

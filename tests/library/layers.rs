@@ -33,7 +33,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "crates/outbox/src",
-        "error model store restore message sink endpoints calls erasures context metrics delivery registry shard operations",
+        "error model store source_state restore message sink endpoints calls erasures context metrics delivery registry shard operations source",
     ),
     (
         "crates/projection/src",

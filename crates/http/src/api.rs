@@ -54,6 +54,7 @@ pub(super) fn endpoints() -> impl Iterator<Item = Endpoint> {
         effects::scheduled::endpoints(),
         export::endpoints(),
         inbox::endpoints(),
+        inbox::sources::endpoints(),
         streams::events::endpoints(),
         streams::search::endpoints(),
         streams::watch::endpoints(),

@@ -1,12 +1,14 @@
 //! The outbox: delivers the public events of publications to webhooks, Kafka, NATS and pull
 //! consumers, at least once and in order for each aggregate.
 //!
-//! The log itself is the outbox, so nothing is queued anywhere else. Without subscriptions this
+//! The log itself is the outbox, so nothing is queued anywhere else. Without subscriptions and sources, this
 //! module writes nothing and runs no timer.
 //!
 //! ```text
 //! operations (any node) -> registry (leader of shard 0) -> shard (each leader) -> worker -> sink
 //! ```
+//!
+//! The crate also holds the [`Sources`], which read from the same brokers and use the same store.
 
 #![allow(
     missing_docs,
@@ -29,6 +31,8 @@ mod registry;
 pub mod restore;
 mod shard;
 mod sink;
+mod source;
+mod source_state;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +47,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::timeline::Timeline;
 use phalanx_cluster::routing::calls::{Replying, ServiceCall as _};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -52,9 +57,15 @@ pub use self::context::{Context, prepare_purge};
 pub use self::erasures::Erasures;
 pub use self::error::{OutboxError, Refusal};
 pub use self::model::Parked;
+use self::model::REGISTRY_SHARD;
 pub use self::operations::{AckToken, Operations, Pull, Pulled, StartAt};
 use self::shard::{Breakers, LedShard};
 pub use self::sink::{SinkError, Sinks};
+pub use self::source::{
+    MessageOutcome, SourceAction, SourceError, SourceInbox, SourceMessage, SourcePartition,
+    SourceReaders, SourceRefusal, SourceState, SourceStatus, Sources,
+};
+pub use self::source_state::{ParkedMessage, ShardPositions};
 pub use self::store::OutboxLog;
 use phalanx_base::util::Backoff;
 use phalanx_cluster::routing::LeaderService;
@@ -71,6 +82,7 @@ type LedShards = watch::Sender<BTreeMap<(ShardId, u64), Arc<LedShard>>>;
 #[derive(Debug)]
 pub struct Outbox {
     pub operations: Operations,
+    pub sources: Arc<Sources>,
     context: Arc<Context>,
     breakers: Breakers,
     led: LedShards,
@@ -80,9 +92,15 @@ pub struct Outbox {
 
 impl Outbox {
     /// Starts the outbox. The returned tasks run until aborted.
-    pub fn start(context: Context) -> (Arc<Self>, Vec<JoinHandle<()>>) {
+    pub fn start(
+        context: Context,
+        readers: SourceReaders,
+        timeline: Timeline,
+    ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let context = Arc::new(context);
+        let (sources, announcer) = Sources::start(&context, readers, timeline);
         let outbox = Arc::new(Self {
+            sources,
             operations: Operations::new(Arc::clone(&context)),
             context: Arc::clone(&context),
             breakers: Breakers::default(),
@@ -98,7 +116,10 @@ impl Outbox {
                 outbox.context.router.while_leading(shard, lead).await;
             })
         };
-        let tasks = (0..context.model.shards()).map(follow).collect();
+        let tasks = (0..context.model.shards())
+            .map(follow)
+            .chain(announcer)
+            .collect();
         (outbox, tasks)
     }
 
@@ -115,6 +136,13 @@ impl Outbox {
         self.led
             .send_modify(|all| drop(all.insert((shard, term), Arc::clone(&led))));
         let _guard = LedShardGuard(&self.led, (shard, term));
+        let sources = match shard {
+            REGISTRY_SHARD => Some(self.sources.lead(&led.store).await),
+            _ => None,
+        };
+        if let Some(Err(error)) = &sources {
+            phalanx_base::error!(%error, "failed to load the sources");
+        }
         led.run(&self.breakers, writes, workers).await;
     }
 
@@ -131,10 +159,12 @@ impl Outbox {
             stops.push(shard.stop_workers(None));
         }
         join_all(stops).await;
+        Box::pin(self.sources.save()).await;
     }
 
     /// Brings the gauges up to date for a scrape.
     pub fn measure(&self) {
+        self.sources.measure();
         let mut measured = self.measured.lock();
         let zero = |name: &String| (name.clone(), (ShardStatus::default(), false));
         let mut totals: BTreeMap<_, _> = measured.iter().map(zero).collect();
@@ -167,6 +197,9 @@ impl LeaderService for Outbox {
                 let detail = format!("shard {} has not loaded its subscriptions", key.0);
                 return Err(Failure::new(FailureKind::NotReady, detail));
             };
+            if led.shard == REGISTRY_SHARD && matches!(request, Request::Save(_)) {
+                self.sources.save().await;
+            }
             led.answer(request).await
         })
     }

@@ -1,4 +1,4 @@
-//! Carries subscriptions into a restored cluster: paused, because the original may still be
+//! Carries subscriptions and sources into a restored cluster: paused, because the original may still be
 //! running, and with checkpoints that fit the restored shards.
 //!
 //! Invariant: a restored subscription delivers exactly the restored events after its old checkpoints and dead letters,
@@ -31,12 +31,15 @@ use super::model::{
     Definition, Delivered, MAX_AHEAD_STORE_BYTES, PARKED, Parked, REGISTRY_SHARD, REVISION, Start,
     ahead_prefix, key,
 };
+use super::source_state;
 use super::store::{
     Changes, Content, LogEvent, OutboxLog, StoreError, encode, generation_of, stream_of,
 };
 
 /// The hidden type that holds everything about subscriptions.
 pub const STREAM_TYPE: &str = OutboxLog::TYPE;
+
+const PAUSE_REASON: &str = "restored from a backup";
 
 /// Why subscriptions cannot be carried over.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +73,11 @@ struct OldShard {
 }
 
 impl OldShard {
+    /// The position up to which the restore has kept every record.
+    fn complete_until(&self) -> u64 {
+        self.left_out.first().map_or(self.head, |it| it.start - 1)
+    }
+
     fn has(&self, position: u64) -> bool {
         let index = self.left_out.partition_point(|range| range.end <= position);
         let range = self.left_out.get(index);
@@ -163,7 +171,7 @@ impl Carryover {
         })?)
     }
 
-    /// The records to append to the shards; none if there never was a subscription.
+    /// The records to append to the shards; none if there never was a subscription or a source.
     pub fn finish(
         mut self,
         old_layout: &Layout,
@@ -178,9 +186,14 @@ impl Carryover {
             Some(registry) => registry.content.all(DEFINITION)?,
             None => BTreeMap::new(),
         };
+        let complete =
+            (0..old_shards).map(|it| self.old.get(&it).map_or(0, OldShard::complete_until));
+        let complete: Vec<u64> = complete.collect();
+        let registry = &self.old.entry(REGISTRY_SHARD).or_default().content;
+        let sources = source_state::carry_over(registry, &complete, Some(PAUSE_REASON))?;
         let mut cursors = Vec::new();
         for (name, definition) in &mut definitions {
-            definition.paused = Some("restored from a backup".to_owned());
+            definition.paused = Some(PAUSE_REASON.to_owned());
             let of_shard = |shard| {
                 let old = self.old.entry(shard).or_default();
                 old.cursor(name, &definition.assignment(shard))
@@ -192,7 +205,7 @@ impl Carryover {
             self.old.clear();
         }
         let mut records = Vec::new();
-        for (shard, changes) in (0..).zip(stores(definitions, cursors, new_shards)) {
+        for (shard, changes) in (0..).zip(stores(definitions, cursors, sources, new_shards)) {
             let old = self.old.remove(&shard).unwrap_or_default();
             // A leader finds the newest generation only if all earlier ones exist.
             let generations = old.missing_generations.into_iter();
@@ -223,6 +236,7 @@ fn reshard(
 fn stores(
     definitions: BTreeMap<String, Definition>,
     cursors: Vec<Vec<Cursor>>,
+    sources: Changes,
     shards: u32,
 ) -> Vec<Changes> {
     let revision = encode(&1_u64);
@@ -255,6 +269,7 @@ fn stores(
     }
     if let Some(store) = stores.get_mut(REGISTRY_SHARD as usize) {
         store.extend(registry);
+        store.extend(sources);
     }
     stores
 }

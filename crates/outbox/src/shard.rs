@@ -69,7 +69,7 @@ struct WorkerHandle {
 pub(super) struct LedShard {
     context: Arc<Context>,
     pub(super) shard: ShardId,
-    store: Arc<tokio::sync::Mutex<Store>>,
+    pub(super) store: Arc<tokio::sync::Mutex<Store>>,
     /// The subscription definitions. `None` except in the registry shard.
     registry: Option<Registry>,
     workers: Mutex<BTreeMap<String, WorkerHandle>>,

@@ -29,7 +29,7 @@ use phalanx_modules::{EngineOptions, Modules, ModulesDeps, ViewRunner};
 use phalanx_net::handshake::PROTOCOL_MAX;
 use phalanx_net::otlp;
 use phalanx_net::rpc::peers::Peers;
-use phalanx_outbox::Sinks;
+use phalanx_outbox::{Sinks, SourceReaders};
 use phalanx_projection::{NodeOptions, ProjectionDeps};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
@@ -80,6 +80,7 @@ impl NodeBuilder {
         application.check_exposure(&settings)?;
         application.configure_calls(&extra.app)?;
         let mut sinks = Sinks::new(&settings.sinks)?;
+        let sources = SourceReaders::new(&extra.sources)?;
         let endpoints = phalanx_outbox::endpoints::open(&extra.endpoints)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
@@ -112,7 +113,15 @@ impl NodeBuilder {
         let journal = &launch.journal;
         let feed = read_side::feed(&launch.core, journal);
         let read_side = launch.start_views(&feed, &projections).await?;
-        let outbox = outbox::start(&settings, &mut launch.core, journal, publications, sinks);
+        let outbox = outbox::start(
+            &settings,
+            &mut launch.core,
+            journal,
+            publications,
+            sinks,
+            sources,
+            launch.timeline.clone(),
+        );
         let services = launch.core.services();
         let backup = launch.start_backup(backup_store);
         launch.add_tasks(modules.start(
@@ -149,6 +158,7 @@ impl NodeBuilder {
         // Registers the fresh-read counters.
         app.served();
         let app = Arc::new(app);
+        phalanx_http::connect_sources(&app);
         let client = Client::new(Arc::clone(&app), extra.app.clone());
         let route_timeout = Duration::from_millis(extra.http.route_timeout_ms);
         let task_grace = Duration::from_millis(settings.node.shutdown_grace_ms) / 2;

@@ -36,11 +36,16 @@ pub(super) async fn run(
     logs.append_decision(batches).await?;
     crash_point!("standby::ending");
     if !logs.states().iter().all(State::is_final) {
+        // Records after these positions may be left out.
+        let complete = match &end.rest {
+            Some(rest) => rest.from.clone(),
+            None => mark::positions(logs.states()),
+        };
         let loss = match end.ending {
             Ending::Sealed => Loss::default(),
             Ending::Lost => Box::pin(lost::copy_rest(plan, logs, &mut end)).await?,
         };
-        let batches = Box::pin(final_batches(plan, logs, &end, loss)).await?;
+        let batches = Box::pin(final_batches(plan, logs, &end, &complete, loss)).await?;
         logs.append_decision(batches).await?;
     }
     crash_point!("standby::finished");
@@ -74,12 +79,13 @@ async fn final_batches(
     plan: &Plan,
     logs: &Logs,
     end: &End,
+    complete: &[u64],
     mut loss: Loss,
 ) -> Result<Vec<Batch>, CopyError> {
     let mut subscriptions = Handover::new(logs.mirrors().await?, plan.origin.source_shards)?;
     if end.ending == Ending::Lost {
         // The source may still be running.
-        subscriptions.pause(PAUSE_REASON);
+        subscriptions.pause(PAUSE_REASON, complete);
         loss.updates.push(Update::Pause(true));
     }
     let mut batches = Batch::all(plan, logs.states())?;

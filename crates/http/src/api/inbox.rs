@@ -9,6 +9,9 @@ mod mapping;
 pub(crate) mod refusals;
 mod registry;
 mod run;
+mod source_batch;
+mod source_message;
+pub(crate) mod sources;
 
 use std::time::Instant;
 
@@ -26,6 +29,7 @@ use serde_json::{Value, json};
 use self::cloud_event::{Event, Form};
 use self::mapping::{Mapped, Mapper};
 pub use self::registry::{InboxSetupError, Inboxes};
+pub use self::source_batch::connect_sources;
 use phalanx_auth::Need;
 use phalanx_net::webhook_signature;
 
@@ -170,13 +174,13 @@ async fn receive(
         Some(_) => Some(format!("inbox:{}", inbox.name)),
         None => app.callers.principal(&parts)?,
     };
-    let run = Run::new(&app, inbox, &parts, principal);
+    let run = Run::new(&app, inbox, &parts.headers, principal);
     let mapper = Mapper {
         inbox,
         types: &types,
     };
     let (events, mut commands) = if inbox.is_plain {
-        let (event, commands) = mapper.plain(&parts.headers, &body)?;
+        let (event, commands) = mapper.plain(&parts.headers, &body, None)?;
         (vec![event], commands)
     } else {
         let events = cloud_event::read(&parts.headers, &body, signed.is_some())?;
@@ -190,11 +194,7 @@ async fn receive(
         let commands = run.in_time(mapper.cloud_events(&events)).await?;
         (events, commands)
     };
-    if let Some(section) = app.inboxes.get(&name) {
-        for (_, command) in &mut commands {
-            command.retryable.extend_from_slice(&section.retryable);
-        }
-    }
+    app.inboxes.add_retryable(&name, &mut commands);
     let outcomes = match (signed, &*events) {
         (Some(signed), [event]) if inbox.is_plain => {
             run.signed_webhook(&signed, event, &commands).await?

@@ -227,6 +227,12 @@ codes! {
          limit of 100 subscriptions, the subscription has a sink and cannot be pulled, or the dead letter \
          is being retried. `detail` says which."
         "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
+    SourceConflict "source-conflict" CONFLICT false NotApplied
+        "The source cannot continue as requested"
+        "The source is stopped, for example because the broker no longer has its next offset. Or a parked \
+         message has failed again, or the broker has dropped it. `detail` says which."
+        "Resume with `accept_gap=true` to go on without lost messages. For a parked message, fix the cause \
+         and retry it, or skip it.";
     StaleAckToken "stale-ack-token" CONFLICT false NotApplied
         "The token does not match a current lease"
         "The batch's lease expired, the batch was already acknowledged, its shard has a new leader, or a \

@@ -1,4 +1,4 @@
-//! Carries subscriptions into a standby.
+//! Carries subscriptions and sources into a standby.
 //!
 //! Each standby shard mirrors the subscription store of the source shard that feeds it. The mirror holds source
 //! positions, which are translated at promotion. Records keep their order, so one checkpoint per shard stays exact.
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::cursors::Cursor;
 use super::{CarryoverError, OldShard, replacement, stores};
 use crate::model::{Ahead, DEFINITION, Definition, PARKED, Parked, REGISTRY_SHARD, key};
+use crate::source_state;
 use crate::store::{Changes, Content, READ_RECORDS, StoreError, encode, generation_of, stream_of};
 
 /// A source position, translated to a standby shard.
@@ -93,15 +94,19 @@ pub struct Handover {
     cursors: Vec<Vec<Cursor>>,
     /// The mirrored generation of each new shard.
     generations: Vec<u64>,
+    /// The mirror of shard 0, which holds the offsets of Kafka and NATS sources.
+    registry: Content,
+    /// The position up to which each old shard is known to be copied without omissions.
+    complete: Vec<u64>,
+    pause_reason: Option<String>,
 }
 
 impl Handover {
     /// `mirrors` is indexed by standby shard.
     pub fn new(mirrors: Vec<Mirror>, old_shards: u32) -> Result<Self, CarryoverError> {
-        let definitions: BTreeMap<String, Definition> = match mirrors.get(REGISTRY_SHARD as usize) {
-            Some(registry) => registry.content.all(DEFINITION)?,
-            None => BTreeMap::new(),
-        };
+        let registry = mirrors.get(REGISTRY_SHARD as usize);
+        let registry = registry.map(|it| it.content.clone()).unwrap_or_default();
+        let definitions: BTreeMap<String, Definition> = registry.all(DEFINITION)?;
         let generations = mirrors.iter().map(|it| it.generation).collect();
         let mut cursors: Vec<Vec<Cursor>> = vec![Vec::new(); definitions.len()];
         for (shard, mirror) in (0_u32..).zip(mirrors) {
@@ -119,6 +124,9 @@ impl Handover {
             definitions,
             cursors,
             generations,
+            registry,
+            complete: vec![u64::MAX; old_shards as usize],
+            pause_reason: None,
         })
     }
 
@@ -133,14 +141,17 @@ impl Handover {
         positions
     }
 
-    /// Pauses the subscriptions that are running.
-    pub fn pause(&mut self, reason: &str) {
+    /// Pauses the subscriptions and the sources after the old cluster was lost. `complete` has the position up to which
+    /// each of its shards was copied without omissions.
+    pub fn pause(&mut self, reason: &str, complete: &[u64]) {
+        self.pause_reason = Some(reason.to_owned());
+        self.complete = complete.to_vec();
         for definition in self.definitions.values_mut() {
             definition.paused.get_or_insert_with(|| reason.to_owned());
         }
     }
 
-    /// The record to append to each new shard; none if there never was a subscription. `locations` has each shard's
+    /// The record to append to each new shard; none if the stores were never used. `locations` has each shard's
     /// [positions](Self::positions).
     pub fn finish(
         mut self,
@@ -156,7 +167,9 @@ impl Handover {
             }
         }
         let shards = u32::try_from(self.generations.len()).unwrap_or(u32::MAX);
-        let contents = stores(self.definitions, self.cursors, shards);
+        let pause_reason = self.pause_reason.as_deref();
+        let sources = source_state::carry_over(&self.registry, &self.complete, pause_reason)?;
+        let contents = stores(self.definitions, self.cursors, sources, shards);
         let mut records = Vec::new();
         for ((shard, generation), changes) in (0..).zip(self.generations).zip(contents) {
             let stream = stream_of(generation + 1, shard, shards);

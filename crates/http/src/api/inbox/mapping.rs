@@ -7,6 +7,7 @@ use phalanx_actors::inbox::{Attributes, Headers};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
 use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_outbox::SourceMessage;
 
 use super::cloud_event::{Event, Form};
 use crate::request::headers;
@@ -14,7 +15,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 
 /// The most commands that one request may produce.
-const MAX_COMMANDS: usize = 10_000;
+pub(super) const MAX_COMMANDS: usize = 10_000;
 
 /// Headers whose names contain one of these are hidden from mappings. Substrings, because proxies and
 /// providers invent names.
@@ -58,10 +59,12 @@ impl Mapper<'_> {
         Ok(all)
     }
 
+    /// `message` is set if the body came from a source.
     pub(super) fn plain(
         &self,
         headers: &HeaderMap,
         body: &Bytes,
+        message: Option<&SourceMessage>,
     ) -> Result<(Event, Mapped), Box<Problem>> {
         headers::check_encoding(headers)?;
         let media_type = headers.get(CONTENT_TYPE);
@@ -75,9 +78,14 @@ impl Mapper<'_> {
             attributes: Attributes::new("", "", ""),
             data: Ok(body.clone()),
         };
+        let mut visible = without_credentials(headers);
+        if let Some(message) = message {
+            add_broker_headers(&mut visible, message);
+        }
+        let default_id = message.map(SourceMessage::default_id);
         let mapped = self
             .inbox
-            .plain_commands(body, &without_credentials(headers));
+            .plain_commands_or(body, &visible, default_id.as_deref());
         let (id, commands) = mapped.map_err(|error| self.unmapped(&event, error))?;
         event.attributes.id = id;
         let mut all = Vec::new();
@@ -136,6 +144,22 @@ impl Mapper<'_> {
         };
         let problem = Problem::new(code, format!("the data of {subject}: {error}"));
         problem.with("pointer", event.form.data_pointer() + within)
+    }
+}
+
+/// Shows a mapping where the message is in the broker. A producer cannot set these headers itself.
+fn add_broker_headers(headers: &mut Headers, message: &SourceMessage) {
+    let key = message.key.as_deref().map(String::from_utf8_lossy);
+    for (name, value) in [
+        ("phalanx-key", key.map(String::from)),
+        ("phalanx-topic", Some(message.topic.clone())),
+        ("phalanx-partition", Some(message.partition.to_string())),
+        ("phalanx-offset", Some(message.offset.to_string())),
+    ] {
+        match value {
+            Some(value) => headers.insert(name.to_owned(), value),
+            None => headers.remove(name),
+        };
     }
 }
 

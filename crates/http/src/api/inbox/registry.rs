@@ -7,6 +7,7 @@ use phalanx_base::settings::InboxSettings;
 use phalanx_base::util::secret::SecretError;
 use phalanx_net::webhook_signature::Verifier;
 
+use super::mapping::Mapped;
 use crate::metrics;
 
 /// A section `[inboxes.NAME]` that cannot be used.
@@ -87,6 +88,15 @@ impl Inboxes {
 
     pub(super) fn get(&self, name: &str) -> Option<&Section> {
         self.0.get(name)
+    }
+
+    /// Adds the rejections that the inbox's settings declare retryable to each command.
+    pub(super) fn add_retryable(&self, name: &str, commands: &mut Mapped) {
+        if let Some(section) = self.get(name) {
+            for (_, command) in commands {
+                command.retryable.extend_from_slice(&section.retryable);
+            }
+        }
     }
 
     pub(super) fn verifier(&self, name: &str) -> Option<&Verifier> {

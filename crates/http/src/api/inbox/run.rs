@@ -7,11 +7,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, stream};
-use http::request::Parts;
+use http::HeaderMap;
 use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::format::lasting::Outcome;
-use phalanx_actors::names::StreamName;
+use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest, Origin};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition};
@@ -53,6 +53,10 @@ pub(super) struct CommandResult {
 }
 
 impl CommandResult {
+    pub(super) fn stored_at(&self) -> Option<Position> {
+        self.position.as_ref()?.parse().ok()
+    }
+
     fn conflict(sent: &InboxCommand) -> Self {
         Self {
             aggregate_type: sent.target.aggregate_type().to_owned(),
@@ -70,26 +74,26 @@ impl CommandResult {
 pub(super) struct Run<'a> {
     app: &'a App,
     inbox: &'a InboxDefinition,
-    parts: &'a Parts,
+    headers: &'a HeaderMap,
     principal: Option<String>,
     deadline: Instant,
 }
 
 /// A command with its index in the request, and its event.
-type Step<'a> = (usize, &'a Event, &'a InboxCommand);
+pub(super) type Step<'a> = (usize, &'a Event, &'a InboxCommand);
 type Finished = (usize, Result<CommandResult, Box<Problem>>);
 
 impl<'a> Run<'a> {
     pub(super) fn new(
         app: &'a App,
         inbox: &'a InboxDefinition,
-        parts: &'a Parts,
+        headers: &'a HeaderMap,
         principal: Option<String>,
     ) -> Self {
         Self {
             app,
             inbox,
-            parts,
+            headers,
             principal,
             deadline: Instant::now() + app.limits.answer_within(),
         }
@@ -179,7 +183,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
+    /// Runs commands one after another, and stops at the first that gets no outcome.
+    pub(super) async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
         let mut finished = Vec::with_capacity(steps.len());
         // After a conflict, skip the event's remaining commands. A deployment may have shifted them to unused
         // idempotency keys, so they could apply twice.
@@ -298,7 +303,7 @@ impl<'a> Run<'a> {
 
     fn request(&self, event: &Event, command: &JsonCommand, key: Option<String>) -> CommandRequest {
         let extension = |name: &str| event.attributes.extensions.get(name);
-        let trace = headers::trace(&self.parts.headers)
+        let trace = headers::trace(self.headers)
             .or_else(|| TraceParent::parse(extension("traceparent")?.as_bytes()));
         let occurred_at = extension("occurredat").and_then(|text| rfc3339(text));
         let occurred_at = occurred_at.or(event.attributes.time);

@@ -1,0 +1,258 @@
+//! Applies a batch of messages from one partition of a source.
+//!
+//! The commands of one aggregate run in order, and stop at the first that gets no outcome. Different aggregates run
+//! concurrently. A transaction may touch any aggregate, so its message runs alone.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, stream};
+use phalanx_actors::names::{Position, StreamName};
+use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_actors::runtime::inboxes::InboxDefinition;
+use phalanx_outbox::{MessageOutcome, ShardPositions, SourceInbox, SourceMessage};
+
+use super::mapping::{MAX_COMMANDS, Mapper};
+use super::run::{Run, Step};
+use super::source_message::{self, MappedMessage};
+use crate::api::app::{App, unknown_names};
+use crate::api::effects::batch::CONCURRENT_AGGREGATES;
+use crate::metrics::{describe_inbox, inbox_events};
+
+/// A batch maps messages for this long, and then starts commands for this long. The rest is left to the next batch,
+/// so that the offset keeps moving and a pause takes effect soon.
+const TIME_SLICE: Duration = Duration::from_millis(500);
+/// For this long after a node has installed a deployment, a shard's leader may still run the previous code.
+const DEPLOYMENT_SPREAD: Duration = Duration::from_secs(3);
+
+/// Lets the node's sources send their messages to the inboxes of `app`.
+pub fn connect_sources(app: &Arc<App>) {
+    if let Some(outbox) = &app.outbox {
+        outbox
+            .sources
+            .connect(Box::new(AppInboxes(Arc::downgrade(app))));
+    }
+}
+
+/// The reference is weak because the app owns the sources.
+#[derive(Debug)]
+struct AppInboxes(Weak<App>);
+
+type Applied = (Vec<MessageOutcome>, ShardPositions);
+
+impl SourceInbox for AppInboxes {
+    fn apply<'a>(
+        &'a self,
+        inbox: &'a str,
+        messages: &'a [SourceMessage],
+    ) -> BoxFuture<'a, Applied> {
+        Box::pin(async move {
+            let Some(app) = self.0.upgrade() else {
+                return unavailable("the node is shutting down");
+            };
+            Box::pin(apply(&app, inbox, messages)).await
+        })
+    }
+}
+
+fn unavailable(reason: &str) -> Applied {
+    (
+        vec![MessageOutcome::Unavailable(reason.to_owned())],
+        ShardPositions::new(),
+    )
+}
+
+fn is_invalid(outcome: &MessageOutcome) -> bool {
+    matches!(outcome, MessageOutcome::Invalid { .. })
+}
+
+async fn apply(app: &App, name: &str, messages: &[SourceMessage]) -> Applied {
+    let began = Instant::now();
+    let types = app.router.current_types();
+    let Some(inbox) = types.inboxes().get(name) else {
+        return unavailable(&format!("there is no inbox `{name}`"));
+    };
+    let mapper = Mapper {
+        inbox,
+        types: &types,
+    };
+    let (mapped, mut outcomes) = Box::pin(map_all(app, &mapper, messages)).await;
+    // Outdated modules could ignore or refuse a message that the current ones accept.
+    let needs_current_modules = inbox.is_of_module() || outcomes.iter().any(is_invalid);
+    if needs_current_modules && unknown_names::may_be_behind(app, began).await {
+        return unavailable(unknown_names::not_ready().detail());
+    }
+    let batch = Batch {
+        app,
+        inbox,
+        messages: &mapped,
+        began: Instant::now(),
+    };
+    let positions = Box::pin(batch.run(&mut outcomes)).await;
+    describe_inbox(inbox.name);
+    for (label, outcome) in [
+        ("handled", MessageOutcome::Handled),
+        ("ignored", MessageOutcome::Ignored),
+    ] {
+        let matching = mapped
+            .iter()
+            .zip(&outcomes)
+            .filter(|(_, it)| **it == outcome);
+        let events: usize = matching.map(|(message, _)| message.events.len()).sum();
+        inbox_events(inbox.name, label).increment(events as u64);
+    }
+    (outcomes, positions)
+}
+
+/// Maps the first messages, and returns the outcome that each will have if its commands succeed.
+async fn map_all(
+    app: &App,
+    mapper: &Mapper<'_>,
+    messages: &[SourceMessage],
+) -> (Vec<MappedMessage>, Vec<MessageOutcome>) {
+    let (began, mut commands) = (Instant::now(), 0);
+    let (mut all, mut outcomes) = (Vec::new(), Vec::new());
+    for message in messages {
+        let (mapped, outcome) = match source_message::map(app, mapper, message).await {
+            Ok(mapped) if mapped.commands.is_empty() => (mapped, MessageOutcome::Ignored),
+            Ok(mapped) => (mapped, MessageOutcome::Handled),
+            Err(problem) => (
+                MappedMessage::default(),
+                source_message::mapping_failure(&problem),
+            ),
+        };
+        // The aggregates of such a message are unknown, so every later message must wait for it.
+        let is_unavailable = matches!(outcome, MessageOutcome::Unavailable(_));
+        commands += mapped.commands.len();
+        all.push(mapped);
+        outcomes.push(outcome);
+        if is_unavailable || commands >= MAX_COMMANDS || began.elapsed() > TIME_SLICE {
+            break;
+        }
+        if mapper.inbox.is_of_module() {
+            // Calls into the module engine block the worker thread.
+            tokio::task::yield_now().await;
+        }
+    }
+    (all, outcomes)
+}
+
+fn has_transaction(message: &MappedMessage) -> bool {
+    let mut commands = message.commands.iter();
+    commands.any(|(_, it)| it.command.transaction().is_some())
+}
+
+/// The commands for one aggregate, as the index of a message and the indexes of commands in that message.
+type Queue = BTreeMap<usize, Vec<usize>>;
+
+#[derive(Default)]
+struct QueueResult {
+    positions: Vec<Position>,
+    /// The messages that did not complete, by their index.
+    unfinished: Vec<(usize, MessageOutcome)>,
+}
+
+struct Batch<'a> {
+    app: &'a App,
+    inbox: &'a InboxDefinition,
+    messages: &'a [MappedMessage],
+    began: Instant,
+}
+
+impl Batch<'_> {
+    /// Runs the commands, and corrects the outcomes of the messages that did not complete.
+    async fn run(&self, outcomes: &mut Vec<MessageOutcome>) -> ShardPositions {
+        let (mut positions, mut next) = (ShardPositions::new(), 0_usize);
+        let mut unfinished: Vec<(usize, MessageOutcome)> = Vec::new();
+        while next < self.messages.len() && unfinished.is_empty() {
+            let rest = &self.messages[next..];
+            let count = rest
+                .iter()
+                .position(has_transaction)
+                .unwrap_or(rest.len())
+                .max(1);
+            let mut queues = Vec::new();
+            for queue in self.queues(next..next + count) {
+                queues.push(self.run_queue(queue));
+            }
+            let running = stream::iter(queues).buffer_unordered(CONCURRENT_AGGREGATES);
+            let results: Vec<QueueResult> = running.collect().await;
+            for result in results {
+                unfinished.extend(result.unfinished);
+                for Position { shard, number } in result.positions {
+                    let highest = positions.entry(shard).or_default();
+                    *highest = number.max(*highest);
+                }
+            }
+            next += count;
+        }
+        outcomes.truncate(next);
+        let has_invalid = unfinished.iter().any(|(_, it)| is_invalid(it));
+        let is_in_doubt = has_invalid && self.may_have_mixed_code().await;
+        for (index, mut outcome) in unfinished {
+            if is_in_doubt && is_invalid(&outcome) {
+                let reason =
+                    "a command failed while the members may have been running different modules";
+                outcome = MessageOutcome::Unavailable(reason.to_owned());
+            }
+            if outcome > outcomes[index] {
+                outcomes[index] = outcome;
+            }
+        }
+        positions
+    }
+
+    /// Whether a command may have been decided by other code than the code that mapped it.
+    async fn may_have_mixed_code(&self) -> bool {
+        let router = &self.app.router;
+        let since = match router.has_peers() && router.revisions().number() > 0 {
+            true => self.began.checked_sub(DEPLOYMENT_SPREAD),
+            false => None,
+        };
+        unknown_names::may_be_behind(self.app, since.unwrap_or(self.began)).await
+    }
+
+    fn queues(&self, indexes: Range<usize>) -> Vec<Queue> {
+        let mut by_target: BTreeMap<Option<&StreamName>, Queue> = BTreeMap::new();
+        for (index, message) in indexes.clone().zip(&self.messages[indexes]) {
+            let is_concurrent = !has_transaction(message);
+            for (number, (_, command)) in message.commands.iter().enumerate() {
+                let queue = by_target.entry(is_concurrent.then_some(&command.target));
+                queue.or_default().entry(index).or_default().push(number);
+            }
+        }
+        by_target.into_values().collect()
+    }
+
+    async fn run_queue(&self, queue: Queue) -> QueueResult {
+        let mut result = QueueResult::default();
+        for (index, numbers) in queue {
+            // The first message always runs, so that every batch makes progress.
+            if !result.unfinished.is_empty() || (index > 0 && self.began.elapsed() > TIME_SLICE) {
+                result.unfinished.push((index, MessageOutcome::Postponed));
+                continue;
+            }
+            let message = &self.messages[index];
+            let mut steps: Vec<Step<'_>> = Vec::with_capacity(numbers.len());
+            for number in numbers {
+                let (event, command) = &message.commands[number];
+                steps.push((number, &message.events[*event], command));
+            }
+            // Each message gets its own `Run`, and therefore its own deadline.
+            let principal = format!("inbox:{}", self.inbox.name);
+            let run = Run::new(self.app, self.inbox, &message.headers, Some(principal));
+            let finished = Box::pin(run.in_order(steps)).await;
+            for (_, command) in finished {
+                match command {
+                    Ok(command) => result.positions.extend(command.stored_at()),
+                    Err(problem) => result
+                        .unfinished
+                        .push((index, source_message::command_failure(&problem))),
+                }
+            }
+        }
+        result
+    }
+}

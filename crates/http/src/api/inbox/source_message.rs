@@ -1,0 +1,159 @@
+//! Maps a broker's message as if it were a request to the inbox, and decides which errors park it.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use phalanx_actors::evolution::needs_newer_build;
+use phalanx_outbox::{MessageOutcome, SourceMessage};
+use serde_json::Value;
+
+use super::cloud_event::{self, Event};
+use super::mapping::{Mapped, Mapper};
+use crate::api::app::App;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+
+/// The characters that have a special meaning in a `ce-` header of HTTP.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'"').add(b' ');
+
+#[derive(Default)]
+pub(super) struct MappedMessage {
+    pub(super) headers: HeaderMap,
+    pub(super) events: Vec<Event>,
+    pub(super) commands: Mapped,
+}
+
+pub(super) async fn map(
+    app: &App,
+    mapper: &Mapper<'_>,
+    message: &SourceMessage,
+) -> Result<MappedMessage, Box<Problem>> {
+    let Some(body) = &message.body else {
+        return Ok(MappedMessage::default());
+    };
+    if body.len() > app.limits.max_body_bytes {
+        let detail = "the message is larger than http.max_body_bytes";
+        return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
+    }
+    let headers = http_headers(&message.headers, mapper.inbox.is_plain);
+    let (events, mut commands) = if mapper.inbox.is_plain {
+        let (event, commands) = mapper.plain(&headers, body, Some(message))?;
+        (vec![event], commands)
+    } else {
+        let events = cloud_event::read(&headers, body, false)?;
+        let commands = mapper.cloud_events(&events).await?;
+        (events, commands)
+    };
+    app.inboxes.add_retryable(mapper.inbox.name, &mut commands);
+    Ok(MappedMessage {
+        headers,
+        events,
+        commands,
+    })
+}
+
+/// Converts a message's headers, and drops those that HTTP does not allow. Kafka's `ce_` headers hold raw text, so they
+/// are escaped here. NATS already uses the form of HTTP.
+fn http_headers(headers: &[(String, Bytes)], is_plain: bool) -> HeaderMap {
+    let mut converted = HeaderMap::new();
+    for (name, value) in headers {
+        let (name, value) = match name.strip_prefix("ce_") {
+            Some(attribute) if !is_plain => (
+                HeaderName::try_from(format!("ce-{attribute}")),
+                HeaderValue::try_from(percent_encode(value, ESCAPED).to_string()),
+            ),
+            _ => (
+                HeaderName::from_bytes(name.as_bytes()),
+                HeaderValue::from_bytes(value),
+            ),
+        };
+        if let (Ok(name), Ok(value)) = (name, value)
+            && converted.try_append(name, value).is_err()
+        {
+            break;
+        }
+    }
+    converted
+}
+
+/// The outcome of a message for which [`map`] has failed.
+pub(super) fn mapping_failure(problem: &Problem) -> MessageOutcome {
+    match problem.is_retryable() {
+        true => MessageOutcome::Unavailable(problem.detail().to_owned()),
+        false => invalid(problem, "the message cannot be read or mapped"),
+    }
+}
+
+/// The outcome of a message with a failed command. An error counts as the cluster's fault unless it is known to come
+/// from the message or from the application's code.
+pub(super) fn command_failure(problem: &Problem) -> MessageOutcome {
+    let detail = problem.detail().to_owned();
+    let is_invalid = match problem.code() {
+        Code::RetryableRejection => {
+            let code = problem.member("rejection").and_then(Value::as_str);
+            let reason = format!(
+                "retryable-rejection: rejected with `{}`",
+                code.unwrap_or_default()
+            );
+            return MessageOutcome::Retryable { reason, detail };
+        }
+        Code::MalformedBody
+        | Code::InvalidId
+        | Code::CrossPartition
+        | Code::CommandRejected
+        | Code::TransactionTooLarge
+        | Code::ModuleFailed => true,
+        Code::AggregateQuarantined => !needs_newer_build(&detail),
+        // An internal error has a pointer only if the application's code caused it.
+        Code::Internal => problem.member("pointer").is_some(),
+        _ => false,
+    };
+    match is_invalid {
+        true => invalid(problem, "a command of the message has failed"),
+        false => MessageOutcome::Unavailable(detail),
+    }
+}
+
+/// The reason leaves out the problem's detail, because that may quote personal data which no purge could find.
+fn invalid(problem: &Problem, summary: &str) -> MessageOutcome {
+    MessageOutcome::Invalid {
+        reason: format!("{}: {summary}", problem.code().describe().name),
+        detail: problem.detail().to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kafka_attributes_arrive_unchanged() {
+        let id = "\"50%25 é\n\"";
+        let headers = [
+            ("ce_specversion", "1.0"),
+            ("ce_source", "/a b"),
+            ("ce_id", id),
+            ("ce_type", "t"),
+            ("not a name", "\0"),
+        ];
+        let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value)));
+        let events =
+            cloud_event::read(&http_headers(&headers, false), &Bytes::new(), false).unwrap();
+        assert_eq!(events[0].attributes.id, id);
+        assert_eq!(events[0].attributes.source, "/a b");
+    }
+
+    #[test]
+    fn outages_park_nothing_and_reasons_quote_nothing() {
+        for code in Code::ALL {
+            let problem = Problem::new(*code, "Lovelace");
+            for outcome in [mapping_failure(&problem), command_failure(&problem)] {
+                if let MessageOutcome::Invalid { reason, .. } = outcome {
+                    assert!(!problem.is_retryable() && !reason.contains("Lovelace"));
+                }
+            }
+        }
+        let damaged = command_failure(&Problem::new(Code::Internal, "the log is damaged"));
+        assert!(matches!(damaged, MessageOutcome::Unavailable(_)));
+    }
+}

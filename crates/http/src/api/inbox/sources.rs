@@ -1,0 +1,139 @@
+//! `/v1/sources`: the status of the topics and streams that feed inboxes, and their parked messages.
+
+use axum::extract::State;
+use http::request::Parts;
+use phalanx_outbox::{
+    ParkedMessage, SourceAction, SourceError, SourceRefusal, SourceStatus, Sources,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::api::Endpoint;
+use crate::api::app::App;
+use crate::api::extract::{AppState, NoQuery, Segments};
+use crate::api::segments::decode;
+use crate::request::query;
+use crate::response::code::Code;
+use crate::response::problem::Problem;
+use crate::response::{Answered, rendered};
+use crate::routes::operation::{Tag, object, query, string};
+use crate::routes::{NodeRole, Permission};
+
+const PROBLEMS: &[u16] = &[400, 404, 409, 500, 503, 504];
+
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    let resolved = || object(&["id"], json!({"id": string()}));
+    let accept_gap = "Continues at the broker's first offset if the stored one no longer exists.";
+    let all = [
+        Endpoint::get("/v1/sources", list)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("listSources", Tag::INBOXES, "List the sources")
+            .reply::<SourceList>(200, "All of them."),
+        Endpoint::get("/v1/sources/{source}", show)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("readSource", Tag::INBOXES, "Show a source")
+            .reply::<SourceStatus>(200, "Its state and lag."),
+        Endpoint::post("/v1/sources/{source}/pause", pause)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("pauseSource", Tag::INBOXES, "Pause a source")
+            .reply::<SourceStatus>(200, "Its new state."),
+        Endpoint::post("/v1/sources/{source}/resume", resume)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("resumeSource", Tag::INBOXES, "Resume a source")
+            .parameters([query("accept_gap", accept_gap, json!({"type": "boolean"}))])
+            .reply::<SourceStatus>(200, "Its new state."),
+        Endpoint::get("/v1/sources/{source}/parked", parked)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("listSourceMessages", Tag::INBOXES, "List the parked messages")
+            .reply::<ParkedMessageList>(200, "All of them, by partition and offset."),
+        Endpoint::post("/v1/sources/{source}/parked/{message}/retry", retry)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("retrySourceMessage", Tag::INBOXES, "Retry a parked message")
+            .details("Reads the message from the broker again. If it still fails, the 409 has the full error.")
+            .reply_schema(200, "The inbox has taken the message.", resolved()),
+        Endpoint::post("/v1/sources/{source}/parked/{message}/skip", skip)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("skipSourceMessage", Tag::INBOXES, "Skip a parked message")
+            .reply_schema(200, "The message is no longer parked.", resolved()),
+    ];
+    all.map(|endpoint| endpoint.problems(PROBLEMS)).into()
+}
+
+/// The sources of the cluster.
+#[derive(Serialize, JsonSchema)]
+struct SourceList {
+    sources: Vec<SourceStatus>,
+}
+
+/// The parked messages of a source.
+#[derive(Serialize, JsonSchema)]
+struct ParkedMessageList {
+    parked: Vec<ParkedMessage>,
+}
+
+fn sources(app: &App) -> Result<&Sources, Problem> {
+    let sources = app.outbox.as_ref().map(|outbox| &*outbox.sources);
+    sources.ok_or_else(|| Problem::new(Code::NotFound, "this server runs without sources"))
+}
+
+/// Invalid UTF-8 decodes to an empty name, which matches nothing.
+fn decoded(segment: &str) -> String {
+    decode(segment).unwrap_or_default().into_owned()
+}
+
+async fn list(State(app): AppState, _: NoQuery) -> Answered {
+    let sources = sources(&app)?.list().await?;
+    rendered(&SourceList { sources })
+}
+
+async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    rendered(&sources(&app)?.get(&decoded(&name)).await?)
+}
+
+async fn pause(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    let (sources, name) = (sources(&app)?, decoded(&name));
+    sources.act(&name, SourceAction::Pause).await?;
+    rendered(&sources.get(&name).await?)
+}
+
+async fn resume(State(app): AppState, Segments([name]): Segments<1>, parts: Parts) -> Answered {
+    let (sources, name) = (sources(&app)?, decoded(&name));
+    let [accept_gap] = query::parse(parts.uri.query(), ["accept_gap"])?;
+    let accept_gap = accept_gap.map_or(Ok(false), |it| query::boolean("accept_gap", &it))?;
+    sources
+        .act(&name, SourceAction::Resume { accept_gap })
+        .await?;
+    rendered(&sources.get(&name).await?)
+}
+
+async fn parked(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {
+    let parked = sources(&app)?.parked(&decoded(&name)).await?;
+    rendered(&ParkedMessageList { parked })
+}
+
+async fn retry(State(app): AppState, Segments([name, id]): Segments<2>, _: NoQuery) -> Answered {
+    let action = SourceAction::Retry(decoded(&id));
+    sources(&app)?.act(&decoded(&name), action).await?;
+    rendered(&json!({"id": decoded(&id)}))
+}
+
+async fn skip(State(app): AppState, Segments([name, id]): Segments<2>, _: NoQuery) -> Answered {
+    let action = SourceAction::Skip(decoded(&id));
+    sources(&app)?.act(&decoded(&name), action).await?;
+    rendered(&json!({"id": decoded(&id)}))
+}
+
+impl From<SourceError> for Box<Problem> {
+    fn from(error: SourceError) -> Self {
+        let refusal = match error {
+            SourceError::Refused(refusal) => refusal,
+            SourceError::Failed(failure) => return Self::new(failure.into()),
+        };
+        let code = match &refusal {
+            SourceRefusal::UnknownSource | SourceRefusal::UnknownMessage => Code::NotFound,
+            SourceRefusal::Stopped(_) | SourceRefusal::StaysParked(_) => Code::SourceConflict,
+        };
+        Self::new(Problem::new(code, refusal.to_string()))
+    }
+}

@@ -1,0 +1,79 @@
+//! The interface through which a source hands messages to its inbox. The HTTP layer implements it.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use phalanx_actors::replay::ports::BoxFuture;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::reader::Message;
+use crate::source_state::ShardPositions;
+
+pub trait SourceInbox: Debug + Send + Sync {
+    /// Applies messages of one partition. No aggregate gets a command while an earlier one for it has no outcome.
+    ///
+    /// Returns an outcome for at least the first message, and that outcome is never [`MessageOutcome::Postponed`].
+    /// Also returns the highest position of a stored outcome in each shard.
+    fn apply<'a>(
+        &'a self,
+        inbox: &'a str,
+        messages: &'a [SourceMessage],
+    ) -> BoxFuture<'a, (Vec<MessageOutcome>, ShardPositions)>;
+}
+
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SourceMessage {
+    pub topic: String,
+    pub partition: u32,
+    pub offset: u64,
+    time_ms: i64,
+    /// The Kafka record's key, or the NATS subject.
+    pub key: Option<Bytes>,
+    pub headers: Vec<(String, Bytes)>,
+    /// `None` for a tombstone.
+    pub body: Option<Bytes>,
+}
+
+impl SourceMessage {
+    pub(super) fn new(topic: &str, partition: u32, message: &Message) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            partition,
+            offset: message.offset,
+            time_ms: message.time_ms,
+            key: message.key.clone(),
+            headers: message.headers.clone(),
+            body: message.body.clone(),
+        }
+    }
+
+    /// The id of a message that has none of its own. It includes the time and a hash of the body, because a recreated
+    /// topic uses the same offsets again. Stored idempotency keys derive from it, so its form must never change.
+    pub fn default_id(&self) -> String {
+        let hash = xxh3_64(self.body.as_deref().unwrap_or_default());
+        let (topic, partition, offset) = (&self.topic, self.partition, self.offset);
+        format!("{topic}/{partition}/{offset}/{}/{hash:016x}", self.time_ms)
+    }
+}
+
+/// What became of a message. If its commands have different outcomes, the later variant counts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MessageOutcome {
+    Ignored,
+    Handled,
+    /// The message or the application's code is at fault. `reason` may be stored, so it must not quote the message.
+    Invalid {
+        reason: String,
+        detail: String,
+    },
+    /// An aggregate gave a retryable rejection. `reason` may be stored too.
+    Retryable {
+        reason: String,
+        detail: String,
+    },
+    /// Some commands did not run, because an earlier message holds them up or the batch ran out of time.
+    Postponed,
+    /// The cluster is at fault, so the message must not be parked.
+    Unavailable(String),
+}

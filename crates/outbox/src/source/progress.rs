@@ -1,0 +1,299 @@
+//! Tracks a source's offsets and problems, and decides what to read and what to park. It does no I/O.
+//!
+//! Invariant: an offset passes only messages that are handled, ignored or parked, unless an operator accepts a gap.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use metrics::Counter;
+use phalanx_base::settings::{SourceSettings, SourceStart};
+use tokio::time::Instant;
+
+use super::inbox::{MessageOutcome, SourceMessage};
+use super::reader::{Fetched, ReadError, Topic};
+use super::status::{Blocker, SourcePartition, SourceState, SourceStatus, message_counter};
+use crate::source_state::{MAX_PARKED, StoredSource};
+
+/// A batch is taken from this many messages, counted from the partition's offset.
+const WINDOW_MESSAGES: usize = 1000;
+/// The broker's description of the topic is trusted for this long.
+const MAX_DESCRIPTION_AGE: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Partition {
+    pub(super) end: u64,
+    pub(super) blocker: Option<Blocker>,
+    /// The messages after the offset that need no more work.
+    finished: BTreeSet<u64>,
+    /// When each waiting message was first rejected.
+    rejected_at: BTreeMap<u64, Instant>,
+}
+
+#[derive(Debug)]
+pub(super) struct Progress {
+    name: String,
+    settings: SourceSettings,
+    pub(super) stored: StoredSource,
+    pub(super) partitions: BTreeMap<u32, Partition>,
+    /// A problem that keeps all partitions from being read.
+    pub(super) problem: Option<Blocker>,
+    /// When the broker last described the topic. It is `None` if the last attempt failed.
+    pub(super) described_at: Option<Instant>,
+    /// How the broker's topic differs from the one that the offsets belong to.
+    mismatch: Option<String>,
+    pub(super) handled: Counter,
+    pub(super) ignored: Counter,
+    parked: Counter,
+}
+
+impl Progress {
+    pub(super) fn new(name: &str, settings: &SourceSettings, stored: StoredSource) -> Self {
+        let known = stored.current.offsets.keys();
+        let partitions = known.map(|it| (*it, Partition::default())).collect();
+        Self {
+            name: name.to_owned(),
+            settings: settings.clone(),
+            stored,
+            partitions,
+            problem: None,
+            described_at: None,
+            mismatch: None,
+            handled: message_counter(name, "handled"),
+            ignored: message_counter(name, "ignored"),
+            parked: message_counter(name, "parked"),
+        }
+    }
+
+    /// Why the stored offsets do not apply to the broker's topic.
+    pub(super) fn replaced(&self) -> Option<String> {
+        let truncated = self.stored.header.truncated.as_ref();
+        self.mismatch.as_ref().or(truncated).cloned()
+    }
+
+    fn is_described(&self) -> bool {
+        self.described_at
+            .is_some_and(|it| it.elapsed() < MAX_DESCRIPTION_AGE)
+    }
+
+    /// Why no partition may be read now.
+    pub(super) fn blocker(&self) -> Option<Blocker> {
+        let paused = self.stored.header.paused.clone();
+        let paused = paused.map(|reason| (SourceState::Paused, reason));
+        let stopped = self.replaced().map(|reason| (SourceState::Stopped, reason));
+        let silent = || {
+            (
+                SourceState::Failing,
+                "the broker has not answered yet".to_owned(),
+            )
+        };
+        let worst = paused.max(stopped).max(self.problem.clone());
+        worst.or_else(|| (!self.is_described()).then(silent))
+    }
+
+    fn topic_name(&self) -> String {
+        format!(
+            "{}:{}",
+            self.settings.kind_name(),
+            self.settings.topic_or_stream()
+        )
+    }
+
+    /// Applies the broker's description of the topic. The first description decides where the source starts.
+    pub(super) fn observe(&mut self, topic: &Topic) {
+        if self.stored.header.topic.is_none() {
+            self.start(topic, self.settings.start);
+        }
+        let name = self.topic_name();
+        let header = &self.stored.header;
+        let identities = header.identity.as_ref().zip(topic.identity.as_ref());
+        let is_recreated = identities.is_some_and(|(old, new)| old != new)
+            || topic.partitions.len() < self.stored.current.offsets.len();
+        self.mismatch = match &header.topic {
+            Some(old) if *old != name => Some(format!(
+                "the stored offsets belong to `{old}`, but the settings name `{name}`"
+            )),
+            _ if is_recreated => Some(format!(
+                "`{name}` was deleted and created again, so the stored offsets no longer apply"
+            )),
+            _ => None,
+        };
+        if self.mismatch.is_some() {
+            return;
+        }
+        if topic.identity.is_some() {
+            self.stored.header.identity.clone_from(&topic.identity);
+        }
+        for bounds in &topic.partitions {
+            self.partitions.entry(bounds.partition).or_default().end = bounds.end;
+        }
+    }
+
+    fn start(&mut self, topic: &Topic, start: SourceStart) {
+        let offsets = topic.partitions.iter().map(|it| match start {
+            SourceStart::Latest => (it.partition, it.end),
+            _ => (it.partition, it.first),
+        });
+        self.stored.start_at(offsets.collect());
+        self.stored.entries.clear();
+        self.stored.header.topic = Some(self.topic_name());
+        self.stored.header.identity.clone_from(&topic.identity);
+        self.stored.header.truncated = None;
+        self.partitions.clear();
+    }
+
+    /// Starts again at the beginning of a replaced topic. No batch may be in flight.
+    pub(super) fn restart(&mut self, topic: &Topic) {
+        self.start(topic, SourceStart::Earliest);
+        self.observe(topic);
+    }
+
+    /// Moves the offsets past the messages that the broker has dropped.
+    pub(super) fn skip_dropped(&mut self, topic: &Topic) {
+        for bounds in &topic.partitions {
+            let (partition, first) = (bounds.partition, bounds.first);
+            let offset = self.stored.offset(partition);
+            if offset < first {
+                phalanx_base::warn!(
+                    source = self.name,
+                    partition,
+                    offset,
+                    first,
+                    "an operator accepted the loss of dropped messages"
+                );
+                self.stored.advance(partition, first);
+                self.set_blocker(partition, None);
+            }
+        }
+    }
+
+    pub(super) fn set_blocker(&mut self, partition: u32, blocker: Option<Blocker>) {
+        self.partitions.entry(partition).or_default().blocker = blocker;
+    }
+
+    pub(super) fn record_read_error(&mut self, partition: u32, error: ReadError) {
+        let offset = self.stored.offset(partition);
+        let blocker = match error {
+            // An operator may have accepted the gap during the fetch.
+            ReadError::Dropped { first } => (offset < first).then(|| {
+                let last = first - 1;
+                let reason = format!(
+                    "the broker has dropped offsets {offset} to {last} of partition {partition}"
+                );
+                (SourceState::Stopped, reason)
+            }),
+            ReadError::BeyondEnd { end } => {
+                self.stored.header.truncated = Some(format!(
+                    "partition {partition} ended at offset {end}, before the stored offset {offset}, so the topic was \
+                     truncated or created again"
+                ));
+                None
+            }
+            ReadError::Unavailable(reason) => Some((SourceState::Failing, reason)),
+        };
+        self.set_blocker(partition, blocker);
+    }
+
+    /// Moves the offset past the finished messages, and returns the next ones to apply. The result is empty once all
+    /// of `fetched` is finished.
+    pub(super) fn advance(&mut self, partition: u32, fetched: &Fetched) -> Vec<SourceMessage> {
+        let state = self.partitions.entry(partition).or_default();
+        state.end = state.end.max(fetched.end);
+        let (offset, entries) = (self.stored.offset(partition), &self.stored.entries);
+        let is_finished = |at: u64| {
+            at < offset || state.finished.contains(&at) || entries.contains_key(&(partition, at))
+        };
+        let topic = self.settings.topic_or_stream();
+        let rest = fetched
+            .messages
+            .iter()
+            .skip_while(|it| is_finished(it.offset));
+        let batch: Vec<SourceMessage> = rest
+            .take(WINDOW_MESSAGES)
+            .filter(|it| !is_finished(it.offset))
+            .map(|it| SourceMessage::new(topic, partition, it))
+            .collect();
+        let next = batch.first().map_or(fetched.next, |it| it.offset);
+        state.finished.retain(|at| *at >= next);
+        state.rejected_at.retain(|at, _| *at >= next);
+        if batch.is_empty() {
+            state.blocker = None;
+        }
+        self.stored.advance(partition, next);
+        batch
+    }
+
+    /// Records the outcome of a message, and returns whether it was parked. An error means that the message must be
+    /// tried again after a pause.
+    pub(super) fn record(
+        &mut self,
+        message: &SourceMessage,
+        outcome: MessageOutcome,
+        now: Timestamp,
+    ) -> Result<bool, Blocker> {
+        let (partition, offset) = (message.partition, message.offset);
+        let blocker = |state: SourceState, reason: &str| {
+            (state, format!("message {partition}-{offset}: {reason}"))
+        };
+        let state = self.partitions.entry(partition).or_default();
+        let mut park_reason = None;
+        match outcome {
+            MessageOutcome::Ignored => self.ignored.increment(1),
+            MessageOutcome::Handled => self.handled.increment(1),
+            MessageOutcome::Invalid { reason, .. } => park_reason = Some(reason),
+            MessageOutcome::Retryable { reason, .. } => {
+                let since = state.rejected_at.entry(offset).or_insert_with(Instant::now);
+                if since.elapsed() < self.settings.retry_for() {
+                    return Err(blocker(SourceState::Waiting, &reason));
+                }
+                park_reason = Some(reason);
+            }
+            MessageOutcome::Postponed => return Ok(false),
+            MessageOutcome::Unavailable(reason) => {
+                return Err(blocker(SourceState::Failing, &reason));
+            }
+        }
+        if let Some(reason) = &park_reason {
+            if !self.stored.park(partition, offset, reason, now) {
+                let reason =
+                    format!("{MAX_PARKED} messages are parked already; retry or skip some of them");
+                return Err(blocker(SourceState::Stopped, &reason));
+            }
+            phalanx_base::warn!(source = self.name, partition, offset, %reason, "parked a message");
+            self.parked.increment(1);
+        }
+        state.finished.insert(offset);
+        Ok(park_reason.is_some())
+    }
+
+    pub(super) fn status(&self) -> SourceStatus {
+        let mut status = SourceStatus::configured(&self.name, &self.settings);
+        let common = self.blocker();
+        if let Some((state, reason)) = common.clone() {
+            status.report(state, reason);
+        }
+        let knows_ends = self.is_described() && self.replaced().is_none();
+        for (&partition, progress) in &self.partitions {
+            let offset = self.stored.offset(partition);
+            let end = knows_ends.then_some(progress.end.max(offset));
+            let (state, reason) = common.clone().max(progress.blocker.clone()).unzip();
+            let state = state.unwrap_or(SourceState::Running);
+            status.report(state, reason.clone().unwrap_or_default());
+            status.partitions.push(SourcePartition {
+                partition,
+                offset,
+                end,
+                lag: end.map(|end| end - offset),
+                state,
+                reason,
+            });
+        }
+        let lag: u64 = status.partitions.iter().filter_map(|it| it.lag).sum();
+        status.lag = knows_ends.then_some(lag);
+        status.parked = self.stored.parked().count() as u64;
+        status
+    }
+}

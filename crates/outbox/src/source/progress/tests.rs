@@ -1,0 +1,123 @@
+//! Checks how offsets move, and when a source stops.
+
+use super::*;
+use crate::source::reader::{Bounds, Message};
+
+const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+fn topic(identity: &str, partitions: u32, first: u64, end: u64) -> Topic {
+    let bounds = |partition| Bounds {
+        partition,
+        first,
+        end,
+    };
+    Topic {
+        identity: Some(identity.to_owned()),
+        partitions: (0..partitions).map(bounds).collect(),
+    }
+}
+
+/// A source whose only partition has the offsets 0 to 3.
+fn started(start: SourceStart) -> Progress {
+    let mut progress = Progress::new("s", &SourceSettings::default(), StoredSource::default());
+    progress.settings.start = start;
+    progress.observe(&topic("a", 1, 0, 4));
+    progress.described_at = Some(Instant::now());
+    progress
+}
+
+fn next_batch(progress: &mut Progress) -> Vec<SourceMessage> {
+    let message = |offset| Message {
+        offset,
+        time_ms: 7,
+        key: None,
+        headers: Vec::new(),
+        body: None,
+    };
+    let fetched = Fetched {
+        messages: (0..3).map(message).collect(),
+        next: 4,
+        end: 4,
+    };
+    progress.advance(0, &fetched)
+}
+
+#[test]
+fn the_offset_waits_for_a_rejected_message_until_it_is_parked() {
+    let mut progress = started(SourceStart::Earliest);
+    let rejected = || MessageOutcome::Retryable {
+        reason: "not-open".to_owned(),
+        detail: "Ada".to_owned(),
+    };
+    let batch = next_batch(&mut progress);
+    assert_eq!(
+        progress.record(&batch[0], MessageOutcome::Handled, NOW),
+        Ok(false)
+    );
+    let waiting = progress.record(&batch[1], rejected(), NOW);
+    assert_eq!(waiting.unwrap_err().0, SourceState::Waiting);
+    assert_eq!(
+        progress.record(&batch[2], MessageOutcome::Handled, NOW),
+        Ok(false)
+    );
+    let batch = next_batch(&mut progress);
+    assert_eq!((batch.len(), progress.stored.offset(0)), (1, 1));
+
+    progress.settings.retry_for_s = Some(0);
+    let failing = progress.record(&batch[0], MessageOutcome::Unavailable(String::new()), NOW);
+    assert_eq!(failing.unwrap_err().0, SourceState::Failing);
+    assert_eq!(progress.record(&batch[0], rejected(), NOW), Ok(true));
+    assert!(next_batch(&mut progress).is_empty());
+    assert_eq!(progress.stored.offset(0), 4);
+    assert_eq!(progress.stored.parked().next().unwrap().reason, "not-open");
+}
+
+#[test]
+fn latest_applies_once_and_not_to_added_partitions() {
+    let mut progress = started(SourceStart::Latest);
+    progress.observe(&topic("a", 2, 0, 9));
+    assert_eq!([0, 1].map(|it| progress.stored.offset(it)), [4, 0]);
+}
+
+#[test]
+fn dropped_offsets_stop_the_source_until_the_gap_is_accepted() {
+    let mut progress = started(SourceStart::Earliest);
+    progress.record_read_error(0, ReadError::Dropped { first: 3 });
+    assert!(progress.status().reason.unwrap().contains("offsets 0 to 2"));
+    progress.skip_dropped(&topic("a", 1, 3, 4));
+    assert_ne!(progress.status().state, SourceState::Stopped);
+    assert_eq!(progress.stored.offset(0), 3);
+}
+
+#[test]
+fn other_settings_stop_the_source_but_keep_its_state() {
+    let mut progress = started(SourceStart::Latest);
+    let stored = progress.stored.clone();
+    for (name, identity, is_replaced) in [("other", "a", true), ("", "b", true), ("", "a", false)] {
+        progress.settings.topic = name.to_owned();
+        progress.observe(&topic(identity, 1, 0, 9));
+        assert_eq!(progress.replaced().is_some(), is_replaced);
+        assert_eq!(progress.stored, stored);
+    }
+}
+
+#[test]
+fn a_truncated_topic_stays_stopped_when_it_grows_again() {
+    let mut progress = started(SourceStart::Latest);
+    progress.record_read_error(0, ReadError::BeyondEnd { end: 1 });
+    progress.observe(&topic("a", 1, 0, 9));
+    let status = progress.status();
+    assert_eq!((status.state, status.lag), (SourceState::Stopped, None));
+    progress.restart(&topic("a", 1, 0, 9));
+    assert_eq!((progress.replaced(), progress.stored.offset(0)), (None, 0));
+}
+
+#[test]
+fn the_default_id_keeps_its_form() {
+    let mut progress = started(SourceStart::Earliest);
+    progress.settings.topic = "t".to_owned();
+    assert_eq!(
+        next_batch(&mut progress)[2].default_id(),
+        "t/0/2/7/2d06800538d394c2"
+    );
+}

@@ -1,0 +1,123 @@
+//! The status of a source, as the API and the metrics show it.
+
+use metrics::{Counter, counter, describe_counter, describe_gauge, gauge};
+use phalanx_base::settings::SourceSettings;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Messages that a source has finished with: `handled`, `ignored` or `parked`. Those that are read again after a crash
+/// count again. Labels: `source`, `outcome`.
+const MESSAGES: &str = "phalanx_source_messages_total";
+/// Offsets that the source has yet to pass, or NaN if that is unknown. Only the node that reads the source reports its
+/// gauges, and the others report 0. Labels: `source`.
+const LAG: &str = "phalanx_source_lag_messages";
+/// Parked messages; alert above 0. Labels: `source`.
+const PARKED: &str = "phalanx_source_parked";
+/// 1 while the source is failing or stopped. Labels: `source`.
+const FAILING: &str = "phalanx_source_failing";
+/// 1 while the source is paused. Labels: `source`.
+const PAUSED: &str = "phalanx_source_paused";
+
+/// `waiting` retries a retryable rejection, `failing` retries by itself, and `stopped` needs an operator. `held` means
+/// that the cluster is a standby or sealed. If several states apply, the later one is shown.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum SourceState {
+    Running,
+    Waiting,
+    Failing,
+    Stopped,
+    Paused,
+    Held,
+}
+
+/// A state other than `Running`, with its reason.
+pub(super) type Blocker = (SourceState, String);
+
+/// A Kafka topic or a JetStream stream that feeds an inbox.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SourceStatus {
+    pub name: String,
+    /// `kafka` or `nats`.
+    pub kind: String,
+    /// The topic or the stream.
+    pub topic: String,
+    pub inbox: String,
+    pub state: SourceState,
+    /// Why the source is not running.
+    pub reason: Option<String>,
+    /// The member that reads the source.
+    pub node: Option<u64>,
+    /// The number of offsets still to be passed, or null if it is unknown.
+    pub lag: Option<u64>,
+    /// The number of parked messages.
+    pub parked: u64,
+    pub partitions: Vec<SourcePartition>,
+}
+
+/// One partition of a source. A JetStream stream has only partition 0.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SourcePartition {
+    pub partition: u32,
+    /// The next offset to handle.
+    pub offset: u64,
+    /// The offset after the broker's last message, or null if it is unknown.
+    pub end: Option<u64>,
+    pub lag: Option<u64>,
+    pub state: SourceState,
+    pub reason: Option<String>,
+}
+
+impl SourceStatus {
+    /// A status that has only what the settings say.
+    pub(super) fn configured(name: &str, settings: &SourceSettings) -> Self {
+        Self {
+            name: name.to_owned(),
+            kind: settings.kind_name().to_owned(),
+            topic: settings.topic_or_stream().to_owned(),
+            inbox: settings.inbox.clone(),
+            state: SourceState::Running,
+            reason: None,
+            node: None,
+            lag: None,
+            parked: 0,
+            partitions: Vec::new(),
+        }
+    }
+
+    /// Sets the state, unless the current one takes precedence.
+    pub(super) fn report(&mut self, state: SourceState, reason: String) {
+        if state > self.state {
+            (self.state, self.reason) = (state, Some(reason));
+        }
+    }
+}
+
+pub(super) fn message_counter(source: &str, outcome: &'static str) -> Counter {
+    describe_counter!(MESSAGES, "Messages of a source, by their outcome");
+    counter!(MESSAGES, "source" => source.to_owned(), "outcome" => outcome)
+}
+
+/// Sets a source's gauges. Without a status, it resets them.
+pub(super) fn set_gauges(source: &str, status: Option<&SourceStatus>) {
+    describe_gauge!(LAG, "Offsets that the source has yet to pass");
+    describe_gauge!(PARKED, "Messages that are parked");
+    describe_gauge!(FAILING, "Whether the source is failing or stopped");
+    describe_gauge!(PAUSED, "Whether the source is paused");
+    let lag = status.map_or(Some(0), |it| it.lag);
+    let state = status.map_or(SourceState::Running, |it| it.state);
+    let is_failing = matches!(state, SourceState::Failing | SourceState::Stopped);
+    for (name, value) in [
+        (LAG, lag.map_or(f64::NAN, |it| it as f64)),
+        (PARKED, status.map_or(0, |it| it.parked) as f64),
+        (FAILING, f64::from(u8::from(is_failing))),
+        (PAUSED, f64::from(u8::from(state == SourceState::Paused))),
+    ] {
+        gauge!(name, "source" => source.to_owned()).set(value);
+    }
+}

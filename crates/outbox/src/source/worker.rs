@@ -1,0 +1,374 @@
+//! Reads one source during one term of shard 0, and carries out an operator's requests for it.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::join;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
+use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_base::settings::SourceSettings;
+use phalanx_base::timeline::{self, Timeline};
+use phalanx_base::util::Backoff;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::calls::{Action, SourceError, SourceRefusal, not_ready};
+use super::inbox::{MessageOutcome, SourceInbox, SourceMessage};
+use super::progress::Progress;
+use super::reader::{Fetched, ReadError, Reader, Topic};
+use super::status::SourceState;
+use crate::context::{CALL_TIMEOUT, Context};
+use crate::source_state::{ShardPositions, StoredSource};
+use crate::store::Store;
+
+/// How often the topic is described and the offsets are stored.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How many partitions may hold fetched messages at once. This bounds a source's memory.
+const CONCURRENT_PARTITIONS: u32 = 16;
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), REFRESH_INTERVAL);
+/// How long a pause waits for the batches in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const NO_OFFSETS: &str = "this cluster continues the history of another one, but has no offsets for this source; \
+    resume it if the inbox should get all messages from `start` on";
+
+/// What all sources of a node share.
+#[derive(Debug)]
+pub(super) struct WorkerDeps {
+    pub(super) context: Arc<Context>,
+    pub(super) timeline: Timeline,
+    pub(super) inbox: OnceLock<Box<dyn SourceInbox>>,
+}
+
+/// A section `[sources.NAME]` with its client.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) name: String,
+    pub(super) settings: SourceSettings,
+    pub(super) reader: Reader,
+}
+
+#[derive(Debug)]
+pub(super) struct Worker {
+    deps: Arc<WorkerDeps>,
+    source: Arc<Source>,
+    store: Arc<tokio::sync::Mutex<Store>>,
+    pub(super) progress: Mutex<Progress>,
+    /// A partition holds a permit from its fetch until it has recorded the outcomes.
+    permits: Semaphore,
+    /// Wakes the partitions after each refresh and each request. It becomes `true` with the first refresh.
+    pub(super) refreshed: watch::Sender<bool>,
+}
+
+impl Worker {
+    pub(super) fn new(
+        deps: &Arc<WorkerDeps>,
+        source: &Arc<Source>,
+        store: &Arc<tokio::sync::Mutex<Store>>,
+        stored: Option<StoredSource>,
+    ) -> Self {
+        let timeline = deps.timeline.start();
+        // An import drops the inbox's idempotency keys with the offsets, so reading could apply messages twice.
+        let may_repeat = stored.is_none() && timeline != 0;
+        let mut stored = stored.unwrap_or_default();
+        if *stored.header.timeline.get_or_insert(timeline) != timeline {
+            stored.header.paused = Some("recovered after the loss of a quorum".to_owned());
+        } else if may_repeat {
+            stored.header.paused = Some(NO_OFFSETS.to_owned());
+        }
+        Self {
+            deps: Arc::clone(deps),
+            source: Arc::clone(source),
+            store: Arc::clone(store),
+            progress: Mutex::new(Progress::new(&source.name, &source.settings, stored)),
+            permits: Semaphore::new(CONCURRENT_PARTITIONS as usize),
+            refreshed: watch::Sender::new(false),
+        }
+    }
+
+    /// Runs until it is cancelled.
+    pub(super) async fn run(self: Arc<Self>) {
+        join(
+            Box::pin(self.keep_refreshing()),
+            Box::pin(self.read_partitions()),
+        )
+        .await;
+    }
+
+    async fn keep_refreshing(&self) {
+        let mut was_failing = false;
+        loop {
+            let failure = Box::pin(self.refresh()).await.err();
+            if !was_failing && let Some(error) = &failure {
+                phalanx_base::warn!(source = self.source.name, %error, "a source cannot be read; trying again");
+            }
+            was_failing = failure.is_some();
+            self.progress.lock().problem = failure.map(|it| (SourceState::Failing, it.detail));
+            self.refreshed.send_replace(true);
+            sleep(REFRESH_INTERVAL).await;
+        }
+    }
+
+    async fn refresh(&self) -> Result<(), Failure> {
+        let router = &self.deps.context.router;
+        router.require_format(5, "a source").await?;
+        Box::pin(self.rewind_after_recovery()).await?;
+        let described = self.describe().await;
+        // Reading starts only after this write, so that `start = "latest"` cannot apply a second time.
+        self.save().await?;
+        self.progress.lock().described_at = described.is_ok().then(Instant::now);
+        described?;
+        let inbox = &self.source.settings.inbox;
+        if router.current_types().inboxes().get(inbox).is_none() {
+            return Err(not_ready(format!(
+                "there is no inbox `{inbox}`; deploy its module, or correct the source's `inbox`"
+            )));
+        }
+        Ok(())
+    }
+
+    /// A recovery leaves the store as it is, but may lose the end of any shard. Lost positions then lie in a gap.
+    async fn rewind_after_recovery(&self) -> Result<(), Failure> {
+        let (context, current) = (&self.deps.context, Some(self.deps.timeline.start()));
+        if self.progress.lock().stored.header.timeline == current {
+            return Ok(());
+        }
+        let mut complete = Vec::new();
+        for shard in 0..context.model.shards() {
+            let needed = self.progress.lock().stored.highest_position(shard);
+            // Wait for the shard's leader, so that its log can be read.
+            Box::pin(context.router.head(shard, CALL_TIMEOUT)).await?;
+            let record = timeline::record_at(&*context.feed, shard, needed).await;
+            complete.push(match record {
+                Ok(Some(gap)) if timeline::is_gap(&gap) => gap.first_position - 1,
+                Ok(Some(_)) => needed,
+                // Without a readable replica, assume that all outcomes are lost.
+                Ok(None) | Err(_) => 0,
+            });
+        }
+        let mut progress = self.progress.lock();
+        progress.stored.rewind(&complete);
+        progress.stored.header.timeline = current;
+        Ok(())
+    }
+
+    async fn describe(&self) -> Result<Topic, Failure> {
+        let topic = self.source.reader.describe().await.map_err(not_ready)?;
+        self.progress.lock().observe(&topic);
+        Ok(topic)
+    }
+
+    /// Stores the offsets and the parked messages in one record, if anything has changed.
+    pub(super) async fn save(&self) -> Result<(), Failure> {
+        self.deps.context.model.require_format(5, "a source")?;
+        let mut store = self.store.lock().await;
+        let changes = {
+            let mut progress = self.progress.lock();
+            progress.stored.take_checkpoint();
+            progress.stored.changes(&self.source.name, &store.content)
+        };
+        Box::pin(store.write(changes)).await
+    }
+
+    async fn read_partitions(&self) {
+        let mut refreshed = self.refreshed.subscribe();
+        let (mut readers, mut started) = (FuturesUnordered::new(), 0_u32);
+        loop {
+            let last = self.progress.lock().partitions.keys().next_back().copied();
+            while Some(started) <= last {
+                readers.push(self.read_partition(started));
+                started += 1;
+            }
+            tokio::select! {
+                _ = refreshed.changed() => {}
+                Some(()) = readers.next() => {}
+            }
+        }
+    }
+
+    async fn read_partition(&self, partition: u32) {
+        let mut refreshed = self.refreshed.subscribe();
+        let (mut backoff, mut must_save) = (RETRY_BACKOFF, false);
+        loop {
+            if self.next_offset(partition).is_none() {
+                let _woken = refreshed.changed().await;
+            } else if Box::pin(self.fetch_and_apply(partition, &mut must_save)).await {
+                backoff = RETRY_BACKOFF;
+            } else {
+                let _woken = timeout(backoff.next(), refreshed.changed()).await;
+            }
+        }
+    }
+
+    /// The offset to fetch, if the partition should be read now.
+    fn next_offset(&self, partition: u32) -> Option<u64> {
+        let progress = self.progress.lock();
+        let (state, offset) = (
+            progress.partitions.get(&partition)?,
+            progress.stored.offset(partition),
+        );
+        // If permits are scarce, an idle partition must not hold one while it waits for a message.
+        let may_poll = progress.partitions.len() <= CONCURRENT_PARTITIONS as usize;
+        let is_due = may_poll || state.end != offset || state.blocker.is_some();
+        (is_due && progress.blocker().is_none()).then_some(offset)
+    }
+
+    /// Returns whether all fetched messages are finished.
+    async fn fetch_and_apply(&self, partition: u32, must_save: &mut bool) -> bool {
+        let _permit = self.permits.acquire().await;
+        let Some(offset) = self.next_offset(partition) else {
+            return false;
+        };
+        match self.source.reader.fetch(partition, offset).await {
+            Ok(fetched) => self.apply_fetched(partition, &fetched, must_save).await,
+            Err(error) => {
+                self.progress.lock().record_read_error(partition, error);
+                false
+            }
+        }
+    }
+
+    async fn apply_fetched(&self, partition: u32, fetched: &Fetched, must_save: &mut bool) -> bool {
+        // The topic may have been replaced during the fetch.
+        let mut is_blocked = self.progress.lock().blocker().is_some();
+        if is_blocked {
+            return false;
+        }
+        loop {
+            let batch = self.progress.lock().advance(partition, fetched);
+            // A later message may overtake a parked one only after the parking has been stored.
+            if *must_save && let Err(failure) = self.save().await {
+                let blocker = (SourceState::Failing, failure.detail);
+                self.progress.lock().set_blocker(partition, Some(blocker));
+                return false;
+            }
+            *must_save = false;
+            if batch.is_empty() || is_blocked {
+                return batch.is_empty();
+            }
+            let (outcomes, positions) = self.apply(&batch).await;
+            let now = self.deps.context.router.now();
+            let mut progress = self.progress.lock();
+            progress.stored.depend_on(&positions);
+            let mut blockers = Vec::new();
+            for (message, outcome) in batch.iter().zip(outcomes) {
+                match progress.record(message, outcome, now) {
+                    Ok(is_parked) => *must_save |= is_parked,
+                    Err(blocker) => blockers.push(blocker),
+                }
+            }
+            is_blocked = !blockers.is_empty() || progress.blocker().is_some();
+            let first_of_worst = blockers.into_iter().rev().max_by_key(|it| it.0);
+            progress.set_blocker(partition, first_of_worst);
+        }
+    }
+
+    async fn apply(&self, batch: &[SourceMessage]) -> (Vec<MessageOutcome>, ShardPositions) {
+        let Some(inbox) = self.deps.inbox.get() else {
+            let starting = MessageOutcome::Unavailable("the node is still starting".to_owned());
+            return (vec![starting], ShardPositions::new());
+        };
+        inbox.apply(&self.source.settings.inbox, batch).await
+    }
+
+    pub(super) async fn act(&self, action: Action) -> Result<(), SourceError> {
+        self.deps.context.model.require_format(5, "a source")?;
+        match action {
+            Action::Pause => {
+                self.progress.lock().stored.header.paused =
+                    Some("paused by an operator".to_owned());
+                let _drained = timeout(
+                    DRAIN_TIMEOUT,
+                    self.permits.acquire_many(CONCURRENT_PARTITIONS),
+                )
+                .await;
+            }
+            Action::Resume { accept_gap } => self.resume(accept_gap).await?,
+            Action::Retry(id) => Box::pin(self.retry(&id)).await?,
+            Action::Skip(id) => {
+                let key = self.find_parked(&id)?;
+                self.progress.lock().stored.entries.remove(&key);
+            }
+        }
+        self.refreshed.send_modify(|_| {});
+        // If this write fails, the next refresh may still store the change.
+        let saved = self.save().await;
+        saved.map_err(|it| Failure::new(FailureKind::OutcomeUnknown, it.detail).into())
+    }
+
+    async fn resume(&self, accept_gap: bool) -> Result<(), SourceError> {
+        let status = self.progress.lock().status();
+        if accept_gap {
+            let topic = self.describe().await?;
+            let replaced = self.progress.lock().replaced();
+            if let Some(reason) = replaced {
+                let _drained = self.permits.acquire_many(CONCURRENT_PARTITIONS).await;
+                phalanx_base::warn!(source = self.source.name, %reason, "an operator restarted a source at its first offsets");
+                self.progress.lock().restart(&topic);
+            }
+            self.progress.lock().skip_dropped(&topic);
+        } else if status.state == SourceState::Stopped {
+            return Err(SourceRefusal::Stopped(status.reason.unwrap_or_default()).into());
+        }
+        self.progress.lock().stored.header.paused = None;
+        Ok(())
+    }
+
+    fn find_parked(&self, id: &str) -> Result<(u32, u64), SourceRefusal> {
+        let progress = self.progress.lock();
+        let found = progress.stored.parked().find(|it| it.id == id);
+        found
+            .map(|it| (it.partition, it.offset))
+            .ok_or(SourceRefusal::UnknownMessage)
+    }
+
+    async fn retry(&self, id: &str) -> Result<(), SourceError> {
+        let (partition, offset) = self.find_parked(id)?;
+        let batch = [self.fetch_parked(partition, offset).await?];
+        let (mut outcomes, positions) = self.apply(&batch).await;
+        let mut progress = self.progress.lock();
+        match outcomes.pop().unwrap_or(MessageOutcome::Postponed) {
+            MessageOutcome::Ignored => progress.ignored.increment(1),
+            MessageOutcome::Handled => progress.handled.increment(1),
+            MessageOutcome::Invalid { reason, detail }
+            | MessageOutcome::Retryable { reason, detail } => {
+                return Err(SourceRefusal::StaysParked(format!("{reason} ({detail})")).into());
+            }
+            MessageOutcome::Postponed => {
+                return Err(not_ready("the inbox did not run the message").into());
+            }
+            MessageOutcome::Unavailable(reason) => return Err(not_ready(reason).into()),
+        }
+        if let Some(entry) = progress.stored.entries.get_mut(&(partition, offset)) {
+            entry.retried = Some(positions);
+        }
+        Ok(())
+    }
+
+    async fn fetch_parked(
+        &self,
+        partition: u32,
+        offset: u64,
+    ) -> Result<SourceMessage, SourceError> {
+        self.describe().await?;
+        let replaced = self.progress.lock().replaced();
+        if let Some(reason) = replaced {
+            return Err(SourceRefusal::StaysParked(reason).into());
+        }
+        let messages = match self.source.reader.fetch(partition, offset).await {
+            Ok(fetched) if fetched.next > offset => fetched.messages,
+            Ok(_) => return Err(not_ready("the broker did not return the message in time").into()),
+            Err(ReadError::Unavailable(reason)) => return Err(not_ready(reason).into()),
+            Err(ReadError::Dropped { .. } | ReadError::BeyondEnd { .. }) => Vec::new(),
+        };
+        let Some(message) = messages.first().filter(|it| it.offset == offset) else {
+            let reason = "the broker has dropped it, so it can only be skipped";
+            return Err(SourceRefusal::StaysParked(reason.to_owned()).into());
+        };
+        Ok(SourceMessage::new(
+            self.source.settings.topic_or_stream(),
+            partition,
+            message,
+        ))
+    }
+}

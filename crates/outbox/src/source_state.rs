@@ -1,0 +1,245 @@
+//! What the [store](super::store) of shard 0 holds about each source.
+//!
+//! The outcomes of messages are stored in other shards, so a restore may keep an offset but lose outcomes that came
+//! before it. Each checkpoint therefore records the log positions that it depends on, and some older ones are kept.
+//!
+//! Values are JSON. A later release may add fields that have defaults, and must rename none.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use phalanx_actors::names::ShardId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::store::{Changes, Content, StoreError, encode};
+
+/// `source/<name>` is a [`Header`].
+const HEADER: &str = "source/";
+/// `source-checkpoint/<name>/<slot>` is a [`Checkpoint`].
+const CHECKPOINT: &str = "source-checkpoint/";
+/// `source-parked/<name>/<id>` is a [`ParkedEntry`].
+const PARKED: &str = "source-parked/";
+
+/// The most parked messages of one source. The whole store must fit into one record.
+pub(crate) const MAX_PARKED: usize = 1000;
+/// The slot of the checkpoint at which reading started. No later checkpoint replaces it.
+const START_SLOT: &str = "start";
+const LAST_SLOT: u32 = 15;
+
+/// A log position for each of some shards.
+pub type ShardPositions = BTreeMap<ShardId, u64>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Header {
+    /// The topic that the offsets belong to, as `kind:name`. It is `None` until the broker has answered once.
+    pub(crate) topic: Option<String>,
+    /// The broker's id for the topic.
+    pub(crate) identity: Option<String>,
+    /// The reason, if the source is paused.
+    pub(crate) paused: Option<String>,
+    /// Describes a partition that ended before its offset. This is stored because new messages would hide the problem.
+    pub(crate) truncated: Option<String>,
+    /// The timeline that the stored log positions belong to. It is `None` after a restore or a promotion.
+    pub(crate) timeline: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    number: u64,
+    /// The next offset to handle in each partition.
+    pub(crate) offsets: BTreeMap<u32, u64>,
+    /// The outcomes of all earlier messages are stored at or before these positions.
+    pub(crate) positions: ShardPositions,
+}
+
+/// A message that could not be applied, and waits for an operator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ParkedMessage {
+    /// `PARTITION-OFFSET`.
+    pub id: String,
+    pub partition: u32,
+    pub offset: u64,
+    /// The kind of error. It never quotes the message; a retry returns the full error.
+    pub reason: String,
+    pub parked_at: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ParkedEntry {
+    pub(crate) message: ParkedMessage,
+    /// Where a successful retry stored its outcomes. The entry is kept in case a restore loses them.
+    pub(crate) retried: Option<ShardPositions>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct StoredSource {
+    pub(crate) header: Header,
+    pub(crate) current: Checkpoint,
+    /// The stored checkpoints by slot.
+    history: BTreeMap<String, Checkpoint>,
+    /// Indexed by partition and offset.
+    pub(crate) entries: BTreeMap<(u32, u64), ParkedEntry>,
+}
+
+impl StoredSource {
+    pub(crate) fn load(content: &Content, name: &str) -> Result<Option<Self>, StoreError> {
+        let Some(header) = content.get::<Header>(&format!("{HEADER}{name}"))? else {
+            return Ok(None);
+        };
+        let history = content.all::<Checkpoint>(&format!("{CHECKPOINT}{name}/"))?;
+        let current = history.values().max_by_key(|it| it.number).cloned();
+        let entries = content.all::<ParkedEntry>(&format!("{PARKED}{name}/"))?;
+        let with_key = |it: ParkedEntry| ((it.message.partition, it.message.offset), it);
+        Ok(Some(Self {
+            header,
+            current: current.unwrap_or_default(),
+            history,
+            entries: entries.into_values().map(with_key).collect(),
+        }))
+    }
+
+    /// The changes that make `content` hold this state.
+    pub(crate) fn changes(&self, name: &str, content: &Content) -> Changes {
+        let (checkpoints, parked) = (format!("{CHECKPOINT}{name}/"), format!("{PARKED}{name}/"));
+        let mut changes = Changes::from([(format!("{HEADER}{name}"), encode(&self.header))]);
+        for key in content.keys() {
+            if key.starts_with(&checkpoints) || key.starts_with(&parked) {
+                changes.insert(key.to_owned(), None);
+            }
+        }
+        for (slot, checkpoint) in &self.history {
+            changes.insert(format!("{checkpoints}{slot}"), encode(checkpoint));
+        }
+        for entry in self.entries.values() {
+            changes.insert(format!("{parked}{}", entry.message.id), encode(entry));
+        }
+        changes
+    }
+
+    /// Adds the current offsets to the history if they have moved. Each slot is overwritten half as often as the one
+    /// before it, so a few slots cover a long time.
+    pub(crate) fn take_checkpoint(&mut self) {
+        let newest = self.history.values().max_by_key(|it| it.number);
+        if newest.is_some_and(|it| it.offsets != self.current.offsets) {
+            self.current.number += 1;
+            let slot = self.current.number.trailing_zeros().min(LAST_SLOT);
+            self.history.insert(slot.to_string(), self.current.clone());
+        }
+    }
+
+    /// Replaces all checkpoints with one that has these offsets.
+    pub(crate) fn start_at(&mut self, offsets: BTreeMap<u32, u64>) {
+        self.current = Checkpoint {
+            offsets,
+            ..Checkpoint::default()
+        };
+        self.history = BTreeMap::from([(START_SLOT.to_owned(), self.current.clone())]);
+    }
+
+    /// The next offset to handle. A partition that was added later starts at 0, so that a loss of its first messages
+    /// is noticed.
+    pub(crate) fn offset(&self, partition: u32) -> u64 {
+        self.current.offsets.get(&partition).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn advance(&mut self, partition: u32, offset: u64) {
+        if offset > self.offset(partition) {
+            self.current.offsets.insert(partition, offset);
+        }
+    }
+
+    pub(crate) fn depend_on(&mut self, positions: &ShardPositions) {
+        for (&shard, &position) in positions {
+            let highest = self.current.positions.entry(shard).or_default();
+            *highest = position.max(*highest);
+        }
+    }
+
+    /// The highest position in a shard that the offsets or a retried message depend on.
+    pub(crate) fn highest_position(&self, shard: ShardId) -> u64 {
+        let retried = self.entries.values().filter_map(|it| it.retried.as_ref());
+        let all = retried.chain([&self.current.positions]);
+        all.filter_map(|it| it.get(&shard).copied())
+            .max()
+            .unwrap_or(0)
+    }
+
+    pub(crate) fn parked(&self) -> impl Iterator<Item = &ParkedMessage> {
+        let unresolved = self.entries.values().filter(|it| it.retried.is_none());
+        unresolved.map(|it| &it.message)
+    }
+
+    /// Parks a message. Returns `false` if too many are parked already.
+    pub(crate) fn park(
+        &mut self,
+        partition: u32,
+        offset: u64,
+        reason: &str,
+        now: Timestamp,
+    ) -> bool {
+        if self.entries.len() >= MAX_PARKED {
+            let retried = self.entries.iter().filter(|(_, it)| it.retried.is_some());
+            let Some((&oldest, _)) = retried.min_by_key(|(_, it)| it.message.parked_at) else {
+                return false;
+            };
+            self.entries.remove(&oldest);
+        }
+        let entry = ParkedEntry {
+            message: ParkedMessage {
+                id: format!("{partition}-{offset}"),
+                partition,
+                offset,
+                reason: reason.to_owned(),
+                parked_at: now,
+            },
+            retried: None,
+        };
+        self.entries.insert((partition, offset), entry);
+        true
+    }
+
+    /// Goes back to the newest checkpoint whose outcomes have all survived. `complete` has, for each shard, the
+    /// position up to which no record was lost. Afterwards the state refers to no log positions.
+    pub(crate) fn rewind(&mut self, complete: &[u64]) {
+        let has_survived = |positions: &ShardPositions| {
+            let mut positions = positions.iter();
+            positions.all(|(shard, position)| complete.get(*shard as usize) >= Some(position))
+        };
+        let intact = self
+            .history
+            .values()
+            .filter(|it| has_survived(&it.positions));
+        let newest = intact.max_by_key(|it| it.number).cloned();
+        let offsets = newest.unwrap_or_default().offsets;
+        self.entries.retain(|(partition, offset), entry| {
+            let is_applied = entry.retried.take().is_some_and(|it| has_survived(&it));
+            // A message at or after the offset is read again, and parked again if it still fails.
+            !is_applied && offsets.get(partition) > Some(offset)
+        });
+        self.start_at(offsets);
+    }
+}
+
+/// The store's entries for all sources in a restored or promoted cluster. See [`StoredSource::rewind`] for `complete`.
+pub(crate) fn carry_over(
+    content: &Content,
+    complete: &[u64],
+    pause_reason: Option<&str>,
+) -> Result<Changes, StoreError> {
+    let mut changes = Changes::new();
+    for name in content.keys().filter_map(|key| key.strip_prefix(HEADER)) {
+        let mut source = StoredSource::load(content, name)?.unwrap_or_default();
+        source.rewind(complete);
+        source.header.timeline = None;
+        if let Some(reason) = pause_reason {
+            source.header.paused = Some(reason.to_owned());
+        }
+        changes.extend(source.changes(name, &Content::default()));
+    }
+    Ok(changes)
+}
