@@ -24,6 +24,7 @@ pub(super) fn find(standby: &NodeFacts, source: &NodeFacts, elapsed: Duration) -
     for (section, wanted, present) in [
         ("sinks", &source.sinks, &standby.sinks),
         ("endpoints", &source.endpoints, &standby.endpoints),
+        ("sources", &source.sources, &standby.sources),
     ] {
         for name in wanted.iter().filter(|name| !present.contains(name)) {
             found.push(format!("it lacks `[{section}.{name}]`: add that section"));

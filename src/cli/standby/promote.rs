@@ -29,10 +29,10 @@ pub(super) struct Promotion {
     /// File with the source's bearer token, if it is not the standby's
     #[arg(long, conflicts_with = "source_lost", value_name = "FILE", value_hint = ValueHint::FilePath)]
     source_token_file: Option<PathBuf>,
-    /// The source is gone for good; data that is not in its backup is lost, and effects and subscriptions are paused
+    /// The source is gone for good; data that is not in its backup is lost, and effects, subscriptions and `[sources]` are paused
     #[arg(long, group = "kind")]
     source_lost: bool,
-    /// Switch even if the standby's clock differs, or it lacks the source's authentication, sinks or endpoints
+    /// Switch even if the standby's clock differs, or it lacks the source's authentication, sinks, endpoints or `[sources]`
     #[arg(long, conflicts_with = "source_lost")]
     accept_differences: bool,
     /// Give up once a step has been repeated for this long

@@ -15,10 +15,13 @@ fn missing_settings_need_a_flag_and_an_unusable_backup_needs_a_repair() {
     let key = source.directory().join("hook.key");
     fs::write(&key, format!("whsec_{}", "abcd".repeat(10))).unwrap();
     let receiver = harness::receiver::Receiver::start();
+    let silent_broker = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let sections = format!(
         "[endpoints.mail]\nurl = 'http://{0}'\n\
+         [sources.bank]\nkind = 'nats'\nservers = ['nats://{1}']\nstream = 'BANK'\ninbox = 'payments'\n\
          [sinks.hook]\nkind = 'webhook'\nurl = 'http://{0}'\nsecret_files = [{key:?}]\n",
-        receiver.address
+        receiver.address,
+        silent_broker.local_addr().unwrap()
     );
     let source = source.with(|setup| setup.with_config(&sections)).serving();
     fund(&source, "a", 5);
@@ -26,6 +29,7 @@ fn missing_settings_need_a_flag_and_an_unusable_backup_needs_a_repair() {
     let refused = promote(standby.address(), source.address());
     refused.fails(1, "[sinks.hook]");
     refused.fails(1, "[endpoints.mail]");
+    refused.fails(1, "[sources.bank]");
 
     let url = format!("http://{}", source.address());
     let flag = "--accept-differences";

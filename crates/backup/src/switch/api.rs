@@ -88,6 +88,8 @@ pub struct NodeFacts {
     pub auth: bool,
     pub sinks: Vec<String>,
     pub endpoints: Vec<String>,
+    #[serde(default)]
+    pub sources: Vec<String>,
 }
 
 /// A standby, according to its last report.

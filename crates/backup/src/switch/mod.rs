@@ -147,6 +147,7 @@ impl Switch {
                 auth: settings.auth.is_on(),
                 sinks: settings.sinks.keys().cloned().collect(),
                 endpoints: extra.endpoints.keys().cloned().collect(),
+                sources: extra.sources.keys().cloned().collect(),
             },
             manager: deps.manager,
             router,

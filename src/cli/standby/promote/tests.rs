@@ -112,11 +112,12 @@ fn nothing_is_sealed_for_another_timeline_or_after_a_refused_dry_run() {
 }
 
 #[test]
-fn nothing_is_sealed_if_the_clocks_differ_or_only_the_source_needs_tokens() {
+fn nothing_is_sealed_if_the_clocks_differ_or_the_standby_lacks_settings() {
     for (fact, value) in [
         ("time", json!("2025-12-31T22:00:00Z")),
         ("time", json!("2026-01-01T02:00:00Z")),
         ("auth", json!(true)),
+        ("sources", json!(["bank"])),
     ] {
         let mut source = status_of("off", 7, None);
         source["node"][fact] = value;
