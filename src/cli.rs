@@ -17,6 +17,7 @@ mod completions;
 mod effects;
 mod entity;
 mod erasure;
+mod messaging;
 mod modules;
 mod new;
 mod output;
@@ -27,7 +28,6 @@ mod refusal;
 mod serve;
 mod settings;
 mod standby;
-mod subscriptions;
 mod table;
 mod token;
 mod verify;
@@ -100,7 +100,9 @@ enum Command {
     /// Inspect, pause and rebuild a running node's projections
     Projections(projections::Arguments),
     /// Create, inspect and operate the subscriptions that deliver public events
-    Subscriptions(subscriptions::Arguments),
+    Subscriptions(messaging::subscriptions::Arguments),
+    /// Inspect and operate the sources that feed inboxes from Kafka and NATS
+    Sources(messaging::sources::Arguments),
     /// Inspect, retry and pause effects: the commands and timers that aggregates issue
     Effects(effects::Arguments),
     /// Query one aggregate's state, history and what-if scenarios
@@ -182,6 +184,7 @@ where
         Command::Cluster(arguments) => arguments.run(),
         Command::Projections(arguments) => arguments.run(),
         Command::Subscriptions(arguments) => arguments.run(),
+        Command::Sources(arguments) => arguments.run(),
         Command::Effects(arguments) => arguments.run(),
         Command::Entity(arguments) => arguments.run(),
         Command::Erase(arguments) => arguments.run(),

@@ -13,10 +13,12 @@ use crate::cli::client::RequestError;
 /// The request's target, which determines the advice.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Subject<'a> {
-    /// A request to this URL that concerns neither subscriptions nor projections.
+    /// A request to this URL that does not concern subscriptions, sources or projections.
     Node(&'a str),
     /// A request about subscriptions, sent to this URL.
     Subscriptions(&'a str),
+    /// A request about sources, sent to this URL.
+    Sources(&'a str),
     /// A request about projections. `node_flags` selects the same node in suggested commands.
     Projections { url: &'a str, node_flags: &'a str },
 }
@@ -92,7 +94,9 @@ fn choices(problem: &Value) -> String {
 
 fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
     let (url, node_flags) = match subject {
-        Subject::Node(url) | Subject::Subscriptions(url) => (url, format!("--url {url}")),
+        Subject::Node(url) | Subject::Subscriptions(url) | Subject::Sources(url) => {
+            (url, format!("--url {url}"))
+        }
         Subject::Projections { url, node_flags } => (url, node_flags.to_owned()),
     };
     let status = format!("`phalanx cluster status --url {url}`");
@@ -105,6 +109,18 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
                 "`phalanx subscriptions list {node_flags}` shows the subscriptions, and `phalanx \
                  subscriptions dead-letters NAME {node_flags}` shows their dead letters."
             )
+        }
+        ("not-found", _) if matches!(subject, Subject::Sources(_)) => format!(
+            "`phalanx sources list {node_flags}` shows the sources, and `phalanx sources parked NAME \
+             {node_flags}` shows their parked messages. Release 0.4.0 and earlier have no sources."
+        ),
+        ("outcome-unknown", _) if matches!(subject, Subject::Sources(_)) => {
+            format!("`phalanx sources list {node_flags}` shows the outcome; retrying is safe.")
+        }
+        ("source-conflict", _) => {
+            "remove the cause, and retry. To give up messages instead, use `skip` for parked ones, or `resume \
+             --accept-gap` for those that the broker dropped before they were read."
+                .to_owned()
         }
         ("outcome-unknown", _) if matches!(subject, Subject::Projections { .. }) => {
             format!("{projections} shows the outcome.")

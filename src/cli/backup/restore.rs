@@ -263,15 +263,16 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     if restored.drill {
         return text
             + "- start it. It is a drill, so it never writes a backup\n\
-               - effects and subscriptions are paused. If resumed, they reach the providers and sinks that \
-               they are set up with\n";
+               - effects, subscriptions and sources are paused. If resumed, they reach the providers, sinks and \
+               brokers that they are set up with\n";
     }
     if !settings.backup.url.trim().is_empty() {
         text += "- it will write to its backup.url; for a drill, restore with --drill instead\n";
     }
     text += "- start it, and add empty nodes with `phalanx cluster join`\n\
-             - once the original cluster is stopped for good, resume effects (`phalanx effects resume`) and \
-             subscriptions (`phalanx subscriptions resume NAME`), which are paused\n\
+             - once the original cluster is stopped for good, resume effects (`phalanx effects resume`), \
+             subscriptions (`phalanx subscriptions resume NAME`) and sources (`phalanx sources resume NAME`), \
+             which are paused\n\
              - calls that the original made after this point have already reached their providers. Repeated \
              calls get the same idempotency keys only if commands are repeated in the same order\n";
     text

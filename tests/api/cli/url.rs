@@ -29,6 +29,8 @@ fn the_option_goes_before_or_after_a_subcommand_and_overrides_the_variable() {
         ("projections", "list", 0, "account_totals"),
         ("projections", "pause orders", 0, "orders is paused"),
         ("subscriptions", "list", 0, "no subscriptions"),
+        ("sources", "list", 0, "no sources"),
+        ("sources", "retry bank --all", 1, "phalanx sources list"),
         ("modules", "list", 0, "no modules"),
         ("effects", "list", 0, "pending: 0 commands"),
         ("entity", "history account/nobody", 3, "has no events"),

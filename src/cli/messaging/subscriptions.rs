@@ -4,20 +4,14 @@
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::table::table;
-use super::{output, refusal};
+use super::{REQUEST_TIMEOUT, cell, parse};
 use crate::cli::client::{self, NodeUrl, RequestError};
-
-/// What is percent-encoded in a path segment.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
-/// A request may have to wait for an election.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::cli::table::table;
+use crate::cli::{output, refusal};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.")]
@@ -100,7 +94,7 @@ struct Letters {
 }
 
 impl Arguments {
-    pub(super) fn run(self) -> ExitCode {
+    pub(crate) fn run(self) -> ExitCode {
         let answer = match self.ask() {
             Ok(answer) => answer,
             Err(error) => {
@@ -108,13 +102,10 @@ impl Arguments {
                 return refusal::show(&error, subject, self.json);
             }
         };
-        match serde_json::from_slice::<Value>(&answer) {
+        match parse(&self.node.url, &answer) {
             Ok(_) if self.json => output::result(&[answer.as_slice(), b"\n"].concat()),
             Ok(answer) => output::result(self.render(&answer).as_bytes()),
-            Err(error) => output::failed(&format_args!(
-                "{} sent an answer that this program cannot read: {error}",
-                self.node.url
-            )),
+            Err(code) => code,
         }
     }
 
@@ -191,20 +182,7 @@ impl Arguments {
 }
 
 fn path(segments: &[&str]) -> String {
-    let mut path = "/v1/subscriptions".to_owned();
-    for segment in segments {
-        path.push('/');
-        path.extend(utf8_percent_encode(segment, ENCODED));
-    }
-    path
-}
-
-fn cell(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => "-".to_owned(),
-        other => other.to_string(),
-    }
+    super::path("subscriptions", segments)
 }
 
 fn aggregate(letter: &Value) -> String {

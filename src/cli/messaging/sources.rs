@@ -1,0 +1,209 @@
+//! `phalanx sources ...`: inspects and operates the sources that feed inboxes from Kafka and NATS.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::{REQUEST_TIMEOUT, cell, parse, path};
+use crate::cli::client::{self, NodeUrl, RequestError};
+use crate::cli::table::table;
+use crate::cli::{output, refusal};
+
+const SOURCE_FIELDS: &[&str] = &[
+    "name", "kind", "topic", "inbox", "state", "node", "lag", "parked", "reason",
+];
+const PARTITION_FIELDS: &[&str] = &["partition", "offset", "end", "lag", "state", "reason"];
+const PARKED_FIELDS: &[&str] = &["id", "parked_at", "reason"];
+
+#[derive(Debug, Args)]
+#[command(after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.")]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    node: NodeUrl,
+    /// Print the result as JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the sources with their state, lag and parked messages (the default)
+    List,
+    /// Show one source and its partitions
+    Show {
+        /// Name of the source
+        name: String,
+    },
+    /// Pause reading; messages wait in the broker for as long as it retains them
+    Pause {
+        /// Name of the source
+        name: String,
+    },
+    /// Resume reading
+    Resume {
+        /// Name of the source
+        name: String,
+        /// Give up the messages that the broker no longer has, and continue at its first offset
+        #[arg(long)]
+        accept_gap: bool,
+    },
+    /// List the parked messages and their errors
+    Parked {
+        /// Name of the source
+        name: String,
+    },
+    /// Read one or all parked messages from the broker again, and apply them
+    Retry(Selection),
+    /// Give up one or all parked messages
+    Skip(Selection),
+}
+
+#[derive(Debug, Args)]
+struct Selection {
+    /// Name of the source
+    name: String,
+    /// Message id, from the first column of `parked`
+    #[arg(required_unless_present = "all")]
+    id: Option<String>,
+    /// Every parked message
+    #[arg(long, conflicts_with = "id")]
+    all: bool,
+}
+
+/// A method that fails with an exit code has already printed the error.
+impl Arguments {
+    pub(crate) fn run(self) -> ExitCode {
+        self.execute().unwrap_or_else(|code| code)
+    }
+
+    fn execute(&self) -> Result<ExitCode, ExitCode> {
+        let (answer, render): (Value, fn(&Value) -> String) = match &self.command {
+            None | Some(Command::List) => (self.get(&[])?, render_list),
+            Some(Command::Show { name }) => (self.get(&[name])?, render_source),
+            Some(Command::Parked { name }) => (self.get(&[name, "parked"])?, render_parked),
+            Some(Command::Pause { name }) => {
+                let response = self.post(&[name, "pause"], "");
+                (self.checked(response)?, render_source)
+            }
+            Some(Command::Resume { name, accept_gap }) => {
+                let query = if *accept_gap { "?accept_gap=true" } else { "" };
+                let response = self.post(&[name, "resume"], query);
+                (self.checked(response)?, render_source)
+            }
+            Some(Command::Retry(selection)) => return self.resolve(selection, "retry", "handled"),
+            Some(Command::Skip(selection)) => return self.resolve(selection, "skip", "skipped"),
+        };
+        Ok(self.print(&answer, &render(&answer)))
+    }
+
+    /// Retries or skips the selected messages. One that fails again does not keep the others parked.
+    fn resolve(
+        &self,
+        selection: &Selection,
+        action: &str,
+        outcome: &str,
+    ) -> Result<ExitCode, ExitCode> {
+        let name = selection.name.as_str();
+        let attempt = |id: &str| self.post(&[name, "parked", id, action], "");
+        if let (Some(id), false) = (&selection.id, selection.all) {
+            let answer = self.checked(attempt(id))?;
+            let text = format!("{outcome} the message {}\n", output::printable(id));
+            return Ok(self.print(&answer, &text));
+        }
+        let parked = self.get(&[name, "parked"])?;
+        let (mut resolved, mut failed) = (Vec::new(), Vec::new());
+        for message in items(&parked["parked"]) {
+            let id = cell(&message["id"]);
+            let Err(error) = attempt(&id) else {
+                resolved.push(id);
+                continue;
+            };
+            let problem = refusal::problem(&error).unwrap_or_default();
+            match problem["status"].as_u64() {
+                // Another operator has resolved it since it was listed.
+                Some(404) => {}
+                Some(409) => failed.push(json!({"id": id, "reason": problem["detail"]})),
+                _ => return Err(self.refused(&error)),
+            }
+        }
+        let (done, left) = (resolved.len(), failed.len());
+        let reasons = tabulate(&failed, &["id", "reason"], "");
+        let text = format!("messages {outcome}: {done}, still parked: {left}\n{reasons}");
+        let code = self.print(&json!({"resolved": resolved, "failed": failed}), &text);
+        Ok(if left == 0 { code } else { ExitCode::FAILURE })
+    }
+
+    fn get(&self, segments: &[&str]) -> Result<Value, ExitCode> {
+        let target = path("sources", segments);
+        self.checked(client::get(&self.node.url, &target, REQUEST_TIMEOUT))
+    }
+
+    fn post(&self, segments: &[&str], query: &str) -> Result<Vec<u8>, RequestError> {
+        let target = path("sources", segments) + query;
+        client::post(&self.node.url, &target, "", REQUEST_TIMEOUT)
+    }
+
+    fn checked(&self, response: Result<Vec<u8>, RequestError>) -> Result<Value, ExitCode> {
+        let body = response.map_err(|error| self.refused(&error))?;
+        parse(&self.node.url, &body)
+    }
+
+    fn refused(&self, error: &RequestError) -> ExitCode {
+        refusal::show(error, refusal::Subject::Sources(&self.node.url), self.json)
+    }
+
+    fn print(&self, answer: &Value, text: &str) -> ExitCode {
+        match self.json {
+            true => output::result(format!("{answer}\n").as_bytes()),
+            false => output::result(text.as_bytes()),
+        }
+    }
+}
+
+fn render_list(answer: &Value) -> String {
+    tabulate(items(&answer["sources"]), SOURCE_FIELDS, "no sources\n")
+}
+
+fn render_source(source: &Value) -> String {
+    let summary = tabulate(std::slice::from_ref(source), SOURCE_FIELDS, "");
+    let partitions = items(&source["partitions"]);
+    let partitions = tabulate(partitions, PARTITION_FIELDS, "no partitions are known\n");
+    format!("{summary}\n{partitions}")
+}
+
+fn render_parked(answer: &Value) -> String {
+    let parked = items(&answer["parked"]);
+    tabulate(parked, PARKED_FIELDS, "no parked messages\n")
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Renders JSON objects as a table with one column for each field.
+fn tabulate(objects: &[Value], fields: &[&str], if_empty: &str) -> String {
+    if objects.is_empty() {
+        return if_empty.to_owned();
+    }
+    let titles = Vec::from_iter(fields.iter().map(|it| it.to_uppercase().replace('_', " ")));
+    let header = Vec::from_iter(titles.iter().map(String::as_str));
+    let row = |object: &Value| Vec::from_iter(fields.iter().map(|it| cell(&object[*it])));
+    let mut text = String::new();
+    table(&mut text, &header, objects.iter().map(row).collect());
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_lag_is_a_dash_and_a_reason_cannot_control_the_terminal() {
+        let source = json!({"lag": null, "reason": "bad\u{1b}[2J"});
+        let text = tabulate(&[source], &["lag", "reason"], "");
+        assert_eq!(text, "LAG  REASON\n-    bad\\u{1b}[2J\n");
+    }
+}
