@@ -6,6 +6,7 @@
 mod finding;
 mod health;
 mod member;
+mod sources;
 mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,16 +86,17 @@ async fn answer(State(app): AppState, uri: Uri) -> Answered {
 /// Returns the findings, and whether the search for erasure leftovers is unfinished.
 async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     let within = time_limit(app);
-    let ((members, mut findings), health, search, effects, values, subscriptions, shape) = tokio::join!(
+    let ((members, mut findings), health, search, effects, values, backlog, subscriptions, shape) = tokio::join!(
         Box::pin(ask_members(app)),
         Box::pin(health::check(app)),
         Box::pin(search_leftovers(app, doctor)),
         Box::pin(of_effects(app)),
         Box::pin(of_unique_values(app)),
+        Box::pin(sources::check_backlog(app, within)),
         timeout(within, Box::pin(of_subscriptions(app))),
         timeout(within, Box::pin(of_topology(app))),
     );
-    findings.extend([health, effects, values].concat());
+    findings.extend([health, effects, values, backlog].concat());
     // Check again: the search may just have discovered damage.
     let damage = health::of_damage(app, doctor).into_iter();
     findings.extend(damage.map(|it| it.at(app.node_id)));
@@ -143,8 +145,8 @@ fn is_drill(app: &App) -> bool {
         .is_some_and(|it| it.timeline().is_drill())
 }
 
-/// False on a standby or a sealed cluster, which runs no effects, subscriptions, unique-value backfills or
-/// purges to check.
+/// False on a standby or a sealed cluster, which runs no effects, subscriptions, sources, unique-value
+/// backfills or purges to check.
 fn is_serving(app: &App) -> bool {
     app.timeline.mode() == Mode::Serving
 }

@@ -111,8 +111,8 @@ pub(super) const SETTINGS_WARNING: Kind = Kind(
 pub(super) const NO_BACKUP: Kind = Kind("no-backup", "Set the same `backup.url` on every member.");
 pub(super) const DRILL: Kind = Kind(
     "drill",
-    "Leave effects and subscriptions paused: they would reach production's providers and sinks. For \
-     production, restore without `--drill`.",
+    "Leave effects, subscriptions and sources paused: they would reach production's providers, sinks and \
+     brokers. For production, restore without `--drill`.",
 );
 pub(super) const BACKUP_FAILING: Kind = Kind(
     "backup-failing",
@@ -166,6 +166,29 @@ pub(super) const SUBSCRIPTION_DEAD_LETTERS: Kind = Kind(
 pub(super) const SUBSCRIPTION_PAUSED: Kind = Kind(
     "subscription-paused",
     "Resume or delete it with `phalanx subscriptions`.",
+);
+pub(super) const SOURCE_FAILING: Kind = Kind(
+    "source-failing",
+    "Remove the cause, and reading resumes by itself. `phalanx sources show NAME` shows each partition.",
+);
+pub(super) const SOURCE_STOPPED: Kind = Kind(
+    "source-stopped",
+    "If messages are missing, `phalanx sources resume NAME --accept-gap` continues without them. If too many \
+     are parked, retry or skip them. See \"Sources\" in docs/runbook.md.",
+);
+pub(super) const SOURCE_PAUSED: Kind = Kind(
+    "source-paused",
+    "Run `phalanx sources resume NAME` before the broker drops unread messages.",
+);
+pub(super) const SOURCE_BEHIND: Kind = Kind(
+    "source-behind",
+    "Wait if the lag is shrinking. Otherwise find the slow partition with `phalanx sources show NAME`, before \
+     the broker drops unread messages.",
+);
+pub(super) const SOURCE_PARKED: Kind = Kind(
+    "source-parked",
+    "Remove the cause, then retry or skip them with `phalanx sources`. A retry works only while the broker \
+     retains the message.",
 );
 pub(super) const ENDPOINT_MISSING: Kind = Kind(
     "endpoint-missing",

@@ -12,7 +12,7 @@ use phalanx_net::status::{MemberState, ShardView};
 use tokio::time::timeout;
 
 use super::finding::{self, Finding, unchecked};
-use super::{Doctor, has_backup, is_serving, standby, time_limit};
+use super::{Doctor, has_backup, is_serving, sources, standby, time_limit};
 use crate::api::admin::activity;
 use crate::api::app::App;
 use crate::api::inbox::refusals::Refused;
@@ -29,15 +29,16 @@ const MAX_OUTAGE_S: f64 = 60.0;
 pub(super) async fn check(app: &App) -> Vec<Finding> {
     let within = time_limit(app).min(MAX_DURATION);
     let ask = |node| ask_member(app, node, within);
-    let (members, replicas, sinks, purges, standbys) = tokio::join!(
+    let (members, replicas, stalled, sinks, purges, standbys) = tokio::join!(
         join_all(super::member_ids(app).into_iter().map(ask)),
         Box::pin(of_replicas(app)),
+        Box::pin(sources::check_health(app, within)),
         timeout(within, Box::pin(of_sinks(app))),
         timeout(within, Box::pin(of_purges(app, within))),
         // The inner timeout is shorter, so that the check still returns a status if the backup store hangs.
         timeout(within, Box::pin(standby::check(app, within / 2))),
     );
-    let mut findings = [members.concat(), replicas].concat();
+    let mut findings = [members.concat(), replicas, stalled].concat();
     for (what, found) in [
         ("the subscriptions", sinks),
         ("the purges", purges),

@@ -1,0 +1,64 @@
+//! The doctor's checks of the sources that feed inboxes.
+
+use std::time::Duration;
+
+use phalanx_outbox::{SourceState, SourceStatus};
+use tokio::time::timeout;
+
+use super::finding::{self, Finding, unchecked};
+use super::{is_drill, is_serving};
+use crate::api::app::App;
+
+/// The console and the alert rules use the same limit.
+const MAX_LAG_MESSAGES: u64 = 10_000;
+
+/// Finds the sources that cannot make progress.
+pub(super) async fn check_health(app: &App, within: Duration) -> Vec<Finding> {
+    check_each(app, within, |source| {
+        let (kind, state) = match source.state {
+            SourceState::Failing => (finding::SOURCE_FAILING, "is failing"),
+            SourceState::Stopped => (finding::SOURCE_STOPPED, "has stopped"),
+            _ => return Vec::new(),
+        };
+        let name = &source.name;
+        let reason = source.reason.as_deref().unwrap_or("the reason is unknown");
+        vec![kind.found(format!("the source `{name}` {state}: {reason}"))]
+    })
+    .await
+}
+
+/// Finds the sources that are paused, are far behind, or have parked messages.
+pub(super) async fn check_backlog(app: &App, within: Duration) -> Vec<Finding> {
+    check_each(app, within, |source| {
+        let (what, mut findings) = (format!("the source `{}`", source.name), Vec::new());
+        let is_paused = source.state == SourceState::Paused;
+        if is_paused && !is_drill(app) {
+            findings.push(finding::SOURCE_PAUSED.found(format!("{what} is paused")));
+        }
+        if let Some(lag) = source.lag.filter(|it| !is_paused && *it > MAX_LAG_MESSAGES) {
+            let detail = format!("{what} is {lag} messages behind");
+            findings.push(finding::SOURCE_BEHIND.found(detail));
+        }
+        if source.parked > 0 {
+            let detail = format!("parked messages of {what}: {}", source.parked);
+            findings.push(finding::SOURCE_PARKED.found(detail));
+        }
+        findings
+    })
+    .await
+}
+
+async fn check_each(
+    app: &App,
+    within: Duration,
+    check: impl Fn(&SourceStatus) -> Vec<Finding>,
+) -> Vec<Finding> {
+    let Some(outbox) = app.outbox.as_ref().filter(|_| is_serving(app)) else {
+        return Vec::new();
+    };
+    match timeout(within, Box::pin(outbox.sources.list())).await {
+        Ok(Ok(sources)) => sources.iter().flat_map(check).collect(),
+        Ok(Err(error)) => vec![unchecked("the sources", error)],
+        Err(_) => vec![unchecked("the sources", "timed out")],
+    }
+}
