@@ -30,7 +30,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await see("Healthy", card("Health"));
 
   // Every section of an empty node.
-  const sections = { aggregates: "No account yet", events: "Waiting for events", "views/accounts": "No rows", sagas: "Nothing found", effects: "Nothing is pending", subscriptions: "No subscriptions", modules: "No modules", backup: "The backup is off", audit: "No entries" };
+  const sections = { aggregates: "No account yet", events: "Waiting for events", "views/accounts": "No rows", sagas: "Nothing found", effects: "Nothing is pending", subscriptions: "No subscriptions", sources: "No sources", modules: "No modules", backup: "The backup is off", audit: "No entries" };
   for (const [address, text] of Object.entries(sections)) {
     await open(address);
     await see(text);

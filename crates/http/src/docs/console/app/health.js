@@ -11,9 +11,10 @@ import { may, serves, session } from "./session.js";
 
 const MAX_VIEW_LAG_S = 10;
 const MAX_DELIVERY_LAG_S = 60;
+const MAX_SOURCE_LAG_MESSAGES = 10_000;
 const MAX_REPLICA_LAG_ENTRIES = 10_000;
 /** Doctor findings to skip, because this file detects them sooner. */
-const CHECKED_HERE = ["member-down", "quorum-lost", "disk-full", "sink-failing", "call-failing"];
+const CHECKED_HERE = ["member-down", "quorum-lost", "disk-full", "sink-failing", "call-failing", "source-failing", "source-stopped"];
 
 /** @param {Member | undefined} member */
 export function isUp(member) {
@@ -89,6 +90,16 @@ function* ofDelivery({ effects, subscriptions, backup }) {
 }
 
 /** @param {Status} status @returns {Generator<Reason>} */
+function* ofSources({ sources }) {
+  for (const { name, state, reason, lag, parked } of sources?.sources ?? []) {
+    const link = href(["sources", name]);
+    if (["failing", "stopped", "paused"].includes(state)) yield { tone: "warn", text: `Source ${name} is ${state}${reason ? `: ${reason}` : "."}`, link };
+    else if (lag !== null && lag > MAX_SOURCE_LAG_MESSAGES) yield { tone: "warn", text: `Source ${name} is ${count(lag, "message")} behind.`, link };
+    if (parked) yield { tone: "warn", text: `Source ${name} has ${count(parked, "parked message")}.`, link };
+  }
+}
+
+/** @param {Status} status @returns {Generator<Reason>} */
 function* ofCalls({ calls }) {
   const link = href(["effects"], { state: "calls" });
   for (const { name, has_handler: hasHandler, breaker, last_error: error } of calls?.calls ?? []) {
@@ -115,7 +126,7 @@ export function verdict() {
     return { tone: "bad", title: "No connection", reasons: [{ tone: "bad", text }] };
   }
   if (!status.readiness) return { tone: "quiet", title: "Checking", reasons: [] };
-  const reasons = [...ofCluster(status), ...ofDoctor(status), ...ofViews(status), ...ofDelivery(status), ...ofCalls(status)];
+  const reasons = [...ofCluster(status), ...ofDoctor(status), ...ofViews(status), ...ofDelivery(status), ...ofSources(status), ...ofCalls(status)];
   for (const [part, error] of errors) reasons.push({ tone: "warn", text: `Could not check the ${part}. ${error}` });
   if (idleMode() === "sealed") return { tone: "warn", title: "Sealed", reasons };
   if (reasons.some((reason) => reason.tone === "bad")) return { tone: "bad", title: "Unavailable", reasons };

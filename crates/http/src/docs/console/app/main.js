@@ -17,7 +17,8 @@ import { modulesView } from "../views/modules.js";
 import { overviewView } from "../views/overview.js";
 import { sagasView } from "../effects/sagas.js";
 import { signInView } from "../views/sign-in.js";
-import { subscriptionsView } from "../views/subscriptions.js";
+import { sourcesView } from "../messaging/sources.js";
+import { subscriptionsView } from "../messaging/subscriptions.js";
 import { offeredTransactions, transactionsView } from "../views/transactions.js";
 import { viewsView } from "../views/views.js";
 import { verdict } from "./health.js";
@@ -51,6 +52,7 @@ const SECTIONS = [
   { title: "Sagas", icon: "M4 4h6v5H4zM14 15h6v5h-6zM10 6.5h7V15M7 9v8.5h7", view: sagasView, isOffered: operates("/v1/sagas"), showsTypes: true },
   { title: "Effects", icon: "M12 4a8 8 0 100 16 8 8 0 000-16zM12 8v4l3 2", view: effectsView, isOffered: operates("/v1/effects") },
   { title: "Subscriptions", icon: "M21 3L3 11l7 3 3 7zM21 3L10 14", view: subscriptionsView, isOffered: operates("/v1/subscriptions") },
+  { title: "Sources", icon: "M12 3v11M8 10l4 4 4-4M4 15v5h16v-5", view: sourcesView, isOffered: operates("/v1/sources") },
   { title: "Modules", icon: "M8 7l-5 5 5 5M16 7l5 5-5 5M13.5 5l-3 14", view: modulesView, isOffered: () => may("deploy", null) && serves("/v1/modules") },
   { title: "Purges", icon: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13M10 11v5M14 11v5", view: purgesView, isOffered: operates("/v1/erasures") },
   { title: "Backup", icon: "M3 5h18v4H3zM5 9v10h14V9M10 13h4", view: backupView, isOffered: operates("/v1/backup") },

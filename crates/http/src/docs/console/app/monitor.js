@@ -7,7 +7,7 @@ import { poll } from "../lib/live.js";
 import { rates } from "./metrics.js";
 import { may, serves } from "./session.js";
 
-/** @import { Activity, Backup, Calls, Cluster, Effects, Projections, Shard, Subscription } from "../lib/types.js" */
+/** @import { Activity, Backup, Calls, Cluster, Effects, Projections, Shard, Source, Subscription } from "../lib/types.js" */
 /** @import { Finding } from "../views/doctor.js" */
 /** @import { Reading } from "./metrics.js" */
 
@@ -25,6 +25,7 @@ const MAX_MOVES = 8;
  * @property {Effects} [effects]
  * @property {Calls} [calls]
  * @property {{subscriptions: Subscription[]}} [subscriptions]
+ * @property {{sources: Source[]}} [sources]
  * @property {Backup} [backup]
  * @property {{findings: Finding[]}} [health]
  */
@@ -144,6 +145,7 @@ export function startMonitor(signal) {
     if (serves("/v1/effects")) await updateIfServing("effects", "/v1/effects?state=parked&limit=1");
     if (serves("/v1/calls")) await updateIfServing("calls", "/v1/calls");
     if (serves("/v1/subscriptions")) await updateIfServing("subscriptions", "/v1/subscriptions");
+    if (serves("/v1/sources")) await updateIfServing("sources", "/v1/sources");
     if (serves("/v1/backup")) await update("backup", "/v1/backup");
     monitor.dispatchEvent(new Event("update"));
   }, SLOW_INTERVAL_MS);

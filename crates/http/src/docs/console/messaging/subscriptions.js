@@ -7,7 +7,7 @@ import { action } from "../lib/feedback.js";
 import { count, lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { alarm, badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
-import { deadLetters } from "./dead-letters.js";
+import { deadLetters } from "../views/dead-letters.js";
 
 /** @import { DeadLetter, Page, Subscription } from "../lib/types.js" */
 
