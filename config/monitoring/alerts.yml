@@ -304,6 +304,38 @@ groups:
           summary: "{{ $labels.subscription }} of {{ $labels.job }} has parked {{ $value }} aggregates."
           runbook: docs/runbook.md#subscriptions
 
+      - alert: PhalanxSourceFailing
+        expr: max by (job, source) (phalanx_source_failing) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The source {{ $labels.source }} of {{ $labels.job }} keeps failing, or has stopped and needs an operator."
+          runbook: docs/runbook.md#sources
+
+      - alert: PhalanxSourceLagging
+        expr: sum by (job, source) (phalanx_source_lag_messages) > 10000
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The source {{ $labels.source }} of {{ $labels.job }} is {{ $value | humanize }} messages behind."
+          runbook: docs/runbook.md#sources
+
+      - alert: PhalanxSourceParked
+        expr: max by (job, source) (phalanx_source_parked) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The source {{ $labels.source }} of {{ $labels.job }} has parked {{ $value }} messages."
+          runbook: docs/runbook.md#sources
+
+      - alert: PhalanxSourcePaused
+        expr: max by (job, source) (phalanx_source_paused) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The source {{ $labels.source }} of {{ $labels.job }} is paused, so its broker may drop messages before they are read."
+          runbook: docs/runbook.md#sources
+
       - alert: PhalanxInboxCommandNotApplied
         expr: sum by (job, inbox) (increase(phalanx_inbox_commands_total{outcome=~"rejected|conflict"}[10m])) > 0
         labels: { severity: warning }

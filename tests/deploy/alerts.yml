@@ -329,6 +329,42 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'phalanx_source_failing{job="phalanx-bad",source="bank"}', values: 1x60 }
+      - { series: 'phalanx_source_failing{job="phalanx-ok",source="bank"}', values: 0x27 1x32 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxSourceFailing",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_source_lag_messages{job="phalanx-bad",source="bank"}', values: 0+2000x60 }
+      - { series: 'phalanx_source_lag_messages{job="phalanx-ok",source="bank"}', values: 0x20 50000x39 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxSourceLagging",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_source_parked{job="phalanx-bad",source="bank"}', values: 1x60 }
+      - { series: 'phalanx_source_parked{job="phalanx-ok",source="bank"}', values: 0x60 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxSourceParked",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
+      - { series: 'phalanx_source_paused{job="phalanx-bad",source="bank"}', values: 1x60 }
+      - { series: 'phalanx_source_paused{job="phalanx-ok",source="bank"}', values: 0x20 1x39 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="PhalanxSourcePaused",job="phalanx-bad"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'phalanx_inbox_commands_total{job="phalanx-bad",inbox="payments",outcome="rejected"}', values: 0x26 1x34 }
       - { series: 'phalanx_inbox_commands_total{job="phalanx-ok",inbox="payments",outcome="rejected"}', values: 0x60 }
       - { series: 'phalanx_inbox_commands_total{job="phalanx-ok",inbox="payments",outcome="repeated"}', values: 0+1x60 }
