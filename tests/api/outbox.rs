@@ -1,4 +1,4 @@
-//! Publications and subscriptions, against a webhook receiver, NATS and Kafka.
+//! Publications, subscriptions and sources, against a webhook receiver, NATS and Kafka.
 
 mod acknowledged;
 mod brokers;
@@ -14,6 +14,7 @@ mod nats;
 mod operating;
 mod pull;
 mod restored;
+mod sources;
 mod standby;
 mod support;
 mod traces;

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::support::SOON;
 
-const PASSWORD: &str = "correct-horse";
+pub(super) const PASSWORD: &str = "correct-horse";
 const KAFKA_PROGRAMS: &str = "tests/clients/kafka";
 
 /// A server process that can be killed and started again on the same files.
@@ -284,6 +284,14 @@ impl Kafka {
         program.arg(repository().join(KAFKA_PROGRAMS).join("Administer.java"));
         program.arg(broker.to_string());
         tools::run(program.args(command.split(' ')));
+    }
+
+    /// The command that runs `Produce.java` against this broker.
+    pub(super) fn producer(&self) -> Command {
+        let mut program = java(&self.class_path);
+        program.arg(repository().join(KAFKA_PROGRAMS).join("Produce.java"));
+        program.arg(self.plaintext.to_string());
+        program
     }
 
     /// Settings for a sink that writes to the topic `name`, without TLS or a login.
