@@ -5,10 +5,14 @@ use std::collections::HashMap;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use harness::backup::Ran;
 use harness::receiver::Receiver;
 use harness::{client, measured, node, number_from_env, ports, wait};
+use serde_json::Value;
 
 use super::brokers::{Kafka, Nats};
+use super::sources::bus::Bus;
+use super::sources::{self, wait_source};
 use super::support::{Publisher, is_caught_up, subscribe, wait_status};
 
 const DELIVERED: &str = "phalanx_subscription_delivered_total";
@@ -134,6 +138,64 @@ fn nats_at_full_load() {
 fn kafka_at_full_load() {
     if let Some(kafka) = Kafka::start("kafka_at_full_load", "") {
         keep_up("kafka", kafka.sink("kafka", "plain"));
+    }
+}
+
+/// The rate of single deposits over HTTP, from the 64 clients of `phalanx bench`.
+fn command_rate(aggregates: u64) -> f64 {
+    let site = Publisher::start(|_| String::new());
+    let arguments = format!(
+        "bench --json --quiet --withdrawals 0 --aggregates {aggregates} --duration {}",
+        seconds()
+    );
+    let report = Ran::asking(site.node.address, &Vec::from_iter(arguments.split(' '))).ok();
+    let report: Value = report.parse().unwrap();
+    report["commands"]["per_second"].as_f64().unwrap()
+}
+
+/// The rate at which a new node applies the deposits that wait in the topic. The first tenth is the warm-up.
+fn source_rate(bus: &mut Bus, aggregates: u64) -> f64 {
+    let count = number_from_env("PHALANX_SOURCE_MESSAGES", 200_000);
+    let mut site = Publisher::start(|_| bus.source("payments"));
+    wait_source(&mut site.http, |it| it["lag"] == 0);
+    client::expect_success(&mut site.http, &sources::post("pause"));
+    let account = |number: u64| format!("a-{}", number % aggregates);
+    (0..aggregates).for_each(|it| site.deposit(&account(it), []));
+    for chunk in Vec::from_iter(1..=count).chunks(10_000) {
+        bus.send(
+            chunk
+                .iter()
+                .map(|&it| sources::structured(&account(it), it as i64)),
+        );
+    }
+    client::expect_success(&mut site.http, &sources::post("resume"));
+    let series = r#"phalanx_inbox_commands_total{inbox="payments",outcome="accepted"}"#;
+    let [(first, began), (last, ended)] = [count / 10, count].map(|goal| {
+        wait::until("the deposits are applied", Duration::from_secs(900), || {
+            let applied = sources::metric(&mut site.http, series)?;
+            (applied >= goal as f64).then(|| (applied, Instant::now()))
+        })
+    });
+    (last - first) / (ended - began).as_secs_f64()
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn sources_against_single_commands() {
+    const TEST: &str = "sources_against_single_commands";
+    let aggregates = number_from_env("PHALANX_OUTBOX_AGGREGATES", 10_000);
+    for kind in ["nats", "kafka"] {
+        let commands = command_rate(aggregates);
+        let bus = match kind {
+            "nats" => Bus::nats(TEST),
+            _ => Bus::kafka(TEST, None),
+        };
+        let Some(mut bus) = bus else { continue };
+        let messages = source_rate(&mut bus, aggregates);
+        let ratio = messages / commands;
+        let figures =
+            format!("{messages:.0} messages/s, {ratio:.2} of {commands:.0} single commands/s");
+        measured(&format!("a {kind} source with one partition"), figures);
     }
 }
 
