@@ -1,5 +1,6 @@
 //! Backups and restores, through the HTTP API and the command line.
 
+pub mod azurite;
 pub mod segments;
 pub mod store;
 

@@ -1,22 +1,50 @@
-//! An S3 server on loopback whose bucket is a directory, with latency and faults on demand. It checks no
-//! signature; [`crate::s3`] is a real server.
+//! An S3 or Azure server on loopback whose bucket is a directory, with latency and faults on demand. It checks no
+//! signature; [`crate::s3`] and [`super::azurite`] do.
 
+mod azure;
 mod bucket;
 pub mod server;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use self::bucket::Bucket;
 use self::server::{Received, Reply, Server};
+use super::azurite;
 use crate::node::NodeSetup;
 use crate::s3::BUCKET;
 use crate::temp_dir;
+
+/// The protocol that a [`TestStore`] speaks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Cloud {
+    #[default]
+    S3,
+    Azure,
+}
+
+/// Makes the tests `NAME::on_s3` and `NAME::on_azure` from the function `NAME(cloud: Cloud)`.
+#[macro_export]
+macro_rules! on_each_cloud {
+    ($name:ident) => {
+        mod $name {
+            #[test]
+            fn on_s3() {
+                super::$name($crate::store::Cloud::S3);
+            }
+
+            #[test]
+            fn on_azure() {
+                super::$name($crate::store::Cloud::Azure);
+            }
+        }
+    };
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -29,6 +57,8 @@ pub enum Fault {
     IgnoresIfNoneMatch,
     /// 400 `InvalidRequest` for a `PUT` without a checksum, as with Object Lock.
     NeedsChecksum,
+    /// Azure lists each blob with a resource type.
+    HierarchicalNamespace,
     /// This status and error code.
     Refuses(u16, &'static str),
 }
@@ -37,6 +67,7 @@ type Hook = dyn Fn(&str, &str) -> Option<Fault> + Send + Sync;
 
 #[derive(Default)]
 struct State {
+    cloud: Cloud,
     latency: Duration,
     fault: Option<Fault>,
     /// Counts the calls of `set_fault`.
@@ -51,6 +82,8 @@ struct State {
     /// The latest version id of each key that ever had one.
     versioned_keys: BTreeMap<String, String>,
     version_requests: usize,
+    /// The copies that Azure retains of overwritten and deleted blobs, oldest first.
+    copies: Vec<azure::Blob>,
 }
 
 /// Dropping it stops the server, and leaves the directory.
@@ -63,10 +96,20 @@ pub struct TestStore {
 impl TestStore {
     /// The directory need not exist. `file://` with its path names the same backup as [`Self::url`].
     pub fn serve(directory: &Path) -> Self {
+        Self::serve_as(Cloud::S3, directory)
+    }
+
+    pub fn serve_as(cloud: Cloud, directory: &Path) -> Self {
         let keys = temp_dir();
-        let text = "aws_access_key_id = test-key\naws_secret_access_key = test-secret\n";
+        let text = match cloud {
+            Cloud::S3 => "aws_access_key_id = test-key\naws_secret_access_key = test-secret\n",
+            Cloud::Azure => azurite::KEY,
+        };
         fs::write(keys.path().join("keys"), text).expect("the keys can be written");
-        let state = Arc::new(Mutex::default());
+        let state = Arc::new(Mutex::new(State {
+            cloud,
+            ..State::default()
+        }));
         let (shared, bucket) = (Arc::clone(&state), Bucket::new(directory));
         let server = Server::start(move |request| answer(&shared, &bucket, request));
         Self {
@@ -77,7 +120,14 @@ impl TestStore {
     }
 
     pub fn url(&self) -> String {
-        format!("s3://{BUCKET}")
+        match lock(&self.state).cloud {
+            Cloud::S3 => format!("s3://{BUCKET}"),
+            Cloud::Azure => azurite::CONTAINER.to_owned(),
+        }
+    }
+
+    pub fn credentials_file(&self) -> PathBuf {
+        self.keys.path().join("keys")
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -86,7 +136,7 @@ impl TestStore {
 
     /// Gives a node the server's address and a file with keys.
     pub fn reached_by(&self, setup: NodeSetup) -> NodeSetup {
-        let keys = self.keys.path().join("keys");
+        let keys = self.credentials_file();
         setup
             .set("BACKUP__ENDPOINT", format!("http://{}", self.address()))
             .set("BACKUP__CREDENTIALS_FILE", keys.display())
@@ -94,7 +144,7 @@ impl TestStore {
 
     /// Makes a node a standby of the backup in this store.
     pub fn followed_by(&self, setup: NodeSetup) -> NodeSetup {
-        let keys = self.keys.path().join("keys");
+        let keys = self.credentials_file();
         crate::standby::follow(setup, &self.url())
             .set("STANDBY__ENDPOINT", format!("http://{}", self.address()))
             .set("STANDBY__CREDENTIALS_FILE", keys.display())
@@ -118,10 +168,17 @@ impl TestStore {
 
     /// Removes the old versions, as a lifecycle rule does.
     pub fn expire_versions(&self) {
-        lock(&self.state).versions = Some(HashSet::new());
+        let mut state = lock(&self.state);
+        state.versions = Some(HashSet::new());
+        state.copies.clear();
     }
 
-    /// How many requests have named a version.
+    /// Removes one of Azure's retained copies. The oldest has index 0.
+    pub fn expire_copy(&self, index: usize) {
+        lock(&self.state).copies.remove(index);
+    }
+
+    /// How many requests have named a version, or listed the copies of one segment.
     pub fn version_requests(&self) -> usize {
         lock(&self.state).version_requests
     }
@@ -165,7 +222,11 @@ fn with_version(state: &Mutex<State>, bucket: &Bucket, key: &str, reply: Reply) 
     {
         versions.insert(id.clone());
         state.versioned_keys.insert(key.to_owned(), id.clone());
-        return reply.with_header("x-amz-version-id", &id);
+        let header = match state.cloud {
+            Cloud::S3 => "x-amz-version-id",
+            Cloud::Azure => "x-ms-version-id",
+        };
+        return reply.with_header(header, &id);
     }
     reply
 }
@@ -214,7 +275,8 @@ fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
     let path = request.path.trim_start_matches('/');
     let (name, key) = path.split_once('/').unwrap_or((path, ""));
     let prefix = request.parameter("prefix").unwrap_or_default();
-    let (method, key) = match request.parameter("list-type") {
+    let (method, key) = match request.parameter("list-type").or(request.parameter("comp")) {
+        Some(_) if request.parameter("include").is_some() => ("VERSIONS", prefix),
         Some(_) => ("LIST", prefix),
         None if request.parameter("versions").is_some() => ("VERSIONS", prefix),
         None => (request.method.as_str(), key),
@@ -240,12 +302,14 @@ fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
     let has_checksum = ["content-md5", "x-amz-checksum-sha256"]
         .iter()
         .any(|name| request.header(name).is_some());
+    let cloud = lock(state).cloud;
     let reply = match (fault, method) {
         (Some(Fault::Unavailable), _) => Reply::error(503, "SlowDown"),
         (Some(Fault::Refuses(status, code)), _) => Reply::error(status, code),
         (Some(Fault::RefusesDeletes), "DELETE") => Reply::error(403, "AccessDenied"),
         (Some(Fault::NeedsChecksum), "PUT") if !has_checksum => Reply::error(400, "InvalidRequest"),
         _ if name != BUCKET => Reply::error(404, "NoSuchBucket"),
+        _ if cloud == Cloud::Azure => azure::answer(state, bucket, method, key, request, fault),
         (_, "LIST") => bucket.list(key, request),
         (_, "VERSIONS") => list_versions(state, bucket, key, request),
         (_, "GET" | "HEAD") => match request.parameter("versionId") {
@@ -262,5 +326,8 @@ fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
         _ => Reply::error(501, "NotImplemented"),
     };
     lock(state).concurrent -= 1;
-    reply
+    match cloud {
+        Cloud::S3 => reply,
+        Cloud::Azure => reply.with_azure_error_code(),
+    }
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use super::lock;
 use super::server::{Received, Reply};
 
-const PAGE_KEYS: usize = 1000;
+pub(super) const PAGE_KEYS: usize = 1000;
 
 pub(super) struct Bucket {
     root: PathBuf,
@@ -110,7 +110,11 @@ impl Bucket {
         Reply::new(200, xml + "</ListBucketResult>")
     }
 
-    fn keys(&self, prefix: &str) -> Vec<String> {
+    pub(super) fn size(&self, key: &str) -> Option<u64> {
+        fs::metadata(self.root.join(key)).ok().map(|it| it.len())
+    }
+
+    pub(super) fn keys(&self, prefix: &str) -> Vec<String> {
         let below = |(name, is_folder): (String, bool)| {
             if is_folder {
                 self.keys(&format!("{name}/"))

@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 server on loopback for mocks of S3 and STS, with a thread per connection.
+//! A small HTTP/1.1 server on loopback for mocks of object stores and token services, with a thread per connection.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -31,7 +31,8 @@ impl Received {
 }
 
 pub struct Reply {
-    status: u16,
+    pub(super) status: u16,
+    error_code: Option<String>,
     headers: String,
     body: Vec<u8>,
 }
@@ -40,15 +41,27 @@ impl Reply {
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
         Self {
             status,
+            error_code: None,
             headers: String::new(),
             body: body.into(),
         }
     }
 
-    /// An error in the form of S3.
+    /// An error in the form of S3 and Azure.
     pub fn error(status: u16, code: &str) -> Self {
         let body = format!("<Error><Code>{code}</Code><Message>Refused.</Message></Error>");
-        Self::new(status, body)
+        Self {
+            error_code: Some(code.to_owned()),
+            ..Self::new(status, body)
+        }
+    }
+
+    /// Repeats an error's code in a header, as Azure does.
+    pub(super) fn with_azure_error_code(mut self) -> Self {
+        match self.error_code.take() {
+            Some(code) => self.with_header("x-ms-error-code", &code),
+            None => self,
+        }
     }
 
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
