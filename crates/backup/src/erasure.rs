@@ -15,6 +15,7 @@ mod notes;
 mod purge;
 mod report;
 mod restore;
+mod retained;
 #[cfg(test)]
 mod tests;
 mod versions;

@@ -11,6 +11,7 @@
 //! timeline-T/shard-S/purges/POSITION   the streams that a purge record lists
 //! timeline-T/shard-S/purged            how far the shard's objects are purged
 //! timeline-T/replaced/shard-S/...      the versions that purges have left in a bucket with versioning
+//! timeline-T/retained/shard-S/...      the copies that purges have left in an Azure container
 //!
 //! segment:  | magic | timeline u64 | shard u32 | previous segment's checksum u64 | records | checksum u64 |
 //! pack:     like a segment, with the checksum (u64) of the last merged segment before the records

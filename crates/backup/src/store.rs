@@ -1,5 +1,6 @@
 //! The few operations that a backup needs of an object store. The only user of `object_store`.
 
+mod azure;
 mod client;
 mod credentials;
 mod directory;
@@ -10,12 +11,14 @@ mod version_list;
 mod web_identity;
 
 use std::fmt::Display;
+use std::future::ready;
 use std::io;
 use std::path::Component;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{TryFutureExt as _, TryStreamExt as _};
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -24,11 +27,13 @@ use object_store::{
 };
 use tokio::sync::OnceCell;
 
+pub(crate) use self::azure::RetainedCopy;
 pub(crate) use self::credentials::CredentialsError;
 use phalanx_base::settings::BackupSettings;
 use phalanx_base::settings::values::backup_url::BackupUrl;
 use phalanx_base::util::blocking;
 
+use self::azure::Container;
 use self::directory::Directory;
 use self::outage::{Outage, RetryPolicy};
 use self::refusal::{Refusal, cause};
@@ -38,6 +43,8 @@ use super::error::BackupError;
 
 /// The version id that S3 gives an object which was written while versioning was off.
 pub(super) const NULL_VERSION: &str = "null";
+/// Takes the place of an object's name in the error of a failed listing.
+const RETAINED_COPIES: &str = " (listing its versions, snapshots and soft-deleted blobs)";
 const WRITE_CHECK: &str = "write-check";
 const WRITE_CHECK_TEXT: &str = "Phalanx tests If-None-Match with this object. It holds no data.\n";
 
@@ -48,13 +55,14 @@ const WRITE_CHECK_TEXT: &str = "Phalanx tests If-None-Match with this object. It
 )]
 struct Unconditional;
 
-/// A directory or an S3 prefix. Objects are named relative to it, with `/` between folders.
+/// A directory, or a prefix in S3 or Azure. Objects are named relative to it, with `/` between folders.
 #[derive(Debug, Clone)]
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
     url: Arc<str>,
     directory: Option<Arc<Directory>>,
     versions: Option<Arc<VersionList>>,
+    container: Option<Arc<Container>>,
     /// Set once the conditional-write check has passed.
     write_check: Arc<OnceCell<()>>,
     /// `None` in a node, which reports outages instead of waiting them out.
@@ -71,7 +79,13 @@ impl Store {
     /// Checks the settings and the files that they name, but does not contact the store.
     pub fn open(settings: &BackupSettings) -> Result<Self, BackupError> {
         let url = BackupUrl::parse(&settings.url)?;
-        let mut versions = None;
+        let (mut versions, mut container) = (None, None);
+        let parse_prefix = |prefix: &str| {
+            Path::parse(prefix).map_err(|error| BackupError::Store {
+                object: url.to_string(),
+                source: Box::new(error),
+            })
+        };
         let objects: Arc<dyn ObjectStore> = match &url {
             BackupUrl::Directory(path) => {
                 let prefix = directory_prefix(path).map_err(|source| BackupError::Directory {
@@ -83,18 +97,21 @@ impl Store {
                 Arc::new(PrefixStore::new(files, prefix))
             }
             BackupUrl::S3 { bucket, prefix } => {
-                let prefix = Path::parse(prefix).map_err(|error| BackupError::Store {
-                    object: url.to_string(),
-                    source: Box::new(error),
-                })?;
+                let prefix = parse_prefix(prefix)?;
                 let (objects, list) = s3::open(settings, bucket, prefix.as_ref())?;
                 versions = Some(Arc::new(list));
+                Arc::new(PrefixStore::new(objects, prefix))
+            }
+            BackupUrl::Azure(location) => {
+                let prefix = parse_prefix(&location.prefix)?;
+                let (objects, opened) = azure::open(settings, location)?;
+                container = Some(Arc::new(opened));
                 Arc::new(PrefixStore::new(objects, prefix))
             }
         };
         let directory = match &url {
             BackupUrl::Directory(path) => Some(Arc::new(Directory::new(path))),
-            BackupUrl::S3 { .. } => None,
+            BackupUrl::S3 { .. } | BackupUrl::Azure(_) => None,
         };
         let url = url.to_string().into();
         Ok(Self {
@@ -102,6 +119,7 @@ impl Store {
             url,
             directory,
             versions,
+            container,
             write_check: Arc::default(),
             retries: None,
         })
@@ -215,8 +233,26 @@ impl Store {
         Ok(self.head(name, Some(id)).await?.is_some())
     }
 
+    /// Whether a purge finds old data with [`Self::retained_copies`] instead of by version ids.
+    pub(super) fn lists_retained_copies(&self) -> bool {
+        self.container.is_some()
+    }
+
+    /// Visits Azure's versions, snapshots and soft-deleted copies of the objects whose names start with `prefix`.
+    pub(super) async fn retained_copies(
+        &self,
+        prefix: &str,
+        visit: impl FnMut(RetainedCopy) + Send,
+    ) -> Result<(), BackupError> {
+        let Some(container) = &self.container else {
+            return Ok(());
+        };
+        let listed = container.retained_copies(prefix, visit).await;
+        listed.map_err(|error| self.failed(RETAINED_COPIES, error))
+    }
+
     /// Removes the temporary files that killed writers left behind for objects matching `is_wanted`. Listings do not
-    /// show these files. Does nothing on S3.
+    /// show these files. Only a directory has them.
     pub(super) async fn remove_partial_writes(
         &self,
         folder: &str,
@@ -240,7 +276,12 @@ impl Store {
             None => cause::<io::Error>(error)
                 .is_some_and(|error| error.kind() == io::ErrorKind::PermissionDenied),
         };
-        match found(self.objects().await?.delete(&Path::from(name)).await) {
+        let path = Path::from(name);
+        let deleted = match &self.container {
+            Some(container) => Box::pin(container.delete(&path)).await,
+            None => self.objects().await?.delete(&path).await,
+        };
+        match found(deleted) {
             Ok(_) => Ok(true),
             Err(error) if is_forbidden(&error) => Ok(false),
             Err(error) => Err(self.failed(name, error)),
@@ -292,14 +333,14 @@ impl Store {
         let mut outage = None;
         loop {
             let mut objects = match &after {
-                Some(after) => self.objects().await?.list_with_offset(Some(&prefix), after),
+                Some(after) => list_after(self.objects().await?, &prefix, after),
                 None => self.objects().await?.list(Some(&prefix)),
             };
             let error = loop {
                 match objects.try_next().await {
                     Ok(Some(object)) => {
                         visit(&object.location, object.size);
-                        // Resuming here is safe: only S3 is retried, and it lists in order.
+                        // Resuming here is safe: only S3 and Azure are retried, and they list in order.
                         (after, outage) = (Some(object.location), None);
                     }
                     Ok(None) => return Ok(()),
@@ -319,13 +360,19 @@ impl Store {
     }
 
     /// Lists the top-level folders that match `is_wanted` and still hold any object version, including deleted folders.
-    /// If the store refuses to list versions but the bucket is unversioned, returns an empty list. `recent` names a
+    /// If S3 refuses to list versions but the bucket is unversioned, returns an empty list. `recent` names a
     /// recently written object, which shows whether versioning is on.
     pub(super) async fn folders_with_versions(
         &self,
         recent: &str,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<String>, BackupError> {
+        if let Some(container) = &self.container {
+            let listed = container.folders().await;
+            let mut folders = listed.map_err(|error| self.failed(RETAINED_COPIES, error))?;
+            folders.retain(|folder| is_wanted(folder));
+            return Ok(folders);
+        }
         let Some(versions) = &self.versions else {
             return Ok(Vec::new());
         };
@@ -353,7 +400,7 @@ impl Store {
     }
 
     /// Creates the same object twice, before the first real write. A server that allows it would let a deposed
-    /// leader overwrite a segment.
+    /// leader overwrite a segment. On Azure, that object also shows whether the namespace is flat.
     async fn check_conditional_writes(&self) -> Result<(), BackupError> {
         if self.directory.is_some() {
             return Ok(());
@@ -365,6 +412,10 @@ impl Store {
                     object: self.locate(WRITE_CHECK),
                     source: Box::new(Unconditional),
                 });
+            }
+            if let Some(container) = &self.container {
+                let checked = Box::pin(container.check_flat_namespace(WRITE_CHECK)).await;
+                checked.map_err(|error| self.failed(WRITE_CHECK, error))?;
             }
             Ok(())
         };
@@ -414,6 +465,19 @@ impl Store {
         let object = self.locate(name);
         BackupError::Store { object, source }
     }
+}
+
+/// Filters the listing again, because some servers, such as Azurite, ignore the offset.
+fn list_after(
+    objects: &dyn ObjectStore,
+    prefix: &Path,
+    after: &Path,
+) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+    let listed = objects.list_with_offset(Some(prefix), after);
+    let after = after.clone();
+    listed
+        .try_filter(move |object| ready(object.location > after))
+        .boxed()
 }
 
 fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {

@@ -44,10 +44,10 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub(crate) struct Arguments {
     #[command(flatten)]
     node: NodeUrl,
-    /// Read a backup instead of a node: file:///directory or s3://bucket/prefix
+    /// Read a backup instead of a node: file:///directory, s3://bucket/prefix or an Azure container's URL
     #[arg(long, value_name = "URL", conflicts_with_all = ["url", "data_dir"])]
     from: Option<String>,
-    /// Settings file, for the S3 credentials of --from
+    /// Settings file, for the S3 or Azure credentials of --from
     #[arg(long, short, value_name = "FILE", requires = "from")]
     config: Option<PathBuf>,
     #[command(flatten)]

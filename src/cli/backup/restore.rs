@@ -22,7 +22,7 @@ const MAX_NAMES: usize = 10;
     after_help = "Exit codes: 0 restored, 1 failed and nothing was left behind, 2 wrong arguments or settings, 3 restored, but something is left out, withheld or held."
 )]
 pub(crate) struct Arguments {
-    /// Backup location: file:///directory or s3://bucket/prefix; defaults to backup.url
+    /// Backup location: file:///directory, s3://bucket/prefix or an Azure container's URL; defaults to backup.url
     #[arg(long, value_name = "URL")]
     from: Option<String>,
     /// Settings file of the node to restore; its node.data_dir must be empty

@@ -16,10 +16,10 @@ use crate::cli::output::{self, printable};
     after_help = "Exit codes: 0 intact, 1 something is missing or damaged, 2 wrong arguments or settings, 3 a restore would leave events out."
 )]
 pub(super) struct Arguments {
-    /// Backup location: file:///directory or s3://bucket/prefix; defaults to backup.url
+    /// Backup location: file:///directory, s3://bucket/prefix or an Azure container's URL; defaults to backup.url
     #[arg(long, value_name = "URL")]
     from: Option<String>,
-    /// Settings file, for the S3 credentials and backup.url
+    /// Settings file, for the S3 or Azure credentials and backup.url
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Check only this timeline

@@ -16,7 +16,7 @@ use phalanx_base::util::rate_limit::pace;
 use serde::{Deserialize, Serialize};
 
 use super::notes::{Purges, purge_index_name, write_erasure_index};
-use super::versions;
+use super::{retained, versions};
 use crate::error::BackupError;
 use crate::objects::{self, Encoding, Object, Segment, ShardFolder};
 
@@ -137,6 +137,9 @@ impl Purger {
             }
         }
         self.folder.remove_partial_writes(goal).await?;
+        if self.folder.store.lists_retained_copies() {
+            Box::pin(retained::record(&self.folder, self.marker.scanned, goal)).await?;
+        }
         crash_point!("backup::purge_scanned");
         (self.marker.scanned, self.marker.cursor) = (goal, 0);
         self.marker.write(&self.folder).await.map(drop)
@@ -150,7 +153,11 @@ impl Purger {
         if through >= scanned {
             return Ok(());
         }
-        let remaining = versions::clean_through(&self.folder, through).await?;
+        let remaining = if self.folder.store.lists_retained_copies() {
+            Box::pin(retained::clean_through(&self.folder, through)).await?
+        } else {
+            versions::clean_through(&self.folder, through).await?
+        };
         let confirmed = remaining.map_or(scanned, |position| position.min(scanned));
         if confirmed > through {
             self.marker.through = confirmed;
@@ -175,8 +182,10 @@ impl Purger {
         let bytes = segment.bytes();
         self.require_purge_index(purges, &segment).await?;
         if let Some(redacted) = redact(purges, segment).await? {
-            let (name, scanned) = (redacted.name.clone(), self.marker.scanned);
-            versions::record_replaced(&self.folder, name, scanned, self.is_versioned).await?;
+            if !self.folder.store.lists_retained_copies() {
+                let (name, scanned) = (redacted.name.clone(), self.marker.scanned);
+                versions::record_replaced(&self.folder, name, scanned, self.is_versioned).await?;
+            }
             crash_point!("backup::purge_before_replace");
             self.folder.replace(object, redacted, encoding).await?;
             crash_point!("backup::purge_replaced");

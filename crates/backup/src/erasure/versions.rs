@@ -1,4 +1,4 @@
-//! Tracks the old object versions that a purge leaves in a versioned bucket. Only the bucket's owner can remove them,
+//! Tracks the old object versions that a purge leaves in a versioned S3 bucket. Only the bucket's owner can remove them,
 //! so the purge records each one and waits for it to disappear.
 //!
 //! Merged segments need no tracking. They became old versions before their pack did, so they expire no later than it.

@@ -7,20 +7,31 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::BodyExt as _;
-use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
 };
+use object_store::{ClientOptions, RetryConfig};
 use phalanx_base::settings::BackupSettings;
 use phalanx_net::http_client::{self, HttpClientError};
 
-use super::refusal::Refusal;
+use super::refusal::{AZURE_ERROR_CODE, Refusal};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The read timeout. It applies separately to the response head and to each body frame, because many downloads may
 /// share a slow link.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Retries are few and short, so an outage is reported within seconds.
+pub(super) const MAX_RETRIES: usize = 4;
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) fn retry_config() -> RetryConfig {
+    RetryConfig {
+        max_retries: MAX_RETRIES,
+        retry_timeout: RETRY_TIMEOUT,
+        ..RetryConfig::default()
+    }
+}
 
 #[derive(Debug, Clone)]
 pub(super) struct Client(http_client::HttpClient<HttpRequestBody>);
@@ -62,10 +73,15 @@ impl Client {
     /// Passes only object-level errors to `object_store`. It mishandles other errors: it drops bodies, prints signed
     /// requests, and mistakes a missing bucket for a missing object.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.send(request).await?;
+        let mut response = self.send(request).await?;
         if !response.status().is_success() {
             let refusal = Refusal::of(&response);
             let is_about_object = match response.status() {
+                // Azure also uses these statuses for leases, immutable or archived blobs, and deleted containers.
+                _ if response.headers().contains_key(AZURE_ERROR_CODE) => matches!(
+                    refusal.code(),
+                    "BlobNotFound" | "BlobAlreadyExists" | "ConditionNotMet"
+                ),
                 StatusCode::NOT_FOUND => refusal.code() != "NoSuchBucket",
                 StatusCode::CONFLICT => !refusal.is_transient(),
                 StatusCode::NOT_MODIFIED | StatusCode::PRECONDITION_FAILED => true,
@@ -80,6 +96,8 @@ impl Client {
                 };
                 return Err(HttpError::new(kind, refusal));
             }
+            // `object_store` prints the body, in which a proxy may have quoted the signed URL.
+            *response.body_mut() = Bytes::from(refusal.to_string());
         }
         Ok(response.map(Into::into))
     }

@@ -9,13 +9,21 @@ use std::sync::Arc;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
-/// Why the S3 credentials cannot be loaded. The messages never include the file's contents.
+/// Why the store's credentials cannot be loaded. The messages never include the file's contents.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     #[error(
-        "S3 needs backup.credentials_file or backup.web_identity_token_file; no other source of keys is used"
+        "{store} needs backup.credentials_file or backup.web_identity_token_file; no other source of keys is used"
     )]
-    NotConfigured,
+    NotConfigured { store: &'static str },
+    #[error("backup.web_identity_token_file needs {needed}")]
+    IncompleteIdentity { needed: &'static str },
+    #[error(
+        "backup.credentials_file {} must hold one Azure account key, SAS token, SAS URL or connection string, and \
+         nothing else",
+        file.display()
+    )]
+    NoAzureSecret { file: PathBuf },
     #[error("failed to read backup.credentials_file {}: {source}", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     #[error(
@@ -37,7 +45,7 @@ pub(super) struct CredentialsFile(PathBuf);
 impl CredentialsFile {
     pub(super) fn open(file: &Path) -> Result<Self, CredentialsError> {
         if file.as_os_str().is_empty() {
-            return Err(CredentialsError::NotConfigured);
+            return Err(CredentialsError::NotConfigured { store: "S3" });
         }
         parse(file, std::fs::read_to_string(file))?;
         Ok(Self(file.to_owned()))

@@ -1,4 +1,4 @@
-//! A parsed S3 or STS error response.
+//! A parsed error response of S3, Azure or a token service.
 
 use std::error::Error;
 use std::fmt;
@@ -7,6 +7,8 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde::Deserialize;
 
+/// The header in which Azure sends the error code, even after `HEAD`.
+pub(super) const AZURE_ERROR_CODE: &str = "x-ms-error-code";
 const MAX_TEXT_CHARS: usize = 300;
 /// Codes that are retryable despite a 4xx status.
 const TRANSIENT_CODES: [&str; 5] = [
@@ -21,14 +23,14 @@ const TRANSIENT_CODES: [&str; 5] = [
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) struct Refusal {
     status: StatusCode,
-    /// Empty without a body, as after `HEAD` or from a proxy.
+    /// Empty without a body, as after a `HEAD` to S3 or from a proxy.
     code: String,
     message: String,
     /// The bucket's region, if the request was redirected.
     region: Option<String>,
 }
 
-/// S3 has the fields at the top, and STS inside `<Error>`.
+/// S3 and Azure have the fields at the top, and STS inside `<Error>`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Body {
@@ -37,11 +39,31 @@ struct Body {
     error: Option<Box<Body>>,
 }
 
+/// The JSON with which Microsoft Entra ID refuses a token.
+#[derive(Debug, Deserialize)]
+struct OAuthError {
+    error: String,
+    #[serde(default)]
+    error_description: String,
+}
+
 impl Refusal {
     pub(super) fn of(response: &Response<Bytes>) -> Self {
         let mut body: Body = quick_xml::de::from_reader(&response.body()[..]).unwrap_or_default();
         if let Some(inner) = body.error {
             body = *inner;
+        }
+        if let Ok(oauth) = serde_json::from_slice::<OAuthError>(response.body()) {
+            (body.code, body.message) = (oauth.error, oauth.error_description);
+        }
+        if let Some(code) = response.headers().get(AZURE_ERROR_CODE) {
+            body.code = String::from_utf8_lossy(code.as_bytes()).into_owned();
+        }
+        // Cut off Azure's request id, which makes equal errors look different, and any quoted SAS signature.
+        for start in ["\nRequestId:", "sig="] {
+            if let Some(index) = body.message.find(start) {
+                body.message.truncate(index);
+            }
         }
         let status = response.status();
         let region = response.headers().get("x-amz-bucket-region");
@@ -76,6 +98,9 @@ impl fmt::Display for Refusal {
         }
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;
+        }
+        if self.code == "AuthenticationFailed" {
+            f.write_str(" (check the key, the SAS token's expiry and the clock)")?;
         }
         match &self.region {
             Some(region) => write!(f, " (set backup.region = \"{region}\")"),
@@ -125,6 +150,18 @@ mod tests {
                 301,
                 "<Error><Code>PermanentRedirect</Code></Error>",
                 "301 PermanentRedirect (set backup.region = \"eu-west-1\")",
+                false,
+            ),
+            (
+                409,
+                "\u{feff}<Error><Code>BlobArchived</Code><Message>No.\nRequestId:1\nTime:2</Message></Error>",
+                "409 BlobArchived: No.",
+                false,
+            ),
+            (
+                401,
+                r#"{"error": "invalid_client", "error_description": "No match.", "error_codes": [1]}"#,
+                "401 invalid_client: No match.",
                 false,
             ),
             (502, "<html><hr>nginx</html>", "502 Bad Gateway", true),

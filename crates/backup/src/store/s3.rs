@@ -1,21 +1,15 @@
 //! An S3 bucket, reached through the node's own HTTP client.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use object_store::RetryConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredentialProvider, Checksum};
 use phalanx_base::settings::BackupSettings;
 
-use super::client::Client;
+use super::client::{Client, retry_config};
 use super::credentials::CredentialsFile;
 use super::version_list::VersionList;
 use super::web_identity::WebIdentity;
 use crate::error::BackupError;
-
-/// Retries are few and short, so an outage is reported within seconds.
-const MAX_RETRIES: usize = 4;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn open(
     settings: &BackupSettings,
@@ -41,11 +35,7 @@ pub(super) fn open(
         .with_checksum_algorithm(Checksum::SHA256)
         // Not every server has `DeleteObjects`, and it hides a refusal inside a 200.
         .with_disable_bulk_delete(true)
-        .with_retry(RetryConfig {
-            max_retries: MAX_RETRIES,
-            retry_timeout: RETRY_TIMEOUT,
-            ..RetryConfig::default()
-        });
+        .with_retry(retry_config());
     let endpoint = settings.endpoint.trim();
     if !endpoint.is_empty() {
         builder = builder.with_endpoint(endpoint);

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jiff::Timestamp;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
@@ -37,14 +38,14 @@ pub(super) struct WebIdentity {
 #[derive(Debug, thiserror::Error)]
 #[error("failed to exchange backup.web_identity_token_file at {endpoint}")]
 pub(super) struct ExchangeError {
-    endpoint: String,
-    source: Box<dyn std::error::Error + Send + Sync>,
+    pub(super) endpoint: String,
+    pub(super) source: Box<dyn std::error::Error + Send + Sync>,
 }
 
 /// The message omits the STS response, which may contain keys.
 #[derive(Debug, thiserror::Error)]
 #[error("the response holds no usable keys; check backup.sts_endpoint")]
-struct NoKeys;
+pub(super) struct NoKeys;
 
 #[derive(Deserialize)]
 struct Response {
@@ -75,7 +76,10 @@ fn endpoint(settings: &BackupSettings) -> String {
     }
 }
 
-fn parse_token(file: &Path, text: io::Result<String>) -> Result<String, CredentialsError> {
+pub(super) fn parse_token(
+    file: &Path,
+    text: io::Result<String>,
+) -> Result<String, CredentialsError> {
     let file = file.to_owned();
     match text {
         Err(source) => Err(CredentialsError::UnreadableToken { file, source }),
@@ -89,12 +93,44 @@ fn parse_token(file: &Path, text: io::Result<String>) -> Result<String, Credenti
     }
 }
 
+/// Posts `form` with the token appended as the value of its last field, and returns the response's body. Reads the
+/// file each time, because its issuer replaces the token before it expires.
+pub(super) async fn post_token(
+    client: &Client,
+    endpoint: &str,
+    form: &str,
+    token_file: &Path,
+) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>> {
+    let text = tokio::fs::read_to_string(token_file).await;
+    let token = parse_token(token_file, text)?;
+    let form = format!("{form}{}", utf8_percent_encode(&token, NON_ALPHANUMERIC));
+    let request = http::Request::post(endpoint)
+        .header("content-type", "application/x-www-form-urlencoded")
+        .header("content-length", form.len())
+        .body(form.into())?;
+    let response = client.send(request).await?;
+    if !response.status().is_success() {
+        // A server may quote the token that it refuses.
+        let response = response.map(|body| {
+            let text = String::from_utf8_lossy(&body);
+            text.replace(&token, "(the token)").into()
+        });
+        return Err(Refusal::of(&response).into());
+    }
+    Ok(response.into_body())
+}
+
 impl WebIdentity {
     /// Validates the token file without network access.
     pub(super) fn open(
         settings: &BackupSettings,
         client: Client,
     ) -> Result<Self, CredentialsError> {
+        // With `--from`, the settings may describe an identity in another cloud.
+        if settings.role_arn.trim().is_empty() {
+            let needed = "backup.role_arn for S3";
+            return Err(CredentialsError::IncompleteIdentity { needed });
+        }
         let file = &settings.web_identity_token_file;
         parse_token(file, std::fs::read_to_string(file))?;
         Ok(Self {
@@ -126,31 +162,14 @@ impl WebIdentity {
         Ok(keys)
     }
 
-    /// Reads the file each time, because its issuer replaces the token before it expires.
     async fn exchange(&self) -> Result<Keys, Box<dyn std::error::Error + Send + Sync>> {
-        let text = tokio::fs::read_to_string(&self.token_file).await;
-        let token = parse_token(&self.token_file, text)?;
         let form = format!(
             "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleSessionName=phalanx\
-             &RoleArn={}&WebIdentityToken={}",
+             &RoleArn={}&WebIdentityToken=",
             utf8_percent_encode(&self.role, NON_ALPHANUMERIC),
-            utf8_percent_encode(&token, NON_ALPHANUMERIC),
         );
-        let request = http::Request::post(&self.endpoint)
-            .header("content-type", "application/x-www-form-urlencoded")
-            .header("content-length", form.len())
-            .body(form.into())?;
-        let response = self.client.send(request).await?;
-        if !response.status().is_success() {
-            // A server may quote the token that it refuses.
-            let response = response.map(|body| {
-                let text = String::from_utf8_lossy(&body);
-                text.replace(&token, "(the token)").into()
-            });
-            return Err(Refusal::of(&response).into());
-        }
-        let response: Response =
-            quick_xml::de::from_reader(&response.body()[..]).map_err(|_| NoKeys)?;
+        let body = post_token(&self.client, &self.endpoint, &form, &self.token_file).await?;
+        let response: Response = quick_xml::de::from_reader(&body[..]).map_err(|_| NoKeys)?;
         let keys = response.result.keys;
         // Keys go into headers, so must be printable ASCII.
         let is_printable = |key: &str| key.bytes().all(|byte| byte.is_ascii_graphic());

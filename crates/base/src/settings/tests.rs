@@ -228,6 +228,11 @@ fn a_standby_has_the_rules_of_a_backup_under_its_own_keys() {
     assert!(standby.is_on() && standby.store().url == "/backups");
     for (key, value, words) in [
         ("standby.from", "s3://bucket", "`standby.credentials_file`"),
+        (
+            "standby.from",
+            "https://a.blob.invalid/backups",
+            "`standby.credentials_file`",
+        ),
         ("standby.from", "bucket", "`standby.from` must be"),
         ("standby.ca_file", "$CA", "holds a variable"),
         ("standby.name", "../a", "a letter or digit first"),

@@ -1,4 +1,4 @@
-//! Validates `[backup]` and `[standby]`: the store's address, and that S3 has a source of credentials.
+//! Validates `[backup]` and `[standby]`: the store's address, and that S3 or Azure has a source of credentials.
 
 use super::{Violation, is_name};
 use crate::settings::values::backup_url::{BackupUrl, is_point_name};
@@ -11,10 +11,10 @@ pub(super) fn check(backup: &BackupSettings, found: &mut Vec<Violation>) {
     if !backup.url.trim().is_empty() {
         match BackupUrl::parse(&backup.url) {
             Err(error) => refuse(&["backup.url"], &format!("`backup.url` {error}")),
-            Ok(BackupUrl::S3 { .. }) if !has_keys && !has_token => refuse(
+            Ok(BackupUrl::S3 { .. } | BackupUrl::Azure(_)) if !has_keys && !has_token => refuse(
                 &["backup.url", "backup.credentials_file"],
-                "an S3 `backup.url` needs `backup.credentials_file` or `backup.web_identity_token_file`; no \
-                 other source of keys is used",
+                "an S3 or Azure `backup.url` needs `backup.credentials_file` or `backup.web_identity_token_file`; \
+                 no other source of keys is used",
             ),
             Ok(_) => {}
         }
@@ -25,7 +25,33 @@ pub(super) fn check(backup: &BackupSettings, found: &mut Vec<Violation>) {
             "set only one of `backup.credentials_file` and `backup.web_identity_token_file`",
         );
     }
-    if has_token == backup.role_arn.trim().is_empty() {
+    let has_role = !backup.role_arn.trim().is_empty();
+    let azure_ids = [
+        ("backup.azure_tenant_id", backup.azure_tenant_id.trim()),
+        ("backup.azure_client_id", backup.azure_client_id.trim()),
+    ];
+    let is_azure = matches!(BackupUrl::parse(&backup.url), Ok(BackupUrl::Azure(_)));
+    if (is_azure && has_token) || azure_ids.iter().any(|(_, id)| !id.is_empty()) {
+        for (key, id) in azure_ids {
+            if !has_token || id.is_empty() {
+                refuse(
+                    &[key, "backup.web_identity_token_file"],
+                    &format!("`backup.web_identity_token_file` and `{key}` must be set together"),
+                );
+            } else if !is_name(id, |c| c.is_ascii_alphanumeric() || ".-".contains(c)) {
+                refuse(
+                    &[key],
+                    &format!("`{key}` must be 1 to 64 characters of A-Z a-z 0-9 . -"),
+                );
+            }
+        }
+        if has_role {
+            refuse(
+                &["backup.role_arn"],
+                "`backup.role_arn` applies only to S3, so remove it for an Azure identity",
+            );
+        }
+    } else if has_token != has_role {
         refuse(
             &["backup.web_identity_token_file", "backup.role_arn"],
             "`backup.web_identity_token_file` and `backup.role_arn` must be set together",

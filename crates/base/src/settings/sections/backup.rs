@@ -9,27 +9,33 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct BackupSettings {
-    /// The store: `file:///directory` or `s3://bucket/prefix`. Empty (the default) disables backups.
+    /// The store: `file:///directory`, `s3://bucket/prefix` or `https://account.blob.core.windows.net/container/prefix`.
+    /// Empty (the default) disables backups.
     pub url: String,
     /// Interval between uploads of a shard's new events, in seconds. Default 10, range 1 to 86400.
     pub interval_s: u64,
-    /// The S3 keys, in the format of `~/.aws/credentials`. Read for each request. S3 needs this or
-    /// `web_identity_token_file`.
+    /// The S3 keys, in the format of `~/.aws/credentials`, or an Azure account key, SAS token or connection string.
+    /// Read for each request. S3 and Azure need this or `web_identity_token_file`.
     pub credentials_file: PathBuf,
-    /// The URL of an S3 server. If empty (the default), uses Amazon S3 in `region`.
+    /// The URL of an S3 server or an Azure blob service. If empty (the default), uses Amazon S3 in `region`, or the
+    /// host of an Azure `url`.
     pub endpoint: String,
     /// The bucket's region. Default `us-east-1`.
     pub region: String,
     /// The CAs to trust for `endpoint` and `sts_endpoint`, in PEM. If empty (the default), uses the system's
     /// CAs.
     pub ca_file: PathBuf,
-    /// An OpenID Connect token that is exchanged for temporary S3 keys. Empty by default.
+    /// An OpenID Connect token that is exchanged for temporary credentials. Empty by default.
     pub web_identity_token_file: PathBuf,
-    /// The role that the token assumes. Required with `web_identity_token_file`.
+    /// The role that the token assumes. S3 requires it with `web_identity_token_file`.
     pub role_arn: String,
     /// The STS URL for the token exchange. If empty (the default), uses `endpoint`, or else Amazon's STS in
-    /// `region`.
+    /// `region`. For Azure it is the authority host, which has a default only in the public cloud.
     pub sts_endpoint: String,
+    /// The Microsoft Entra tenant of the workload identity. Azure requires it with `web_identity_token_file`.
+    pub azure_tenant_id: String,
+    /// The client id of the workload identity. Azure requires it with `web_identity_token_file`.
+    pub azure_client_id: String,
 }
 
 impl Default for BackupSettings {
@@ -44,6 +50,8 @@ impl Default for BackupSettings {
             web_identity_token_file: PathBuf::new(),
             role_arn: String::new(),
             sts_endpoint: String::new(),
+            azure_tenant_id: String::new(),
+            azure_client_id: String::new(),
         }
     }
 }

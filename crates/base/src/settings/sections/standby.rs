@@ -36,6 +36,10 @@ pub struct StandbySettings {
     pub role_arn: String,
     /// See [`BackupSettings::sts_endpoint`].
     pub sts_endpoint: String,
+    /// See [`BackupSettings::azure_tenant_id`].
+    pub azure_tenant_id: String,
+    /// See [`BackupSettings::azure_client_id`].
+    pub azure_client_id: String,
 }
 
 impl StandbySettings {
@@ -49,7 +53,8 @@ impl StandbySettings {
     #[doc(hidden)]
     #[must_use]
     pub fn rename_keys(message: &impl ToString) -> String {
-        let keys = "credentials_file endpoint region ca_file web_identity_token_file role_arn sts_endpoint";
+        let keys = "credentials_file endpoint region ca_file web_identity_token_file role_arn sts_endpoint \
+                    azure_tenant_id azure_client_id";
         let text = message.to_string().replace("backup.url", "standby.from");
         keys.split(' ').fold(text, |text, key| {
             text.replace(&format!("backup.{key}"), &format!("standby.{key}"))
@@ -69,6 +74,8 @@ impl StandbySettings {
             web_identity_token_file: self.web_identity_token_file.clone(),
             role_arn: self.role_arn.clone(),
             sts_endpoint: self.sts_endpoint.clone(),
+            azure_tenant_id: self.azure_tenant_id.clone(),
+            azure_client_id: self.azure_client_id.clone(),
             ..BackupSettings::default()
         }
     }
@@ -90,6 +97,8 @@ impl Default for StandbySettings {
             web_identity_token_file: store.web_identity_token_file,
             role_arn: store.role_arn,
             sts_endpoint: store.sts_endpoint,
+            azure_tenant_id: store.azure_tenant_id,
+            azure_client_id: store.azure_client_id,
         }
     }
 }
