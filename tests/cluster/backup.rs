@@ -8,6 +8,7 @@ mod transfers;
 use std::fs;
 use std::path::Path;
 
+use harness::backup::azurite::{Azurite, CONTAINER, WRONG_KEY};
 use harness::backup::{
     Ran, balance, ended, file_url, point, restore, resume_effects, state, status_when,
 };
@@ -70,15 +71,41 @@ fn a_cluster_is_restored_from_s3() {
         Ok(server) => server,
         Err(why) => return skipped("the drill on S3", &why.to_string()),
     };
+    drill_and_rotate_keys(
+        &format!("s3://{BUCKET}/drill"),
+        |setup| server.reached_by(setup),
+        |are_valid| server.set_keys_valid(are_valid),
+        "wrong-secret",
+    );
+}
+
+#[test]
+fn azurite_restores_a_cluster() {
+    let Some(server) = Azurite::start("the drill on Azure") else {
+        return;
+    };
+    drill_and_rotate_keys(
+        &format!("{CONTAINER}/drill"),
+        |setup| server.reached_by(setup),
+        |are_valid| server.set_keys_valid(are_valid),
+        WRONG_KEY,
+    );
+}
+
+fn drill_and_rotate_keys(
+    url: &str,
+    reach: impl Fn(NodeSetup) -> NodeSetup,
+    set_keys_valid: impl Fn(bool),
+    wrong_key: &str,
+) {
     let directory = temp_dir();
-    let url = format!("s3://{BUCKET}/drill");
-    let cluster = drill(directory.path(), &url, |setup| server.reached_by(setup));
+    let cluster = drill(directory.path(), url, reach);
 
     let mut http = Client::new(cluster.address(1));
-    server.set_keys_valid(false);
+    set_keys_valid(false);
     let status = status_when(&mut http, |status| status["state"] == "failing");
-    assert!(!status.to_string().contains("wrong-secret"), "{status}");
-    server.set_keys_valid(true);
+    assert!(!status.to_string().contains(wrong_key), "{status}");
+    set_keys_valid(true);
     point(&mut http, "rotated");
     verify_own_timeline(&cluster.setups[0], &mut http);
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use harness::backup::store::TestStore;
+use harness::backup::store::{Cloud, TestStore};
 use harness::backup::{Ran, balance, ended, point, restore, resume_effects, state, transfer};
 use harness::client::id_in;
 use harness::http::{Client, Request};
@@ -196,10 +196,10 @@ fn a_position_that_was_left_out_is_refused_and_those_behind_it_stay_valid() {
     check(&again, "second");
 }
 
-#[test]
-fn verify_waits_for_a_cause_that_a_running_cluster_is_about_to_copy() {
+harness::on_each_cloud!(verify_waits_for_a_cause_that_a_running_cluster_is_about_to_copy);
+fn verify_waits_for_a_cause_that_a_running_cluster_is_about_to_copy(cloud: Cloud) {
     let Stalled { site, whole, .. } = Stalled::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     let reads = AtomicUsize::new(0);
     store.before_each(move |method, key| {
         let is_head = (method, key) == ("GET", "timeline-0/shard-1/head");

@@ -4,12 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use harness::backup::azurite::{Azurite, CONTAINER};
 use harness::backup::{Ran, point, restore, resume_effects, state, status_when};
 use harness::doctor::wait_findings;
 use harness::erasure::{self, places};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
-use harness::store::{Fault, TestStore};
+use harness::store::{Cloud, Fault, TestStore};
 use harness::{client, wait};
 use serde_json::{Value, json};
 
@@ -293,10 +294,10 @@ fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
     assert_eq!(progress.json()["erased"], 1);
 }
 
-#[test]
-fn a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired() {
+harness::on_each_cloud!(a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired);
+fn a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     let setup = store.reached_by(small(site.node("a")));
     let node = setup.set("BACKUP__URL", store.url()).start();
     let mut http = node.client();
@@ -314,16 +315,48 @@ fn a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired() {
     wait_for_only(&mut http, &[]);
 }
 
+#[test]
+fn a_container_is_purged_with_a_sas_token_once_its_snapshots_are_deleted() {
+    let Some(server) = Azurite::start("a purge on Azure") else {
+        return;
+    };
+    server.write_credentials(&server.administer(&["sas-url", "rwdl"]));
+    let site = BackupSite::new();
+    let setup = |name| server.reached_by(small(site.plain(name)));
+    let backed_up = setup("a").set("BACKUP__URL", CONTAINER);
+    let node = backed_up.set("BACKUP__INTERVAL_S", 1).start();
+    let mut http = node.client();
+    erase_ada(&mut http);
+    server.administer(&["snapshot"]);
+    purge(&mut http);
+    wait::until("the log says why the purge waits", SOON, || {
+        wait_for_only(&mut http, &["backup"]);
+        node.log()
+            .contains("snapshot or soft-deleted")
+            .then_some(())
+    });
+    assert_eq!(waiting_for(&mut http), json!(["backup"]));
+    server.administer(&["delete-snapshots"]);
+    wait_for_only(&mut http, &[]);
+    drop(node);
+
+    server.administer(&["download", site.store.to_str().unwrap()]);
+    assert!(holds(&site.store, "name of bob") && !holds(&site.store, "name of ada"));
+    let restored = setup("b");
+    restore(&restored, CONTAINER, &["--point", "after"]).ok();
+    assert!(is_ada_erased(&mut restored.start().client()));
+}
+
 fn refuse_version_lists(store: &TestStore) {
     store.before_each(|method, _| {
         (method == "VERSIONS").then_some(Fault::Refuses(403, "AccessDenied"))
     });
 }
 
-#[test]
-fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired() {
+harness::on_each_cloud!(a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired);
+fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     store.keep_versions();
     let url = format!("{}/bank", store.url());
     let setup = |name| {
@@ -343,8 +376,12 @@ fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired() {
     wait_for_only(&mut http, &["timeline-0"]);
     refuse_version_lists(&store);
     wait_for_only(&mut http, &["backup"]);
+    let words = match cloud {
+        Cloud::S3 => "s3:ListBucketVersions",
+        Cloud::Azure => "listing its versions, snapshots and soft-deleted blobs",
+    };
     wait::until("the log names the permission", SOON, || {
-        node.log().contains("s3:ListBucketVersions").then_some(())
+        node.log().contains(words).then_some(())
     });
     store.before_each(|_, _| None);
     store.expire_versions();

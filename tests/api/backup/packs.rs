@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Once;
 use std::time::Duration;
 
+use harness::backup::azurite::{Azurite, CONTAINER};
 use harness::backup::segments::{cut_up, decompressed, lower_format, objects};
 use harness::backup::{balance, point, restore, status_when};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
-use harness::store::{Fault, TestStore};
+use harness::store::{Cloud, Fault, TestStore};
 use harness::{client, repository, wait};
 
 use super::{BackupSite, files, phalanx};
@@ -95,8 +96,8 @@ fn old_segments_become_a_pack_that_keeps_every_point() {
     assert_eq!((newest, early), (DEPOSITS + 1000, 100));
 }
 
-#[test]
-fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge() {
+harness::on_each_cloud!(a_restore_fetches_many_segments_at_once_and_outlasts_their_merge);
+fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge(cloud: Cloud) {
     let site = BackupSite::new();
     let (setup, folder) = (aged(&site), site.shard(0));
     let read = |path: PathBuf| (fs::read(&path).unwrap(), path);
@@ -108,7 +109,7 @@ fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge() {
     for (bytes, path) in &merged {
         fs::write(path, bytes).unwrap();
     }
-    let (store, merge) = (TestStore::serve(&site.store), Once::new());
+    let (store, merge) = (TestStore::serve_as(cloud, &site.store), Once::new());
     store.set_latency(Duration::from_millis(200));
     store.before_each(move |method, key| {
         if method == "GET" && key.ends_with("0200.segment") {
@@ -127,10 +128,10 @@ fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge() {
     assert!(store.most_concurrent() > 32, "{}", store.most_concurrent());
 }
 
-#[test]
-fn a_store_that_refuses_deletes_gets_packs_and_is_not_failing() {
+harness::on_each_cloud!(a_store_that_refuses_deletes_gets_packs_and_is_not_failing);
+fn a_store_that_refuses_deletes_gets_packs_and_is_not_failing(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     store.set_fault(Some(Fault::RefusesDeletes));
     let setup = store.reached_by(aged(&site).set("BACKUP__URL", store.url()));
     let before = files(&site.shard(0));
@@ -144,13 +145,36 @@ fn a_store_that_refuses_deletes_gets_packs_and_is_not_failing() {
     drop(node);
     assert!(before.iter().all(|path| path.exists()));
 
-    let reading = TestStore::serve(&site.store);
+    let reading = TestStore::serve_as(cloud, &site.store);
     let restored = restored_balance(reading.reached_by(site.plain("b")), &reading.url(), &[]);
     assert_eq!(restored, DEPOSITS);
     assert!(reading.requests().len() < 100, "{:?}", reading.requests());
 
     store.set_fault(None);
     merging(&site, &setup);
+}
+
+#[test]
+fn azurite_deletes_merged_segments_with_a_key_and_with_a_sas_token() {
+    let Some(server) = Azurite::start("packs on Azure") else {
+        return;
+    };
+    let site = BackupSite::new();
+    let setup = server.reached_by(aged(&site)).set("BACKUP__URL", CONTAINER);
+    for credentials in [
+        server.connection_string(),
+        server.administer(&["sas-url", "rwdl"]),
+    ] {
+        server.write_credentials(&credentials);
+        server.administer(&["upload", site.store.to_str().unwrap()]);
+        let _node = setup.start();
+        wait::until("the old segments are deleted", SOON, || {
+            let names = server.administer(&["list"]);
+            (names.matches(".segment").count() < 30).then_some(())
+        });
+    }
+    let restored = restored_balance(server.reached_by(site.plain("b")), CONTAINER, &[]);
+    assert_eq!(restored, DEPOSITS);
 }
 
 #[test]

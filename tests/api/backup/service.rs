@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use harness::backup::store::{Fault, TestStore};
+use harness::backup::store::{Cloud, Fault, TestStore};
 use harness::backup::{balance, point, restore, resume_effects, status_when};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
@@ -176,10 +176,10 @@ fn a_directory_that_vanishes_is_not_created_again() {
     assert_whole(&site, &node, 7);
 }
 
-#[test]
-fn a_store_that_hangs_is_failing_within_seconds() {
+harness::on_each_cloud!(a_store_that_hangs_is_failing_within_seconds);
+fn a_store_that_hangs_is_failing_within_seconds(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     let setup = store.reached_by(impatient(site.plain("a"), 1));
     let node = setup.set("BACKUP__URL", store.url()).start();
     fill(&site, &node);
@@ -202,11 +202,11 @@ fn a_clean_stop_completes_the_backup() {
     assert_eq!(restored_balance(&site), 17);
 }
 
-#[test]
-fn a_stop_that_cannot_complete_the_backup_counts_the_events() {
+harness::on_each_cloud!(a_stop_that_cannot_complete_the_backup_counts_the_events);
+fn a_stop_that_cannot_complete_the_backup_counts_the_events(cloud: Cloud) {
     for fault in [Fault::Hang, Fault::Unavailable] {
         let site = BackupSite::new();
-        let store = TestStore::serve(&site.store);
+        let store = TestStore::serve_as(cloud, &site.store);
         let setup = store.reached_by(site.node("a"));
         let setup = setup.set("NODE__SHUTDOWN_GRACE_MS", 2000);
         let mut node = setup.set("BACKUP__URL", store.url()).start();
@@ -222,10 +222,10 @@ fn a_stop_that_cannot_complete_the_backup_counts_the_events() {
     }
 }
 
-#[test]
-fn a_stop_that_never_reached_the_store_says_that_it_may_lack_more() {
+harness::on_each_cloud!(a_stop_that_never_reached_the_store_says_that_it_may_lack_more);
+fn a_stop_that_never_reached_the_store_says_that_it_may_lack_more(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     let setup = store.reached_by(site.node("a"));
     let setup = setup.set("NODE__SHUTDOWN_GRACE_MS", 2000);
     let setup = setup.set("BACKUP__URL", store.url());

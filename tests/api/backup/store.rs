@@ -1,5 +1,6 @@
-//! The backup on S3: what a server needs, what it refuses, and its outages.
+//! The backup on S3 and Azure: what a server needs, what it refuses, and its outages.
 
+mod azure;
 mod sudo;
 mod web_identity;
 
@@ -9,11 +10,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::backup::azurite::{Azurite, CONTAINER};
 use harness::backup::{balance, point, restore, status_when};
 use harness::http::Client;
 use harness::node::NodeSetup;
 use harness::s3::{BUCKET, S3};
-use harness::store::{Fault, TestStore};
+use harness::store::{Cloud, Fault, TestStore};
 use harness::{client, number_from_env, ports, skipped};
 
 use super::{BackupSite, fund};
@@ -48,20 +50,47 @@ fn a_real_server_is_reached_over_https_and_its_refusals_are_named() {
         Ok(server) => server,
         Err(why) => return skipped("S3 over HTTPS", &why.to_string()),
     };
-    let (site, url) = (BackupSite::new(), format!("s3://{BUCKET}/secure"));
-    let setup = server.reached_over_https_by(site.plain("a"));
+    check_https_and_refusals(
+        &format!("s3://{BUCKET}"),
+        |setup| server.reached_over_https_by(setup),
+        |are_valid| server.set_keys_valid(are_valid),
+        ["404 NoSuchBucket", "403 SignatureDoesNotMatch"],
+    );
+}
+
+#[test]
+fn azurite_is_reached_over_https_and_its_refusals_are_named() {
+    let Some(server) = Azurite::start("Azure over HTTPS") else {
+        return;
+    };
+    check_https_and_refusals(
+        CONTAINER,
+        |setup| server.reached_by(setup),
+        |are_valid| server.set_keys_valid(are_valid),
+        ["404 ContainerNotFound", "400 InvalidAuthenticationInfo"],
+    );
+}
+
+fn check_https_and_refusals(
+    bucket_url: &str,
+    reach: impl Fn(NodeSetup) -> NodeSetup,
+    set_keys_valid: impl Fn(bool),
+    [no_bucket, wrong_keys]: [&str; 2],
+) {
+    let (site, url) = (BackupSite::new(), format!("{bucket_url}/secure"));
+    let setup = reach(site.plain("a"));
     let node = setup.set("BACKUP__URL", &url).start();
     fund(&mut node.client(), "a-1", 5);
     point(&mut node.client(), "funded");
     drop(node);
 
-    let restored = server.reached_over_https_by(site.plain("b"));
+    let restored = reach(site.plain("b"));
     let distrustful = restored.clone().set("BACKUP__CA_FILE", "");
     restore(&distrustful, &url, &[]).fails(1, "is not trusted");
-    restore(&restored, "s3://misspelt/secure", &[]).fails(1, "404 NoSuchBucket");
-    server.set_keys_valid(false);
-    restore(&restored, &url, &[]).fails(1, "403 SignatureDoesNotMatch");
-    server.set_keys_valid(true);
+    restore(&restored, &url.replace(BUCKET, "misspelt"), &[]).fails(1, no_bucket);
+    set_keys_valid(false);
+    restore(&restored, &url, &[]).fails(1, wrong_keys);
+    set_keys_valid(true);
     restore(&restored, &url, &[]).ok();
     assert_eq!(balance(&mut restored.start().client(), "a-1"), 5);
 }
@@ -79,10 +108,10 @@ fn a_bucket_with_object_lock_gets_its_checksum() {
     assert_eq!(balance(&mut restored.start().client(), "a-1"), 5);
 }
 
-#[test]
-fn a_store_that_ignores_if_none_match_gets_nothing_until_it_is_mended() {
+harness::on_each_cloud!(a_store_that_ignores_if_none_match_gets_nothing_until_it_is_mended);
+fn a_store_that_ignores_if_none_match_gets_nothing_until_it_is_mended(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     store.set_fault(Some(Fault::IgnoresIfNoneMatch));
     let node = node_on(&store, &site).start();
     let mut http = node.client();
@@ -93,10 +122,10 @@ fn a_store_that_ignores_if_none_match_gets_nothing_until_it_is_mended() {
     point(&mut http, "mended");
 }
 
-#[test]
-fn a_node_reports_each_refusal_with_the_stores_code() {
+harness::on_each_cloud!(a_node_reports_each_refusal_with_the_stores_code);
+fn a_node_reports_each_refusal_with_the_stores_code(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     let node = node_on(&store, &site).start();
     let mut http = node.client();
     fund(&mut http, "a-1", 5);
@@ -115,11 +144,11 @@ fn a_node_reports_each_refusal_with_the_stores_code() {
     point(&mut http, "after");
 }
 
+harness::on_each_cloud!(a_restore_waits_for_the_end_of_an_outage_and_says_so);
 /// Set `PHALANX_OUTAGE_S=300` to test a long outage.
-#[test]
-fn a_restore_waits_for_the_end_of_an_outage_and_says_so() {
+fn a_restore_waits_for_the_end_of_an_outage_and_says_so(cloud: Cloud) {
     let site = backed_up();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     let outage = Duration::from_secs(number_from_env("PHALANX_OUTAGE_S", 4));
     let began = Mutex::new(None);
     store.before_each(move |_, key| {
@@ -136,15 +165,15 @@ fn a_restore_waits_for_the_end_of_an_outage_and_says_so() {
     assert_eq!(balance(&mut restored.start().client(), "a-1"), 5);
 }
 
-#[test]
-fn a_listing_goes_on_where_an_outage_interrupted_it() {
+harness::on_each_cloud!(a_listing_goes_on_where_an_outage_interrupted_it);
+fn a_listing_goes_on_where_an_outage_interrupted_it(cloud: Cloud) {
     let site = backed_up();
     let points = site.store.join("timeline-0/points");
     // Push the restore point `funded` onto the listing's second page.
     for number in 0..1000 {
         fs::copy(points.join("funded"), points.join(format!("a{number}"))).unwrap();
     }
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     let pages = AtomicUsize::new(0);
     store.before_each(move |method, key| {
         let is_page = (method, key) == ("LIST", "timeline-0/points/");
@@ -160,10 +189,10 @@ fn a_listing_goes_on_where_an_outage_interrupted_it() {
     assert_eq!((named("a999"), named("funded")), (1, 1), "{ran:?}");
 }
 
-#[test]
-fn a_restore_does_not_wait_for_a_wrong_address_or_wrong_keys() {
+harness::on_each_cloud!(a_restore_does_not_wait_for_a_wrong_address_or_wrong_keys);
+fn a_restore_does_not_wait_for_a_wrong_address_or_wrong_keys(cloud: Cloud) {
     let site = BackupSite::new();
-    let store = TestStore::serve(&site.store);
+    let store = TestStore::serve_as(cloud, &site.store);
     store.set_fault(Some(Fault::Refuses(403, "InvalidAccessKeyId")));
     let setup = store.reached_by(site.plain("a"));
     let nowhere = format!("http://{}", ports::free_address());

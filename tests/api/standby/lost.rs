@@ -12,7 +12,7 @@ use harness::erasure::{
 };
 use harness::http::Request;
 use harness::standby::{Site, assert_refused, unseal_request};
-use harness::store::{Fault, TestStore};
+use harness::store::{Cloud, Fault, TestStore};
 
 use super::{assert_replays, balance, fund, shipping_on_request};
 
@@ -127,11 +127,11 @@ fn an_erasure_holds_although_its_tombstone_is_lost() {
     standby.stop_and_verify();
 }
 
-#[test]
-fn a_hanging_store_does_not_stop_the_promotion_and_learns_of_it_later() {
+harness::on_each_cloud!(a_hanging_store_does_not_stop_the_promotion_and_learns_of_it_later);
+fn a_hanging_store_does_not_stop_the_promotion_and_learns_of_it_later(cloud: Cloud) {
     let source = Site::source(1);
     fund(&source, "a", 5);
-    let store = TestStore::serve(&source.store());
+    let store = TestStore::serve_as(cloud, &source.store());
     let standby = Site::new(1, 2).standby_of(&source);
     let standby = standby.with(|setup| store.followed_by(setup)).following();
     standby.wait_for(ROW, "/balance_cents", 5);

@@ -8,7 +8,7 @@ use harness::backup::{Ran, balance, file_url, point, restore, state, status_when
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
-use harness::store::TestStore;
+use harness::store::{Cloud, TestStore};
 use harness::{client, load, temp_dir, wait};
 use serde_json::json;
 
@@ -54,11 +54,13 @@ fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
     });
 }
 
-#[test]
-fn members_with_one_url_and_a_store_each_fail_until_they_share_one() {
+harness::on_each_cloud!(members_with_one_url_and_a_store_each_fail_until_they_share_one);
+fn members_with_one_url_and_a_store_each_fail_until_they_share_one(cloud: Cloud) {
     let directory = temp_dir();
     let folders = ["a", "b", "c"].map(|name| directory.path().join(name));
-    let stores = folders.each_ref().map(|folder| TestStore::serve(folder));
+    let stores = folders
+        .each_ref()
+        .map(|folder| TestStore::serve_as(cloud, folder));
     let mut cluster = Cluster::new(directory.path());
     for (setup, store) in cluster.setups.iter_mut().zip(&stores) {
         *setup = store

@@ -48,7 +48,7 @@ fn exchange(request: &Received, lifetime: Duration) -> Reply {
 }
 
 /// A mock, and the methods of the requests that it got.
-fn recording(
+pub(super) fn recording(
     answer: impl Fn(&Received) -> Reply + Send + Sync + 'static,
 ) -> (Server, Arc<Mutex<Vec<String>>>) {
     let methods = Arc::new(Mutex::new(Vec::new()));
@@ -60,11 +60,11 @@ fn recording(
     (server, methods)
 }
 
-fn token_file(site: &BackupSite) -> PathBuf {
+pub(super) fn token_file(site: &BackupSite) -> PathBuf {
     site.directory.path().join("token")
 }
 
-fn set_token(site: &BackupSite, text: &str) {
+pub(super) fn set_token(site: &BackupSite, text: &str) {
     let draft = token_file(site).with_extension("new");
     fs::write(&draft, text).unwrap();
     fs::rename(draft, token_file(site)).unwrap();
