@@ -85,12 +85,12 @@ codes! {
         "Send one Host header, and either Content-Length or Transfer-Encoding. Any maintained HTTP client \
          does this.";
     MalformedBody "malformed-body" BAD_REQUEST false NotApplied
-        "The body does not match the command's schema"
+        "The body does not fit the command"
         "The body is not a JSON object, or one of its fields is missing, unknown or of the wrong type. \
          `pointer` is a JSON pointer to the error."
         "Compare the body with the command's JSON Schema in /v1/types or /openapi.json.";
     InvalidId "invalid-id" BAD_REQUEST false NotApplied
-        "The aggregate id is invalid"
+        "The aggregate id is not allowed"
         "After percent-decoding, an id has 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - \
          and is neither `.` nor `..`. It may have one `!` after its partition, with text on both sides. A `+` in a path is a plus sign, not a space."
         "Choose an id of this form. Encode other text, for instance as hexadecimal digits.";
@@ -102,16 +102,16 @@ codes! {
         "Put aggregates that change together in the same partition, or use a saga across partitions. Or run one shard: \
          set `cluster.shards = 1`, and move existing data there with `phalanx restore --shards 1`.";
     InvalidHeader "invalid-header" BAD_REQUEST false NotApplied
-        "A request header is invalid"
+        "A request header is not allowed"
         "A header that this route uses has an invalid value, or appears too often. `header` names it."
         "Correct the header. `detail` says what is expected.";
     InvalidQuery "invalid-query" BAD_REQUEST false NotApplied
-        "A query parameter is invalid"
+        "A query parameter is not allowed"
         "The query has an unknown parameter, one that appears twice, a value out of range, or two mutually \
          exclusive parameters. `parameter` names it."
         "Correct the query. `detail` says what is expected.";
     Unauthenticated "unauthenticated" UNAUTHORIZED false NotApplied
-        "The request does not identify its caller"
+        "The request does not name its caller"
         "The bearer token is missing, unknown, expired or not meant for this node; `detail` says which. Or \
          the node requires a proxy to name the caller in a header (http.principal_header), and that header \
          is missing."
@@ -160,7 +160,7 @@ codes! {
         "This node has no projection with the name in the path, or has projections turned off."
         "See /v1/projections for this node's views. Names are case-sensitive.";
     RowNotFound "row-not-found" NOT_FOUND true NotApplied
-        "The view has no row with this key"
+        "The view has no row of this key"
         "No event that the view has processed created a row with this key, or a later event deleted it. \
          `lag` says how far the view is behind."
         "Check the key. After a write, send its position as `after=`, so that the query waits until the \
@@ -199,7 +199,7 @@ codes! {
         "The sequence number that was asked for is beyond the aggregate's last event, whose number is `current_sequence_number`."
         "Use a smaller number, or retry when the aggregate has more events.";
     MethodNotAllowed "method-not-allowed" METHOD_NOT_ALLOWED false NotApplied
-        "The route does not support this method"
+        "The route does not know this method"
         "The path exists, but does not support the request's method. The Allow header lists the supported \
          methods."
         "Use one of the methods in Allow.";
@@ -222,13 +222,13 @@ codes! {
         "Discard the position and what was derived from it. Read the current state again, or restart \
          the stream from `start` or `now`.";
     SubscriptionConflict "subscription-conflict" CONFLICT false NotApplied
-        "The request conflicts with the subscription"
+        "The request does not fit the subscription"
         "The name belongs to a subscription with another publication or sink, the cluster has reached its \
          limit of 100 subscriptions, the subscription has a sink and cannot be pulled, or the dead letter \
          is being retried. `detail` says which."
         "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
     StaleAckToken "stale-ack-token" CONFLICT false NotApplied
-        "The token does not match a current lease"
+        "The token names no current lease"
         "The batch's lease expired, the batch was already acknowledged, its shard has a new leader, or a \
          seek moved the subscription."
         "Pull again: unacknowledged events are redelivered with the same ids. If batches take longer than \
@@ -250,7 +250,7 @@ codes! {
         "The access policy reads a claim from this view, and the event may revoke a permission."
         "Fix the view's handler, and retry the dead letter.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
-        "The membership change was refused"
+        "This change of the members is refused"
         "`rejection` says why. `id-taken`: another member has this id, or the member is known at another \
          address. `id-used`: the id belongs to a member that has left or is leaving; ids are never reused, \
          so that one node's acknowledgements cannot be mistaken for another's. `address-taken`: another \
@@ -317,11 +317,11 @@ codes! {
         "A transaction is stored in one log entry, and its records do not fit into one replication message."
         "Split the transaction, make its events smaller, or raise transport.max_message_bytes on every node.";
     UriTooLong "uri-too-long" URI_TOO_LONG false NotApplied
-        "The URL is too long"
+        "The address is too long"
         "The request line is longer than 8 KiB."
         "Shorten the path or the query.";
     UnsupportedMediaType "unsupported-media-type" UNSUPPORTED_MEDIA_TYPE false NotApplied
-        "The body's media type is not JSON"
+        "The body is of another media type than JSON"
         "Content-Type is neither application/json nor application/*+json, or Content-Encoding \
          says that the body is compressed."
         "Send uncompressed JSON with Content-Type: application/json.";
@@ -401,7 +401,7 @@ codes! {
          while its unique value cannot be claimed yet."
         "Wait as long as Retry-After says, then retry; back off further each time.";
     NoLeader "no-leader" SERVICE_UNAVAILABLE true NotApplied
-        "The shard currently has no leader"
+        "Nobody leads the shard at the moment"
         "The aggregate's shard is electing a leader, or this node cannot reach a quorum."
         "Retry as Retry-After says. It usually takes a second or two.";
     ShuttingDown "shutting-down" SERVICE_UNAVAILABLE true NotApplied
@@ -449,7 +449,7 @@ codes! {
          chosen member or another voter will take over."
         "Check the leader in /v1/shards, and retry if it is not the one you want.";
     MemberUnreachable "member-unreachable" GATEWAY_TIMEOUT true Unknown
-        "The member is unreachable"
+        "The member cannot be asked"
         "The member that must handle the request is not connected to this node, or did not respond in time. \
          In the first case nothing was done, and `outcome` is `not_applied`. /v1/cluster shows each \
          member's connection state."
