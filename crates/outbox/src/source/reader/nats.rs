@@ -1,7 +1,7 @@
 //! Reads a JetStream stream by sequence number.
 //!
-//! Consecutive fetches use a temporary consumer. Any other fetch asks the stream's leader for a single message, and so
-//! does a fetch for which the consumer delivers nothing although the stream has more.
+//! A fetch that continues or repeats the previous one uses a temporary consumer. Any other fetch asks the stream's
+//! leader for a single message, and so does a fetch for which the consumer delivers nothing although there is more.
 //!
 //! Subjects are filtered here. With a filter on the server, the offset would not advance past other subjects, and their
 //! expiry would look like lost messages.
@@ -9,7 +9,7 @@
 mod api;
 mod consumer;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ops::Range;
 
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
@@ -27,8 +27,9 @@ pub(super) struct Nats {
     subjects: Vec<String>,
     /// A fetch takes the consumer out while it pulls, so that a cancelled or failed pull abandons it.
     consumer: Mutex<Option<Consumer>>,
-    /// The offset after the last message that was read without a consumer.
-    after_single_read: AtomicU64,
+    /// The offsets at which the next fetch may create a consumer. The range is empty after a failed pull, so that a
+    /// message which no consumer can deliver is read singly.
+    consumer_starts: Mutex<Range<u64>>,
 }
 
 impl Nats {
@@ -38,17 +39,17 @@ impl Nats {
             name: name.to_owned(),
             subjects: settings.subjects.clone(),
             consumer: Mutex::new(None),
-            after_single_read: AtomicU64::new(0),
+            consumer_starts: Mutex::new(0..0),
         })
     }
 
-    /// Reads through a consumer if this fetch continues an earlier one, or has to wait for new messages.
+    /// Reads through a consumer if this fetch continues or repeats the previous one, or has to wait for new messages.
     async fn pull(&self, offset: u64, end: u64) -> Result<Vec<Message>, ReadError> {
-        let is_consecutive = self.after_single_read.swap(0, Ordering::Relaxed) == offset;
+        let starts = std::mem::take(&mut *self.consumer_starts.lock());
         let current = self.consumer.lock().take_if(|it| it.can_continue(offset));
         let mut consumer = match current {
             Some(consumer) => consumer,
-            None if is_consecutive || offset == end => {
+            None if starts.contains(&offset) || offset == end => {
                 Consumer::create(&self.api, &self.name, offset).await?
             }
             None => return Ok(Vec::new()),
@@ -88,11 +89,14 @@ impl Backend for Nats {
             let bounds = info.bounds()?;
             bounds.check(offset)?;
             let mut messages = Box::pin(self.pull(offset, bounds.end)).await?;
-            if messages.is_empty()
-                && offset < bounds.end
+            if let Some(last) = messages.last() {
+                // If one of these messages has to wait, the caller fetches it again and needs the later ones too.
+                *self.consumer_starts.lock() = offset..last.offset + 1;
+            } else if offset < bounds.end
                 && let Some(message) = self.api.message_from(offset).await?
             {
-                (self.after_single_read).store(message.offset + 1, Ordering::Relaxed);
+                // No consumer can continue after this message, so the range includes the next offset.
+                *self.consumer_starts.lock() = offset..message.offset + 2;
                 messages.push(message);
             }
             let next = messages.last().map_or(bounds.end, |last| last.offset + 1);
