@@ -124,9 +124,8 @@ impl Progress {
         if self.mismatch.is_some() {
             return;
         }
-        if topic.identity.is_some() {
-            self.stored.header.identity.clone_from(&topic.identity);
-        }
+        // An unknown identity replaces the stored one too, because the same stream may report another one later.
+        self.stored.header.identity.clone_from(&topic.identity);
         for bounds in &topic.partitions {
             self.partitions.entry(bounds.partition).or_default().end = bounds.end;
         }

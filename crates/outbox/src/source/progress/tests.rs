@@ -121,3 +121,16 @@ fn the_default_id_keeps_its_form() {
         "t/0/2/7/2d06800538d394c2"
     );
 }
+
+#[test]
+fn the_identity_that_follows_an_unknown_one_is_adopted() {
+    let mut progress = started(SourceStart::Latest);
+    progress.observe(&Topic {
+        identity: None,
+        ..topic("a", 1, 0, 9)
+    });
+    progress.observe(&topic("b", 1, 0, 9));
+    assert_eq!((progress.replaced(), progress.stored.offset(0)), (None, 4));
+    progress.observe(&topic("c", 1, 0, 9));
+    assert!(progress.replaced().is_some());
+}
