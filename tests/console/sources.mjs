@@ -28,8 +28,12 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
   await see("unknown", card("All sources"));
   await look("sources");
 
-  progress = { state: "stopped", reason: "the broker has dropped the offsets 9 to 19", lag: 31 };
+  progress = { state: "stopped", reason: "message 0-9: 1000 messages are parked already", lag: 1 };
   await follow("bank");
+  await see(/parked already/, card("Status"));
+  assert.equal(await page.getByRole("button", { name: "Accept the gap" }).count(), 0);
+
+  progress = { state: "stopped", reason: "the broker has dropped the offsets 9 to 19", lag: 31 };
   await see("31 messages", card("Partitions"));
   await see("<b>0-3</b> is not JSON", card("Parked messages"));
   await look("source");

@@ -231,8 +231,8 @@ codes! {
         "The source cannot continue as requested"
         "The source is stopped, for example because the broker no longer has its next offset. Or a parked \
          message has failed again, or the broker has dropped it. `detail` says which."
-        "Resume with `accept_gap=true` to go on without lost messages. For a parked message, fix the cause \
-         and retry it, or skip it.";
+        "If the broker has dropped unread messages, resume with `accept_gap=true`. If messages are parked, fix \
+         the cause and retry them, or skip them.";
     StaleAckToken "stale-ack-token" CONFLICT false NotApplied
         "The token names no current lease"
         "The batch's lease expired, the batch was already acknowledged, its shard has a new leader, or a \

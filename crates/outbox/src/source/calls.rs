@@ -70,6 +70,10 @@ pub enum SourceRefusal {
     Stopped(String),
     #[error("the message stays parked: {0}")]
     StaysParked(String),
+    #[error(
+        "the source is stopped because too many messages are parked; retry or skip some, and it continues by itself"
+    )]
+    TooManyParked,
 }
 
 pub(super) fn not_ready(reason: impl ToString) -> Failure {

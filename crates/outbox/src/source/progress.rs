@@ -26,6 +26,8 @@ const MAX_DESCRIPTION_AGE: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct Partition {
     pub(super) end: u64,
+    /// A fetch has found that the broker dropped the messages before this offset.
+    dropped_before: u64,
     pub(super) blocker: Option<Blocker>,
     /// The messages after the offset that need no more work.
     finished: BTreeSet<u64>,
@@ -72,6 +74,16 @@ impl Progress {
     pub(super) fn replaced(&self) -> Option<String> {
         let truncated = self.stored.header.truncated.as_ref();
         self.mismatch.as_ref().or(truncated).cloned()
+    }
+
+    /// The reason for a stop that an operator can end by accepting a gap.
+    pub(super) fn gap(&self) -> Option<String> {
+        self.replaced().or_else(|| {
+            let mut partitions = self.partitions.iter();
+            let (_, state) =
+                partitions.find(|(id, it)| self.stored.offset(**id) < it.dropped_before)?;
+            state.blocker.as_ref().map(|it| it.1.clone())
+        })
     }
 
     fn is_described(&self) -> bool {
@@ -175,6 +187,9 @@ impl Progress {
 
     pub(super) fn record_read_error(&mut self, partition: u32, error: ReadError) {
         let offset = self.stored.offset(partition);
+        if let ReadError::Dropped { first } = &error {
+            self.partitions.entry(partition).or_default().dropped_before = *first;
+        }
         let blocker = match error {
             // An operator may have accepted the gap during the fetch.
             ReadError::Dropped { first } => (offset < first).then(|| {
@@ -257,6 +272,7 @@ impl Progress {
         }
         if let Some(reason) = &park_reason {
             if !self.stored.park(partition, offset, reason, now) {
+                // The console recognizes this reason by the words "parked already".
                 let reason =
                     format!("{MAX_PARKED} messages are parked already; retry or skip some of them");
                 return Err(blocker(SourceState::Stopped, &reason));

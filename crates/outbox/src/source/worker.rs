@@ -308,7 +308,9 @@ impl Worker {
             }
             self.progress.lock().skip_dropped(&topic);
         } else if status.state == SourceState::Stopped {
-            return Err(SourceRefusal::Stopped(status.reason.unwrap_or_default()).into());
+            let gap = self.progress.lock().gap();
+            let refusal = gap.map_or(SourceRefusal::TooManyParked, SourceRefusal::Stopped);
+            return Err(refusal.into());
         }
         self.progress.lock().stored.header.paused = None;
         Ok(())

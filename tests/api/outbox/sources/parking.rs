@@ -109,6 +109,10 @@ fn a_full_list_of_parked_messages_stops_the_source_until_there_is_room() {
     let site = reading(&bus.source("plain"));
     bus.send(vec![message("a", "not JSON"); 1_001]);
     site.wait_source(|it| it["state"] == "stopped" && it["parked"] == 1_000);
+    site.wait_state("stopped", "parked already");
+    let refused = site.send(&post("resume"));
+    assert_problem(&refused, 409, "source-conflict");
+    assert!(refused.text().contains("too many messages are parked"));
     site.act("parked/0-1/skip");
     bus.send([plain("a", 1)]);
     site.wait_deposits("a", [1]);

@@ -132,7 +132,9 @@ impl From<SourceError> for Box<Problem> {
         };
         let code = match &refusal {
             SourceRefusal::UnknownSource | SourceRefusal::UnknownMessage => Code::NotFound,
-            SourceRefusal::Stopped(_) | SourceRefusal::StaysParked(_) => Code::SourceConflict,
+            SourceRefusal::Stopped(_)
+            | SourceRefusal::StaysParked(_)
+            | SourceRefusal::TooManyParked => Code::SourceConflict,
         };
         Self::new(Problem::new(code, refusal.to_string()))
     }

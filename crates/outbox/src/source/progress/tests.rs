@@ -84,7 +84,9 @@ fn dropped_offsets_stop_the_source_until_the_gap_is_accepted() {
     let mut progress = started(SourceStart::Earliest);
     progress.record_read_error(0, ReadError::Dropped { first: 3 });
     assert!(progress.status().reason.unwrap().contains("offsets 0 to 2"));
+    assert_eq!(progress.gap(), progress.status().reason);
     progress.skip_dropped(&topic("a", 1, 3, 4));
+    assert_eq!(progress.gap(), None);
     assert_ne!(progress.status().state, SourceState::Stopped);
     assert_eq!(progress.stored.offset(0), 3);
 }

@@ -35,14 +35,19 @@ async function list() {
     stateBadge(one), lagText(one), alarm(one.parked)]));
 }
 
+/** Accepting a gap ends any stop, unless too many messages are parked. @param {Pick<SourceProgress, "state" | "reason">} progress */
+function hasGap({ state, reason }) {
+  return state === "stopped" && !reason?.includes("parked already");
+}
+
 /** @param {string} target @param {Source} source */
 function controls(target, { name, state, reason, partitions }) {
   if (state === "held") return null;
   const resume = (/** @type {string} */ query) => () => post(`${target}/resume${query}`).then(() => `Source ${name} was resumed.`);
-  const gaps = partitions.filter((one) => one.state === "stopped").map((one) => one.reason);
+  const gaps = partitions.filter(hasGap).map((one) => one.reason);
   const text = `Messages that the broker no longer has will never be applied. The source stopped for this reason: ${gaps.join("; ") || reason}`;
   return [
-    (state === "stopped" || gaps.length > 0) && action("Accept the gap", resume("?accept_gap=true"), { ask: { title: "Give up the missing messages?", text, verb: "Accept" } }),
+    (hasGap({ state, reason }) || gaps.length > 0) && action("Accept the gap", resume("?accept_gap=true"), { ask: { title: "Give up the missing messages?", text, verb: "Accept" } }),
     state === "paused" ? action("Resume", resume("")) : action("Pause", () => post(`${target}/pause`).then(() => `Source ${name} is paused.`)),
   ];
 }
