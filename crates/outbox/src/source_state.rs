@@ -72,7 +72,8 @@ pub struct ParkedMessage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ParkedEntry {
     pub(crate) message: ParkedMessage,
-    /// Where a successful retry stored its outcomes. The entry is kept in case a restore loses them.
+    /// Where a successful retry stored its outcomes. The entry is kept in case a restore loses them. A skipped
+    /// message has no positions here, and its entry keeps it from being applied if its offset is read again.
     pub(crate) retried: Option<ShardPositions>,
 }
 
@@ -184,9 +185,18 @@ impl StoredSource {
     ) -> bool {
         if self.entries.len() >= MAX_PARKED {
             let retried = self.entries.iter().filter(|(_, it)| it.retried.is_some());
-            let Some((&oldest, _)) = retried.min_by_key(|(_, it)| it.message.parked_at) else {
+            let is_ahead = |key: (u32, u64)| key.1 >= self.offset(key.0);
+            let oldest = retried.min_by_key(|(key, it)| (is_ahead(**key), it.message.parked_at));
+            let Some((&oldest, _)) = oldest else {
                 return false;
             };
+            if is_ahead(oldest) {
+                phalanx_base::warn!(
+                    partition = oldest.0,
+                    offset = oldest.1,
+                    "a source has no room to remember a skipped or retried message, and may read it again"
+                );
+            }
             self.entries.remove(&oldest);
         }
         let entry = ParkedEntry {
@@ -203,6 +213,13 @@ impl StoredSource {
         true
     }
 
+    /// Resolves a parked message without applying it.
+    pub(crate) fn skip(&mut self, partition: u32, offset: u64) {
+        if let Some(entry) = self.entries.get_mut(&(partition, offset)) {
+            entry.retried.get_or_insert_default();
+        }
+    }
+
     /// Goes back to the newest checkpoint whose outcomes have all survived. `complete` has, for each shard, the
     /// position up to which no record was lost. Afterwards the state refers to no log positions.
     pub(crate) fn rewind(&mut self, complete: &[u64]) {
@@ -217,9 +234,14 @@ impl StoredSource {
         let newest = intact.max_by_key(|it| it.number).cloned();
         let offsets = newest.unwrap_or_default().offsets;
         self.entries.retain(|(partition, offset), entry| {
+            let is_passed = offsets.get(partition) > Some(offset);
+            // A skipped message has no outcome to lose, so it stays skipped.
+            if entry.retried.as_ref().is_some_and(ShardPositions::is_empty) {
+                return !is_passed;
+            }
             let is_applied = entry.retried.take().is_some_and(|it| has_survived(&it));
             // A message at or after the offset is read again, and parked again if it still fails.
-            !is_applied && offsets.get(partition) > Some(offset)
+            !is_applied && is_passed
         });
         self.start_at(offsets);
     }

@@ -286,8 +286,8 @@ impl Worker {
             Action::Resume { accept_gap } => self.resume(accept_gap).await?,
             Action::Retry(id) => Box::pin(self.retry(&id)).await?,
             Action::Skip(id) => {
-                let key = self.find_parked(&id)?;
-                self.progress.lock().stored.entries.remove(&key);
+                let (partition, offset) = self.find_parked(&id)?;
+                self.progress.lock().stored.skip(partition, offset);
             }
         }
         self.refreshed.send_modify(|_| {});

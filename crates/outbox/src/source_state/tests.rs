@@ -105,3 +105,15 @@ fn stored_values_keep_their_bytes() {
     ];
     assert_eq!(lines, expected);
 }
+
+#[test]
+fn a_restore_remembers_the_skipped_messages_that_it_reads_again() {
+    let mut source = after(10);
+    for offset in [1, 9] {
+        assert!(source.park(0, offset, "r", NOW));
+        source.skip(0, offset);
+    }
+    let source = restored(&source, 8);
+    let kept: Vec<(u32, u64)> = source.entries.keys().copied().collect();
+    assert_eq!((kept, source.parked().count()), (vec![(0, 9)], 0));
+}

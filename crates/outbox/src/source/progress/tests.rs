@@ -136,3 +136,15 @@ fn the_identity_that_follows_an_unknown_one_is_adopted() {
     progress.observe(&topic("c", 1, 0, 9));
     assert!(progress.replaced().is_some());
 }
+
+#[test]
+fn a_skipped_message_is_left_out_when_its_offset_is_read_again() {
+    let mut progress = started(SourceStart::Earliest);
+    assert!(progress.stored.park(0, 1, "r", NOW));
+    progress.stored.skip(0, 1);
+    let offsets: Vec<u64> = next_batch(&mut progress)
+        .iter()
+        .map(|it| it.offset)
+        .collect();
+    assert_eq!((offsets, progress.status().parked), (vec![0, 2], 0));
+}
