@@ -326,6 +326,12 @@ impl Worker {
 
     async fn retry(&self, id: &str) -> Result<(), SourceError> {
         let (partition, offset) = self.find_parked(id)?;
+        // A position in the new timeline would hide the lost ones from `rewind_after_recovery`.
+        if self.progress.lock().stored.header.timeline != Some(self.deps.timeline.start()) {
+            return Err(
+                not_ready("the source is still checking its offsets after a recovery").into(),
+            );
+        }
         let batch = [self.fetch_parked(partition, offset).await?];
         let (mut outcomes, positions) = self.apply(&batch).await;
         let mut progress = self.progress.lock();
