@@ -24,7 +24,7 @@ AREAS = {
     "Cluster": ("crates/net/", "crates/cluster/", "crates/replication/"),
     "Journal": ("crates/journal/", "src/node/care/"),
     "Views": ("crates/projection/",),
-    "Subscriptions": ("crates/outbox/",),
+    "Subscriptions and sources": ("crates/outbox/",),
     "Modules": ("crates/modules/", "crates/engine/"),
     "Erasure": ("crates/erasure/",),
     "Backup": ("crates/backup/",),

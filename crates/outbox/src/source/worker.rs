@@ -236,7 +236,8 @@ impl Worker {
         }
         loop {
             let batch = self.progress.lock().advance(partition, fetched);
-            // A later message may overtake a parked one only after the parking has been stored.
+            // After a failed command, the aggregate's later messages run only once the parking is stored. A message
+            // that cannot be mapped has no known aggregate, so the rest of its batch has already run.
             if *must_save && let Err(failure) = self.save().await {
                 let blocker = (SourceState::Failing, failure.detail);
                 self.progress.lock().set_blocker(partition, Some(blocker));
