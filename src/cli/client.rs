@@ -360,7 +360,7 @@ mod tests {
         );
         let url = answering("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}");
         let message = get(&url, "/x", TIME_LIMIT).unwrap_err().to_string();
-        assert!(message.ends_with("the answer is cut short"), "{message}");
+        assert!(message.ends_with("the response is truncated"), "{message}");
     }
 
     #[test]

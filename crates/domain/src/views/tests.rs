@@ -156,7 +156,7 @@ fn the_test_kit_finds_an_erasure_handler_that_expects_a_row() {
     projecting::<Expecting<true>>()
         .given::<Account>("a-1", [opened("ada", "EUR")])
         .when_erased::<Account>("a-1")
-        .then_refused("while rebuilding the view after a purge: no row");
+        .then_refused("while rebuilding the view after a purge: the aggregate has no row");
     projecting::<Expecting<false>>()
         .given::<Account>("a-1", [opened("ada", "EUR")])
         .when_erased::<Account>("a-1")

@@ -354,7 +354,7 @@ fn an_entry_that_may_be_truncated_keeps_its_file_until_it_is_applied() {
     let step = step_until(&journal, |step| {
         matches!(step, PurgeStep::Waiting { .. } | PurgeStep::Idle)
     });
-    let reason = "a replica has entries that are not applied";
+    let reason = "a replica has entries that are not applied yet";
     assert_eq!(step, PurgeStep::Waiting { reason });
     assert!(!journal.has_purged(SHARD, log.position) && found(&bench) == [IN_EVENT]);
     other.apply(&journal);

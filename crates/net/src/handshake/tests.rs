@@ -87,7 +87,7 @@ fn whoever_fits_is_welcome_and_every_difference_is_named() {
     let text = refusal(|h| (h.from.protocol_min, h.from.protocol_max) = (98, 99)).to_string();
     assert!(text.contains("versions 98 to 99"), "{text}");
     let text = refusal(|h| h.to = 3).to_string();
-    assert!(text.contains("wanted node 3"), "{text}");
+    assert!(text.contains("expected node 3"), "{text}");
     let text = refusal(|h| h.from.node = 4).to_string();
     assert!(text.contains("not a member known to node 1"), "{text}");
     let removed = refusal(|h| h.from.node = 5);
@@ -154,7 +154,7 @@ fn the_newest_common_version_is_spoken_and_known_to_encoders() {
                 let text = refusal.to_string();
                 let (least, most) = theirs;
                 assert!(text.contains(&format!("node 2 speaks versions {least} to {most}")));
-                assert!(text.contains("node 1 versions 3 to 5"), "{text}");
+                assert!(text.contains("node 1 speaks versions 3 to 5"), "{text}");
             }
         }
         assert_eq!(identity.peer_protocols.read().get(&2).copied(), common);
