@@ -39,6 +39,9 @@ pub(crate) struct Header {
     pub(crate) topic: Option<String>,
     /// The broker's id for the topic.
     pub(crate) identity: Option<String>,
+    /// Whether the topic was created again. This is stored because the broker may stop reporting an identity.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) recreated: bool,
     /// The reason, if the source is paused.
     pub(crate) paused: Option<String>,
     /// Describes a partition that ended before its offset. This is stored because new messages would hide the problem.

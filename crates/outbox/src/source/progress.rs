@@ -120,15 +120,18 @@ impl Progress {
             self.start(topic, self.settings.start);
         }
         let name = self.topic_name();
-        let header = &self.stored.header;
+        let header = &mut self.stored.header;
         let identities = header.identity.as_ref().zip(topic.identity.as_ref());
-        let is_recreated = identities.is_some_and(|(old, new)| old != new)
-            || topic.partitions.len() < self.stored.current.offsets.len();
+        if header.topic.as_ref() == Some(&name) {
+            // Only the original identity proves that the offsets apply again, as after a wrong broker address.
+            header.recreated = identities.map_or(header.recreated, |(old, new)| old != new)
+                || topic.partitions.len() < self.stored.current.offsets.len();
+        }
         self.mismatch = match &header.topic {
             Some(old) if *old != name => Some(format!(
                 "the stored offsets belong to `{old}`, but the settings name `{name}`"
             )),
-            _ if is_recreated => Some(format!(
+            _ if header.recreated => Some(format!(
                 "`{name}` was deleted and created again, so the stored offsets no longer apply"
             )),
             _ => None,
@@ -152,6 +155,7 @@ impl Progress {
         self.stored.entries.clear();
         self.stored.header.topic = Some(self.topic_name());
         self.stored.header.identity.clone_from(&topic.identity);
+        self.stored.header.recreated = false;
         self.stored.header.truncated = None;
         self.partitions.clear();
     }

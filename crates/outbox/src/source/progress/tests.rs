@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::source::reader::{Bounds, Message};
+use crate::store::Content;
 
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -94,11 +95,12 @@ fn dropped_offsets_stop_the_source_until_the_gap_is_accepted() {
 #[test]
 fn other_settings_stop_the_source_but_keep_its_state() {
     let mut progress = started(SourceStart::Latest);
-    let stored = progress.stored.clone();
+    let mut stored = progress.stored.clone();
     for (name, identity, is_replaced) in [("other", "a", true), ("", "b", true), ("", "a", false)] {
         progress.settings.topic = name.to_owned();
         progress.observe(&topic(identity, 1, 0, 9));
         assert_eq!(progress.replaced().is_some(), is_replaced);
+        stored.header.recreated = identity == "b";
         assert_eq!(progress.stored, stored);
     }
 }
@@ -147,4 +149,32 @@ fn a_skipped_message_is_left_out_when_its_offset_is_read_again() {
         .map(|it| it.offset)
         .collect();
     assert_eq!((offsets, progress.status().parked), (vec![0, 2], 0));
+}
+
+#[test]
+fn a_recreated_topic_stays_stopped_when_its_identity_becomes_unknown() {
+    let unknown = Topic {
+        identity: None,
+        ..topic("b", 1, 0, 9)
+    };
+    let mut progress = started(SourceStart::Latest);
+    // The identity of a topic that the settings named by mistake does not count.
+    progress.settings.topic = "other".to_owned();
+    progress.observe(&topic("b", 1, 0, 9));
+    progress.settings.topic.clear();
+    progress.observe(&unknown);
+    assert_eq!(progress.gap(), None);
+
+    progress.observe(&topic("a", 1, 0, 9));
+    progress.observe(&topic("b", 1, 0, 9));
+    let mut content = Content::default();
+    content.apply(progress.stored.changes("s", &Content::default()));
+    let stored = StoredSource::load(&content, "s").unwrap().unwrap();
+    let next_leader = Progress::new("s", &progress.settings, stored);
+    for mut progress in [progress, next_leader] {
+        progress.observe(&unknown);
+        assert!(progress.gap().unwrap().contains("created again"));
+        progress.restart(&unknown);
+        assert_eq!((progress.gap(), progress.stored.offset(0)), (None, 0));
+    }
 }
