@@ -59,6 +59,15 @@ pub(crate) struct Checkpoint {
     pub(crate) positions: ShardPositions,
 }
 
+impl Checkpoint {
+    fn depend_on(&mut self, positions: &ShardPositions) {
+        for (&shard, &position) in positions {
+            let highest = self.positions.entry(shard).or_default();
+            *highest = position.max(*highest);
+        }
+    }
+}
+
 /// A message that could not be applied, and waits for an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -158,10 +167,7 @@ impl StoredSource {
     }
 
     pub(crate) fn depend_on(&mut self, positions: &ShardPositions) {
-        for (&shard, &position) in positions {
-            let highest = self.current.positions.entry(shard).or_default();
-            *highest = position.max(*highest);
-        }
+        self.current.depend_on(positions);
     }
 
     /// The highest position in a shard that the offsets or a retried message depend on.
@@ -200,7 +206,7 @@ impl StoredSource {
                     "a source has no room to remember a skipped or retried message, and may read it again"
                 );
             }
-            self.entries.remove(&oldest);
+            self.evict(oldest.0, oldest.1);
         }
         let entry = ParkedEntry {
             message: ParkedMessage {
@@ -214,6 +220,27 @@ impl StoredSource {
         };
         self.entries.insert((partition, offset), entry);
         true
+    }
+
+    /// Removes a resolved entry. The checkpoints after a retried message then depend on its outcomes, so a restore
+    /// that loses them reads the message again.
+    fn evict(&mut self, partition: u32, offset: u64) {
+        let entry = self.entries.remove(&(partition, offset));
+        let Some(positions) = entry.and_then(|it| it.retried).filter(|it| !it.is_empty()) else {
+            return;
+        };
+        self.depend_on(&positions);
+        for (slot, checkpoint) in &mut self.history {
+            if checkpoint.offsets.get(&partition) <= Some(&offset) {
+                continue;
+            }
+            if slot == START_SLOT {
+                // An earlier restore put this checkpoint after the message. It must survive every restore.
+                checkpoint.offsets.insert(partition, offset);
+            } else {
+                checkpoint.depend_on(&positions);
+            }
+        }
     }
 
     /// Resolves a parked message without applying it.

@@ -117,3 +117,18 @@ fn a_restore_remembers_the_skipped_messages_that_it_reads_again() {
     let kept: Vec<(u32, u64)> = source.entries.keys().copied().collect();
     assert_eq!((kept, source.parked().count()), (vec![(0, 9)], 0));
 }
+
+#[test]
+fn a_restore_reads_an_evicted_message_again_if_its_retry_was_lost() {
+    for (mut source, expected) in [(after(10), 4), (restored(&after(10), 10), 5)] {
+        assert!(source.park(0, 5, "r", NOW));
+        source.entries.get_mut(&(0, 5)).unwrap().retried = Some(ShardPositions::from([(1, 11)]));
+        for offset in 0..MAX_PARKED as u64 {
+            assert!(source.park(1, offset, "r", NOW));
+        }
+        source.take_checkpoint();
+        assert_eq!(source.highest_position(1), 11);
+        assert_eq!(restored(&source, 11).offset(0), 10);
+        assert_eq!(restored(&source, 10).offset(0), expected);
+    }
+}
