@@ -33,6 +33,8 @@ pub(super) struct Partition {
     finished: BTreeSet<u64>,
     /// When each waiting message was first rejected.
     rejected_at: BTreeMap<u64, Instant>,
+    /// The messages that were rejected or postponed, and must be fetched again.
+    waiting: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -215,6 +217,35 @@ impl Progress {
         self.set_blocker(partition, blocker);
     }
 
+    /// Parks the waiting messages that the broker has deleted, and returns whether there were any. This must succeed
+    /// before `advance` gets `fetched`, or the offset would pass them.
+    pub(super) fn park_deleted(
+        &mut self,
+        partition: u32,
+        fetched: &Fetched,
+        now: Timestamp,
+    ) -> Result<bool, Blocker> {
+        let covered = self.stored.offset(partition)..fetched.next;
+        let mut deleted = self
+            .partitions
+            .entry(partition)
+            .or_default()
+            .waiting
+            .clone();
+        deleted.retain(|at| covered.contains(at));
+        for message in &fetched.messages {
+            deleted.remove(&message.offset);
+        }
+        for &offset in &deleted {
+            let outcome = MessageOutcome::Invalid {
+                reason: "not-found: the broker deleted the message while it waited".to_owned(),
+                detail: String::new(),
+            };
+            self.record_at(partition, offset, outcome, now)?;
+        }
+        Ok(!deleted.is_empty())
+    }
+
     /// Moves the offset past the finished messages, and returns the next ones to apply. The result is empty once all
     /// of `fetched` is finished.
     pub(super) fn advance(&mut self, partition: u32, fetched: &Fetched) -> Vec<SourceMessage> {
@@ -237,6 +268,7 @@ impl Progress {
         let next = batch.first().map_or(fetched.next, |it| it.offset);
         state.finished.retain(|at| *at >= next);
         state.rejected_at.retain(|at, _| *at >= next);
+        state.waiting.retain(|at| *at >= next);
         if batch.is_empty() {
             state.blocker = None;
         }
@@ -252,7 +284,16 @@ impl Progress {
         outcome: MessageOutcome,
         now: Timestamp,
     ) -> Result<bool, Blocker> {
-        let (partition, offset) = (message.partition, message.offset);
+        self.record_at(message.partition, message.offset, outcome, now)
+    }
+
+    fn record_at(
+        &mut self,
+        partition: u32,
+        offset: u64,
+        outcome: MessageOutcome,
+        now: Timestamp,
+    ) -> Result<bool, Blocker> {
         let blocker = |state: SourceState, reason: &str| {
             (state, format!("message {partition}-{offset}: {reason}"))
         };
@@ -263,13 +304,17 @@ impl Progress {
             MessageOutcome::Handled => self.handled.increment(1),
             MessageOutcome::Invalid { reason, .. } => park_reason = Some(reason),
             MessageOutcome::Retryable { reason, .. } => {
+                state.waiting.insert(offset);
                 let since = state.rejected_at.entry(offset).or_insert_with(Instant::now);
                 if since.elapsed() < self.settings.retry_for() {
                     return Err(blocker(SourceState::Waiting, &reason));
                 }
                 park_reason = Some(reason);
             }
-            MessageOutcome::Postponed => return Ok(false),
+            MessageOutcome::Postponed => {
+                state.waiting.insert(offset);
+                return Ok(false);
+            }
             MessageOutcome::Unavailable(reason) => {
                 return Err(blocker(SourceState::Failing, &reason));
             }
@@ -284,6 +329,7 @@ impl Progress {
             phalanx_base::warn!(source = self.name, partition, offset, %reason, "parked a message");
             self.parked.increment(1);
         }
+        state.waiting.remove(&offset);
         state.finished.insert(offset);
         Ok(park_reason.is_some())
     }

@@ -234,6 +234,15 @@ impl Worker {
         if is_blocked {
             return false;
         }
+        let now = self.deps.context.router.now();
+        let parked = self.progress.lock().park_deleted(partition, fetched, now);
+        match parked {
+            Ok(is_parked) => *must_save |= is_parked,
+            Err(blocker) => {
+                self.progress.lock().set_blocker(partition, Some(blocker));
+                return false;
+            }
+        }
         loop {
             let batch = self.progress.lock().advance(partition, fetched);
             // After a failed command, the aggregate's later messages run only once the parking is stored. A message

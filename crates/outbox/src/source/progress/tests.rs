@@ -27,14 +27,17 @@ fn started(start: SourceStart) -> Progress {
     progress
 }
 
-fn next_batch(progress: &mut Progress) -> Vec<SourceMessage> {
-    let message = |offset| Message {
+fn message(offset: u64) -> Message {
+    Message {
         offset,
         time_ms: 7,
         key: None,
         headers: Vec::new(),
         body: None,
-    };
+    }
+}
+
+fn next_batch(progress: &mut Progress) -> Vec<SourceMessage> {
     let fetched = Fetched {
         messages: (0..3).map(message).collect(),
         next: 4,
@@ -177,4 +180,42 @@ fn a_recreated_topic_stays_stopped_when_its_identity_becomes_unknown() {
         progress.restart(&unknown);
         assert_eq!((progress.gap(), progress.stored.offset(0)), (None, 0));
     }
+}
+
+#[test]
+fn waiting_messages_that_the_broker_deletes_are_parked() {
+    let mut progress = started(SourceStart::Earliest);
+    let rejected = MessageOutcome::Retryable {
+        reason: "not-open".to_owned(),
+        detail: String::new(),
+    };
+    let batch = next_batch(&mut progress);
+    progress.record(&batch[0], rejected, NOW).unwrap_err();
+    for message in &batch[1..] {
+        progress
+            .record(message, MessageOutcome::Postponed, NOW)
+            .unwrap();
+    }
+    progress
+        .record(&batch[2], MessageOutcome::Handled, NOW)
+        .unwrap();
+    let mut fetched = Fetched {
+        messages: vec![message(0)],
+        next: 1,
+        end: 4,
+    };
+    assert_eq!(progress.park_deleted(0, &fetched, NOW), Ok(false));
+
+    fetched.messages.clear();
+    fetched.next = 4;
+    for offset in 0..MAX_PARKED as u64 {
+        assert!(progress.stored.park(1, offset, "r", NOW));
+    }
+    let full = progress.park_deleted(0, &fetched, NOW);
+    assert_eq!(full.unwrap_err().0, SourceState::Stopped);
+    progress.stored.entries.clear();
+    assert_eq!(progress.park_deleted(0, &fetched, NOW), Ok(true));
+    assert!(progress.advance(0, &fetched).is_empty());
+    let parked: Vec<u64> = progress.stored.parked().map(|it| it.offset).collect();
+    assert_eq!((parked, progress.stored.offset(0)), (vec![0, 1], 4));
 }
