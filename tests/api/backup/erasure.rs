@@ -384,7 +384,7 @@ fn a_lost_or_damaged_note_of_a_tombstone_is_reported() {
     accepted.fails(3, "erase them again");
 
     fs::remove_file(note).unwrap();
-    verify().fails(1, "For customer/ada, move");
+    verify().fails(1, "for customer/ada, move");
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn wrong_requests_name_their_cause() {
         (
             define(json!({"publication": "payments", "sink": "x"})),
             400,
-            "have: hook",
+            "define: hook",
         ),
         (
             define(json!({"publication": "payments", "url": "x"})),
