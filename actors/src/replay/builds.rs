@@ -30,7 +30,7 @@ pub(crate) enum SnapshotOrigin {
 }
 
 impl Builds {
-    /// For a journal that does not distinguish binaries.
+    /// The value to use for a journal that does not track which binary wrote a snapshot.
     pub const ONE: Self = Self {
         running: UNSIGNED,
         earlier: Vec::new(),

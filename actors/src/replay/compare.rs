@@ -195,7 +195,7 @@ pub(crate) async fn between(
     let before = view(rules, shard, stream, &folded)?;
     let mut events = Vec::new();
     let mut reached = from;
-    // Upcasters may drop events, so one pass may not fill the list.
+    // Upcasters may drop events, so reading `MAX_EVENTS_BETWEEN` stored events may not fill the list.
     while folded.sequence == reached && reached < to && events.len() < MAX_EVENTS_BETWEEN {
         reached = to.min(reached.saturating_add(MAX_EVENTS_BETWEEN as u64));
         let name = |sequence_number, recorded: &[DynEvent]| {

@@ -19,7 +19,7 @@ pub async fn last_record(
     // Invariant: the stream reaches sequence number `present`, but not `absent`.
     let (mut present, mut absent) = (0_u64, u64::MAX);
     while absent - present > 1 {
-        // Doubles until it has passed the end, and bisects from then on.
+        // The probed sequence number doubles until it passes the stream's end. From then on, this is a binary search.
         let probe = present + ((absent - present) / 2).min(present + 1);
         match journal.fetch_stream(shard, stream, probe, 1).await?.pop() {
             Some(record) if is_tombstone(&record) => return Ok(Some(record)),

@@ -243,7 +243,7 @@ pub(crate) async fn replay(
     let start = snapshots::nearest(rules, journal, shard, stream, bound).await?;
     if let Some(start) = start {
         let at = start.sequence;
-        // The snapshot's last record must exist, or the snapshot is from another history.
+        // `resume` returns `None` if the stream lacks the record at which the snapshot was taken.
         match resume(rules, journal, shard, stream, start, bound).await {
             Ok(Some(folded)) => return Ok((folded, at)),
             Ok(None) => {}

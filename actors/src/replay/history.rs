@@ -78,9 +78,9 @@ pub fn parts(events: &[RecordedEvent]) -> impl Iterator<Item = (usize, &Recorded
 pub enum Comparison {
     /// The states at two sequence numbers.
     Between {
-        /// The earlier one.
+        /// The earlier sequence number.
         from: u64,
-        /// The later one.
+        /// The later sequence number.
         to: u64,
     },
     /// The actual and a hypothetical state. Holds the request's JSON body.

@@ -23,7 +23,7 @@ pub(crate) fn register() {
     );
     describe_counter!(
         STATE_DIFFERENCES_TOTAL,
-        "Aggregates that new code folds to a different state within one state version"
+        "Aggregates that new code folds to a different state although the state version is unchanged"
     );
     counter!(STATE_DIFFERENCES_TOTAL).increment(0);
     counter!(REPLAYED_EVENTS_TOTAL).increment(0);

@@ -370,7 +370,7 @@ impl FeedCursor {
         self.next_index
     }
 
-    /// The feed's selection, if it extends past the cursor.
+    /// The log entries that the feed has selected for reading, unless the cursor has already passed their range.
     #[doc(hidden)]
     #[must_use]
     pub fn selection(&self) -> Option<Arc<Selection>> {
@@ -379,7 +379,7 @@ impl FeedCursor {
             .filter(|it| it.through > self.position)
     }
 
-    /// Keeps a selection for the next reads.
+    /// Remembers which log entries the feed has selected, so that the next reads can reuse the result.
     #[doc(hidden)]
     pub fn select(&mut self, selection: Selection) {
         self.selection = Some(Arc::new(selection));

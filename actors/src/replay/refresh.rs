@@ -21,7 +21,7 @@ use crate::format::record::Record;
 /// Streams up to this length are replayed instead of using an older code version's snapshot.
 #[doc(hidden)]
 pub const SHORT_STREAM_EVENTS: u64 = 1024;
-/// The spacing of a small state's historical snapshots, in snapshot intervals.
+/// A small state gets one historical snapshot for every this many snapshot intervals.
 const PAST_INTERVALS: u64 = 4;
 /// The storage budget for historical snapshots, per event. Large states are saved less often.
 const PAST_BYTES_PER_EVENT: u64 = 32;
@@ -42,7 +42,7 @@ pub enum RefreshError {
     /// This binary folds the events differently from the one that stored them. The snapshots now hold this binary's
     /// states.
     #[error(
-        "the state after event {sequence} is not the recorded one; run `phalanx verify`, and raise \
+        "the state after event {sequence} differs from the state recorded with it; run `phalanx verify`, and raise \
          STATE_SCHEMA_VERSION if the change is intended"
     )]
     Diverged {
@@ -91,7 +91,8 @@ impl Target {
         by_size.max(self.interval.saturating_mul(PAST_INTERVALS))
     }
 
-    /// The next historical snapshot's sequence number: a multiple of the interval, where records have a state hash.
+    /// Returns the sequence number at which the next historical snapshot is due. It is a multiple of the snapshot
+    /// interval, because the records there carry a state hash.
     fn next_past(&self, sequence: u64, bytes: usize) -> u64 {
         let interval = self.interval.max(1);
         let intervals = sequence / interval + self.spacing(bytes).div_ceil(interval);
@@ -173,7 +174,8 @@ impl Refresh {
         })
     }
 
-    /// Checks one past snapshot. If other code wrote it, removes it and continues the search backwards.
+    /// Checks the newest historical snapshot up to `until`. Unless it is valid and was written by the running code, it
+    /// is removed, and the search continues with earlier snapshots.
     fn search_past(&mut self, journal: &dyn Journal, until: u64) -> Result<(), RefreshError> {
         let Target { shard, stream, .. } = &self.target;
         if let Some((sequence, bytes)) = journal.read_past_snapshot(*shard, stream, until)? {

@@ -38,7 +38,8 @@ pub enum RuleError {
 }
 
 impl RuleError {
-    /// Creates a [`Self::Failed`]. Masks `NEWER_BUILD`, since the text may quote a client.
+    /// Creates a [`Self::Failed`]. The text may quote client input, so the `NEWER_BUILD` phrase is masked in it.
+    /// Otherwise the error could be mistaken for an event that needs a newer binary.
     pub(crate) fn new(cause: impl ToString) -> Self {
         Self::Failed(mask_newer_build(&cause.to_string()))
     }
@@ -69,8 +70,8 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// The state before the first event.
     fn initial(&self) -> DynState;
 
-    /// Which code version wrote this state's snapshot, for code that changes independently of the
-    /// [binary](super::builds).
+    /// Tells which version of the code wrote the snapshot that `state` came from. This matters for modules, whose code
+    /// changes independently of the [binary](super::builds).
     fn maker_of(&self, _state: &DynState) -> SnapshotOrigin {
         SnapshotOrigin::Running
     }
@@ -80,7 +81,8 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         None
     }
 
-    /// The hash of the state after a record, unless this code is expected to differ.
+    /// Returns the state hash stored in the record, if any. Returns `None` if the record was written by a module
+    /// revision that is expected to compute different states.
     fn recorded_hash(&self, record: &Record) -> Option<StateHash> {
         RecordView::open(&record.bytes).ok()?.state_hash()
     }
@@ -109,7 +111,7 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// Whether two states are equal, ignoring the order of the entries in their collections.
     fn has_same_entries(&self, one: &DynState, other: &DynState) -> bool;
 
-    /// Appends a snapshot's content, if it round-trips.
+    /// Encodes `snapshot` and appends it to `out`. Fails if the state does not survive encoding and decoding.
     fn append_snapshot(&self, out: &mut Vec<u8>, snapshot: &Replayed) -> Result<(), CodecError>;
 
     fn read_snapshot(&self, content: &[u8]) -> Result<Replayed, CodecError>;

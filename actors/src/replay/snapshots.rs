@@ -104,7 +104,8 @@ async fn usable(
     Ok(was_served.then_some(start))
 }
 
-/// Whether a snapshot was taken at the end of this record. If not, it belongs to another history.
+/// Whether a snapshot was taken at the end of this record. Both the sequence number and the position must match, or the
+/// snapshot was computed from different events.
 pub(super) fn ends_in<S>(snapshot: &Replayed<S>, record: &Record) -> bool {
     let end = record.first_sequence + u64::from(record.event_count);
     end - 1 == snapshot.sequence && record.last_position() == snapshot.position

@@ -1,4 +1,5 @@
-//! The long streams that are served from a snapshot of earlier code, and wait for their replay.
+//! Tracks the long streams whose state comes from a snapshot written by older code, until the current code has replayed
+//! them in the background.
 //!
 //! An actor adds its stream when it loads such a snapshot, and reloads once the stream is removed.
 
@@ -26,7 +27,7 @@ impl Default for Unverified {
     fn default() -> Self {
         describe_gauge!(
             GAUGE,
-            "Aggregates that are served from a snapshot of earlier code until their replay"
+            "Aggregates served from a snapshot written by older code until their events are replayed"
         );
         Self {
             streams: Mutex::default(),

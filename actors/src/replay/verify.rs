@@ -20,22 +20,23 @@ use crate::format::state_hash::StateHash;
 
 /// Records per read.
 const CHUNK: usize = 256;
-/// The most differing fields to report.
+/// The maximum number of differing fields in a report.
 const MAX_FIELDS: usize = 50;
-/// A hash mismatch counts only if this many decoded copies of the state all have the same hash. That detects hash maps:
-/// even with two entries, the order differs in about half of the copies.
+/// A state that contains a hash map has no stable hash, because its entries are in random order. So a hash mismatch
+/// counts only if this many decoded copies of the state all have the same hash. Even with two entries, the order
+/// differs in about half of the copies.
 const ORDER_PROBES: usize = 64;
 
 /// Upcast counts for one event type and version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct EventCount {
-    /// How many are stored.
+    /// The number of stored events.
     pub events: u64,
-    /// How many were split.
+    /// The number of events that an upcaster split.
     pub split: u64,
-    /// How many were dropped.
+    /// The number of events that an upcaster dropped.
     pub dropped: u64,
-    /// The reason for dropping, if any.
+    /// Why events were dropped, if any were.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<&'static str>,
 }
@@ -72,7 +73,7 @@ pub struct Divergence {
     pub agrees_up_to: u64,
     /// The current names of the events from `agrees_up_to + 1` through `sequence_number`.
     pub event_types: Vec<String>,
-    /// Their fields after upcasting.
+    /// The fields of the events in `event_types`, after upcasting.
     pub events: Vec<Value>,
     /// The replayed state at `agrees_up_to`.
     pub state_before: Value,
@@ -217,7 +218,7 @@ impl<'a> Checker<'a> {
     fn count(&mut self, record: &Record) {
         let rules = self.rules;
         let Ok(view) = RecordView::open(&record.bytes) else {
-            // Folding the record reports this error.
+            // Ignore the error here, because it is reported when the record is folded.
             return;
         };
         let upcasts = guarded(|| rules.decode_all(&view).map_err(|error| error.to_string()));

@@ -518,10 +518,11 @@ impl AggregateState {
     fn passivate(&mut self) {
         let is_replaced = (self.shard_term).holds_replaced_code(&self.stream, &self.occupancy);
         let state = match std::mem::replace(&mut self.phase, Phase::Cold) {
-            // The new code replays the stream anyway.
+            // Do not save a state that replaced code has computed, because the new code replays the stream anyway.
             Phase::Live(_) if is_replaced => None,
             Phase::Live(live) => live.passivate(&self.stream, &self.shard_term),
-            // Never activated, for example because its requests were refused before the mailbox.
+            // The aggregate was never loaded, for example because its requests were refused before they reached the
+            // mailbox. Return its state to the cache.
             Phase::Cold => self.cached.take(),
             Phase::Quarantined(..) | Phase::Erased(_) => None,
         };

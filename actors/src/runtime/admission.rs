@@ -60,7 +60,7 @@ pub struct Admission {
     pub limits: AdmissionLimits,
     requests: Gauge,
     bytes: Gauge,
-    /// Separate from `bytes`, so reads cannot starve commands.
+    /// The bytes of state replies in flight. They are counted apart from `bytes`, so that reads cannot starve commands.
     state_bytes: Gauge,
     /// See [`Permit::enter_elsewhere`].
     elsewhere: Mutex<BTreeMap<StreamName, usize>>,

@@ -17,7 +17,8 @@ use crate::replay::rules::DynState;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Audience {
     identity: Option<Arc<Identity>>,
-    /// Whether the type has `present` at the node that the client asked.
+    /// Whether the node that received the client's request has a `present` function for this type. If so, the leader
+    /// must not return the raw state.
     pub must_present: bool,
 }
 
@@ -55,7 +56,7 @@ impl Audience {
             }
             None if self.must_present => {
                 let detail = format!(
-                    "the shard's leader runs a version of `{}` without `present`",
+                    "the shard's leader runs a version of `{}` without `present`, so it cannot filter the state for the caller",
                     rules.name()
                 );
                 Err(Failure::new(FailureKind::NotReady, detail))

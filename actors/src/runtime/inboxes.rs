@@ -95,8 +95,8 @@ impl InboxCommand {
         StreamName::new(Claim::TYPE, &claims::id(HOMES, &self.key)).expect("a valid id")
     }
 
-    /// The command that records `home` in the claim. The `_inbox/` prefix prevents the claim's release when `home` is
-    /// erased.
+    /// Builds the command that records `home`, the aggregate that stores the idempotency key, as the claim's owner. The
+    /// `_inbox/` prefix keeps the claim from being released when `home` is erased.
     #[doc(hidden)]
     #[must_use]
     pub fn claim_for(home: &StreamName) -> ClaimCommand {
@@ -256,7 +256,7 @@ impl InboxDefinition {
         let id = id.or_else(|| default_id.map(str::to_owned));
         let id = id.filter(|it| !it.trim().is_empty());
         let id = id.ok_or_else(|| refused("the inbox found no event id in the request"))?;
-        // The empty source avoids collisions with CloudEvents, which always have one.
+        // Hash the id with an empty source. A CloudEvent always has a source, so the idempotency keys cannot collide.
         let commands = self.keyed(&digest(b"", id.as_bytes()), commands)?;
         Ok((id, commands))
     }
@@ -276,7 +276,8 @@ impl InboxDefinition {
             true => public.commands.iter().any(|it| it.name == *name),
             false => erased.rules.has_command(name),
         });
-        // Allow unknown transactions: a removed one may still have a stored outcome.
+        // Accept any transaction name. Even if the transaction was removed from the code, a retry may still find its
+        // stored outcome.
         if is_taken || sent.command.transaction().is_some() {
             return Ok(());
         }
@@ -295,13 +296,14 @@ impl InboxDefinition {
             }
             Some(CommandsError::Command(error)) => return Err(error.into()),
             Some(CommandsError::Rejection(error)) => {
-                let reason = format!("a retryable rejection has no code: {error}");
+                let reason = format!("failed to get the code of a retryable rejection: {error}");
                 return Err(MappingError::Failed(reason));
             }
             None => {}
         }
-        // Keys are stored, so their form must never change. Client keys have no spaces, so they cannot collide. The
-        // index is per target, so a mapping can gain commands for other aggregates.
+        // These idempotency keys are stored, so their form must never change. They contain spaces, so they cannot
+        // collide with clients' keys. Commands are numbered per target, so adding a command for another aggregate to a
+        // mapping leaves the existing keys unchanged.
         let mut counts: HashMap<StreamName, usize> = HashMap::new();
         let list = commands.list.into_iter();
         let keyed = list.map(|(target, command, retryable)| {

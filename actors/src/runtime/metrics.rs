@@ -92,12 +92,12 @@ impl Default for MemoryMetrics {
         describe_counter!(CACHE_EVICTIONS_TOTAL, "States evicted from the full cache");
         describe_gauge!(
             RESIDENT_BYTES,
-            "Bytes of large resident states and key filters"
+            "Bytes of large aggregate states and idempotency key filters in memory"
         );
         describe_counter!(KEY_LOOKUPS_TOTAL, "Idempotency keys looked up in the index");
         describe_counter!(
             KEY_LOOKUPS_SAVED_TOTAL,
-            "Idempotency keys that a filter identified as new"
+            "Idempotency key lookups skipped because a Bloom filter showed that the key was new"
         );
         Self {
             cache_bytes: gauge!(CACHE_BYTES),
@@ -165,8 +165,14 @@ impl Default for ResidencyMetrics {
     fn default() -> Self {
         describe_gauge!(AGGREGATES_RESIDENT, "Aggregates in memory");
         describe_counter!(PASSIVATIONS_TOTAL, "Aggregates dropped from memory");
-        describe_counter!(QUARANTINES_TOTAL, "Aggregates whose code or stream failed");
-        describe_counter!(OVERLOADED_TOTAL, "Requests refused for lack of a permit");
+        describe_counter!(
+            QUARANTINES_TOTAL,
+            "Aggregates quarantined because their code failed or their events could not be replayed"
+        );
+        describe_counter!(
+            OVERLOADED_TOTAL,
+            "Requests refused because the node reached an in-flight or memory limit"
+        );
         describe_gauge!(IN_FLIGHT, "Requests that are admitted and not yet answered");
         Self {
             resident: gauge!(AGGREGATES_RESIDENT),

@@ -104,7 +104,7 @@ impl CommandModel {
         self.0.services.max_effects.store(count, Ordering::Relaxed);
     }
 
-    /// Enables unique values.
+    /// Sets the service through which commands claim unique values.
     #[doc(hidden)]
     pub fn take_claims_through(&self, claims: Weak<dyn Claims>) {
         self.0.services.claims.get_or_init(|| claims);
@@ -353,7 +353,8 @@ impl CommandModel {
         }
         let bytes = weight(&request);
         let mut kind = stream.aggregate_type();
-        // Storing a refusal runs no domain code, so any type's actor will do.
+        // If the target's type is not registered here, use the bookkeeping type instead. That works because storing a
+        // refusal runs no domain code.
         if lasting.is_some()
             && Refusal::answer_from_request(&request).is_some()
             && self.current_types().erased(kind).is_none()

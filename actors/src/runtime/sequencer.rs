@@ -426,7 +426,8 @@ impl Sequencer {
                 .take_while(|(t, _)| *t <= last_ticket)
                 .count();
             released.extend(inner.held.drain(..ready));
-            // Under the lock: a task that sees the commit may reply at once, and later reads need this position.
+            // Publish the position while holding the lock. Another task may reply as soon as it sees the commit, and
+            // any read after that reply must wait for this position.
             self.note_released(&released);
             let has_ended = inner.has_last_record && last_ticket == inner.issued;
             (!inner.queue.is_empty(), has_ended)

@@ -1,4 +1,5 @@
-//! Compares the registered aggregate types with a [`Catalog`], and blocks reading their events until then.
+//! Compares the registered aggregate types with the [`Catalog`] of stored event shapes. Reading their events is blocked
+//! until that check has passed.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +24,7 @@ pub enum ShapeError {
     /// This binary would misread stored events.
     #[error("this build would misread stored events: {}", Listed(.0))]
     Conflicts(Vec<Conflict>),
-    /// Another node in this process installed a different translation for the type.
+    /// Another node in this process already reads and writes this type's events with different shapes.
     #[error(
         "another node in this process stores `{0}` with different event shapes; run the two in separate processes"
     )]
@@ -46,9 +47,9 @@ pub struct Admitted {
     translations: Vec<(&'static str, &'static TranslationSlot, Arc<Translation>)>,
 }
 
-/// Keeps the translations of an [`Admitted`] installed.
+/// While this guard lives, the process keeps reading and writing events according to an [`Admitted`] catalog.
 #[derive(Debug)]
-#[must_use = "another node of the process could replace the translations"]
+#[must_use = "once this is dropped, another node in this process can install different event shapes"]
 pub struct Installed {
     _tokens: Vec<Arc<()>>,
 }
@@ -60,13 +61,13 @@ impl Admitted {
         &self.catalog
     }
 
-    /// Whether events are stored as a release without a catalog would store them.
+    /// Whether this binary stores events just as it would without a catalog of event shapes, as older releases did.
     #[must_use]
     pub fn is_native(&self) -> bool {
         (self.translations.iter()).all(|(.., translation)| translation.is_native())
     }
 
-    /// Makes this process read and write events by the catalog.
+    /// Makes this process read and write events in the shapes that the catalog records.
     ///
     /// # Errors
     /// [`ShapeError::InUse`].
@@ -168,7 +169,7 @@ impl Shapes {
     }
 }
 
-/// Traces the events and the state of `A`.
+/// Determines the shapes (fields and types) of the events and the state of `A`.
 pub(crate) fn declare<A: Aggregate>() -> Declared {
     let schema = schema_of::<A>();
     let mut events = schema.declare();
@@ -206,7 +207,8 @@ pub(crate) fn declare<A: Aggregate>() -> Declared {
     }
 }
 
-/// Finds fields with defaults from the schema. Tracing misses them if a required field rejects every sample value.
+/// Uses the JSON Schema to mark the fields that have defaults. Probing the type with sample values misses those fields
+/// if a required field rejects every sample.
 fn add_defaults(shape: &mut Shape, schema: &Value) {
     let Shape::Struct(fields) = shape else {
         return;

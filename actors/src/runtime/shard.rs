@@ -30,7 +30,8 @@ pub enum ShardMessage {
         /// Position number of the last event in the log.
         last_position: u64,
     },
-    /// Like `Lead`, in the term that the last `ShardTerm` abandoned, once all its proposals are resolved.
+    /// Like `Lead`, but resumes serving in the same Raft term after a `ShardTerm` has closed itself. It is sent once
+    /// the outcomes of all earlier proposals are known.
     LeadAgain {
         /// The leader's term.
         term: u64,
@@ -212,8 +213,8 @@ struct ShardState {
     services: Arc<Services>,
     replicator: Arc<dyn Replicator>,
     limits: SequencerLimits,
-    /// The newest term in which a `ShardTerm` was started. A second one in that term would not know the first's
-    /// unresolved proposals.
+    /// The newest Raft term in which a `ShardTerm` was started. `Lead` must not start another `ShardTerm` in that term,
+    /// because proposals of the first may still commit without its knowledge.
     last_led_term: u64,
     /// The task that proposes for the newest `ShardTerm`.
     proposals: Option<JoinHandle<()>>,

@@ -151,7 +151,7 @@ impl Services {
         }
     }
 
-    /// Sets the cluster's boundaries. There are none by default.
+    /// Sets the cluster's boundaries: the sets of aggregate types that share one shard. There are none by default.
     #[doc(hidden)]
     #[must_use]
     pub fn with_boundaries(mut self, boundaries: Boundaries) -> Self {
@@ -190,7 +190,7 @@ impl Services {
         self.resident_bytes.load(Ordering::Relaxed) > self.max_resident_bytes
     }
 
-    /// The bytes available for a new idempotency key filter. Filters leave half of the limit to states.
+    /// The bytes available for a new idempotency key filter. Half of `max_resident_bytes` is reserved for states.
     pub(crate) fn key_filter_room_bytes(&self) -> usize {
         (self.max_resident_bytes / 2).saturating_sub(self.resident_bytes.load(Ordering::Relaxed))
     }
@@ -350,7 +350,8 @@ impl ShardTerm {
         if has_it { Ok(()) } else { Err(not_installed()) }
     }
 
-    /// The start of this term, while [`Self::check_revision`] fails.
+    /// If this node lacks the module revision that the shard requires (see [`Self::check_revision`]), returns when this
+    /// term began.
     pub(crate) fn lacks_revision_since(&self) -> Option<Instant> {
         self.check_revision().is_err().then_some(self.began)
     }
@@ -411,7 +412,7 @@ impl ShardTerm {
     pub(crate) fn request_loans(&self, lenders: &[ActorCell], messages: Vec<Lend>) {
         let _in_order = self.lending.lock();
         for (lender, message) in lenders.iter().zip(messages) {
-            // A dropped `Lend` declines its transaction.
+            // If the actor has stopped, the `Lend` is dropped, which fails the transaction.
             let _stopped = lender.send_message(AggregateMessage::Lend(message));
         }
     }
@@ -480,7 +481,7 @@ impl ShardTerm {
     fn actor_for(&self, arguments: AggregateArguments) -> Result<ActorCell, Failure> {
         if let Some(spare) = self.spares.take() {
             let assign = AggregateMessage::Assign(Box::new(arguments));
-            // A spare actor stops only with its shard.
+            // Sending fails only if the shard is no longer served here, because nothing else stops a spare actor.
             spare.send_message(assign).map_err(|_| closed())?;
             return Ok(spare);
         }

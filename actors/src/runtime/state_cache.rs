@@ -39,7 +39,7 @@ fn weight(stream: &StreamName, state: &CachedState) -> usize {
     ENTRY_OVERHEAD_BYTES + stream.as_str().len() + state.snapshot.len()
 }
 
-/// A node's budget, and the partitions that share it.
+/// A node's cache of passivated states. The shards each have a partition of it, and share one memory budget.
 #[derive(Debug, Default)]
 pub(crate) struct StateCache {
     pub(crate) max_bytes: usize,
@@ -117,7 +117,8 @@ impl StateCache {
         Some(state)
     }
 
-    /// If the actor still holds its reservation, ends it and caches the state.
+    /// Caches the state of a passivated actor, provided that the entry is still reserved for it. Starting a newer actor
+    /// for the stream cancels that reservation.
     pub(crate) fn fill(
         &self,
         partition: &Partition,
@@ -144,7 +145,8 @@ impl StateCache {
         while self.bytes() > self.max_bytes && self.evict() {}
     }
 
-    /// Evicts the oldest entry of the largest partition, so that a new leader gets its share.
+    /// Evicts the oldest state of the shard that uses the most cache space. This lets a shard that this node has just
+    /// begun to lead get its share.
     fn evict(&self) -> bool {
         let partitions = self.partitions.read();
         let size = |partition: &&Arc<Partition>| partition.bytes.load(Ordering::Relaxed);

@@ -19,7 +19,8 @@ pub struct TransactionEnvelope {
     pub request: CommandRequest,
     /// Replaces the body in the idempotency fingerprint.
     pub request_digest: Option<[u8; 16]>,
-    /// Set on the leader for transactions from effects, timers and inboxes, which travel between nodes as commands.
+    /// The aggregate that stores the idempotency key, if an effect, timer or inbox sent the transaction. Only the
+    /// leader sets this, because such transactions travel between nodes as commands.
     pub(crate) home: Option<Arc<Home>>,
 }
 
@@ -89,7 +90,7 @@ pub enum TransactionAnswer {
     Failed(Failure),
 }
 
-/// A decision that the sequencer has not released yet.
+/// A transaction's outcome, which the caller must not see until the sequencer releases the reply.
 enum Verdict {
     /// The results, without their final position.
     Results(Arc<[Accepted]>),
@@ -114,7 +115,8 @@ impl TransactionReply {
         (Self { reply, verdict }, SealedVerdict(receiver))
     }
 
-    /// Returns the reply, which must be released with a [`summary`].
+    /// Records that the transaction was accepted. The caller must pass the returned reply to the sequencer, with a
+    /// [`summary`] as its answer.
     pub(crate) fn accept(self, results: Arc<[Accepted]>) -> Reply {
         self.seal(Verdict::Results(results))
     }
@@ -156,7 +158,8 @@ impl SealedVerdict {
     }
 }
 
-/// The sequencer's placeholder for an accepted transaction. Only `position` and `replayed` matter.
+/// Builds the placeholder answer that the sequencer holds for an accepted transaction. Only its `position` and
+/// `replayed` fields are used.
 pub(crate) fn summary(home: &StreamName, position: Position) -> Accepted {
     without_events(home, 0, position)
 }

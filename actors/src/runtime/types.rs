@@ -59,9 +59,9 @@ pub struct TypeDescription {
     pub rejections: Vec<VariantDescription>,
     /// JSON Schema of its state.
     pub state: Value,
-    /// Reasons for fresh reads.
+    /// The reasons that a client may give for reading an aggregate's current state instead of a view.
     pub justifications: Vec<Justification>,
-    /// Read models that serve it.
+    /// The names of the views that clients can query for this type.
     pub views: Vec<&'static str>,
 }
 
@@ -247,7 +247,7 @@ impl TypeRegistry {
             return Ok(());
         };
         let detail = format!(
-            "this build would ignore its field `{field}`; keep the field, or give the renamed field #[serde(alias = \"{field}\")]"
+            "the command is already stored, and this build would ignore its field `{field}`; keep the field, or give the renamed field #[serde(alias = \"{field}\")]"
         );
         Err(Failure::new(FailureKind::MalformedBody, detail))
     }
@@ -325,7 +325,7 @@ impl TypeRegistry {
         (self.erased(aggregate_type)).is_some_and(|known| known.rules.is_erasable(&context))
     }
 
-    /// Whether a type has `present`; `None` if it is not registered.
+    /// Whether a type has a `present` function; `None` if the type is not registered.
     #[doc(hidden)]
     #[must_use]
     pub fn presents(&self, aggregate_type: &str) -> Option<bool> {

@@ -55,9 +55,9 @@ impl UniqueCode {
 /// A unique value, identified by its claim.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UniqueValue {
-    /// The name of its function.
+    /// The name of the `unique` function that computed the value.
     pub name: String,
-    /// The stream of its claim.
+    /// The stream of the claim that reserves the value.
     pub claim: StreamName,
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn take(
         .await
 }
 
-/// A restore keeps the record only if it keeps these positions too.
+/// Makes the record depend on `positions`, so that a restore from backup keeps it only if it keeps those too.
 pub(crate) fn depend_on(
     mut record: NewRecord,
     positions: Vec<Position>,
@@ -219,7 +219,7 @@ impl ShardValues {
         self.0.decided(stream).await;
     }
 
-    /// Waits until replaced code can decide no further command of the type.
+    /// Waits until no actor of this type is still handling requests with code that a deployment has replaced.
     pub async fn replaced_code_drained(&self, aggregate_type: &str) {
         let is_running = || {
             self.0.registry.iter().any(|it| {

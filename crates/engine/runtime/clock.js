@@ -41,7 +41,7 @@ export function withClock(at, action, allowsZones = at !== null) {
 }
 
 /**
- * Runs a function with the current clock, or at 0 if it is forbidden.
+ * Runs a function that may read the clock. Where reading it is otherwise forbidden, the clock shows the Unix epoch.
  * @template T
  * @param {() => T} action
  */

@@ -37,7 +37,7 @@ export function parseCron(expression) {
 }
 
 /**
- * Empty if the item is invalid.
+ * Expands one item of a cron field, such as `1-5`, into its values. Returns an empty array if the item is invalid.
  * @param {string} item
  * @param {number} min
  * @param {number} max

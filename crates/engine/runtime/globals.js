@@ -19,7 +19,7 @@ export function install(host) {
   }
   Math.random = unavailable("Math.random()", "use `context.uuid()` or `context.randomHex(bytes)` in `decide`");
   globals.Date = dateWithoutClock();
-  // The engine has these, but ignores their locale.
+  // QuickJS has the methods below, but ignores their locale argument, so make them throw.
   const noLocale = unavailable("formatting or comparing by locale", "do that in the client");
   Object.assign(Date.prototype, { toLocaleString: noLocale, toLocaleDateString: noLocale, toLocaleTimeString: noLocale });
   Object.assign(Number.prototype, { toLocaleString: noLocale });

@@ -7,7 +7,7 @@ import { searchParamsOf } from "./search-params.js";
 import { sortArray, sortTypedArray } from "./sort.js";
 
 /**
- * `isLoaded` is for a host that cannot freeze its globals.
+ * A host that cannot freeze its globals, such as the SDK's test kit, sets `isLoaded` to say that the module has loaded.
  * @typedef {import("./globals.js").Host & import("./intl.js").Zones & {parseQuery: (query: string) => string[][], isLoaded?: boolean}} Host
  */
 

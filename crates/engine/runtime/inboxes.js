@@ -12,7 +12,7 @@ import { VALUE_TAKEN } from "./unique.js";
  * @param {string} name
  * @param {string} json The request's body, or a CloudEvent.
  * @param {Record<string, string>} headers
- * @param {string} [defaultId] The id of a message from a source, for the case that `id` finds none.
+ * @param {string} [defaultId] The broker message's id, which is used if the inbox's `id` function finds none.
  * @returns {{refusal: string} | {id: string | null, commands: InboxSend[]}} A CloudEvent has an id of its own.
  */
 export function receive(runner, name, json, headers, defaultId) {
@@ -41,7 +41,7 @@ export function receive(runner, name, json, headers, defaultId) {
  */
 function readMapped(sent) {
   if (!isPlain(sent) || sent.transaction === undefined) return readSend(sent, ["retryable"]);
-  // The node replaces this target.
+  // This target is a placeholder. The node replaces it with the aggregate that stores the idempotency key.
   return { type: "_transaction", id: "inbox", command: readTransaction(fields(sent, "a transaction", ["transaction", "body", "retryable"])) };
 }
 

@@ -89,7 +89,7 @@ export function unusable(what) {
  */
 function parseLocale(locales) {
   const locale = String([locales].flat()[0] ?? "en-US");
-  return /^en(?:-us)?(?:-u-hc-(h12|h23))?$/.exec(locale.toLowerCase()) ?? unsupported(`the locale \`${locale}\`, only en-US,`);
+  return /^en(?:-us)?(?:-u-hc-(h12|h23))?$/.exec(locale.toLowerCase()) ?? unsupported(`the locale \`${locale}\` (only en-US is available)`);
 }
 
 /** Without this class, luxon would start the weeks of every locale on Monday. */
@@ -126,7 +126,7 @@ export class NumberFormat {
   /** @param {number} number */
   format(number) {
     if (!Number.isSafeInteger(number)) unsupported("numbers other than integers");
-    // Dividing shows the sign of -0 too.
+    // Test `1 / number`, so that -0 counts as negative too.
     return this.#signs[Number(1 / number < 0)] + String(Math.abs(number)).padStart(this.#width, "0");
   }
 }
@@ -255,7 +255,7 @@ function valuesOf(time, offset, options) {
  * @param {Options} options
  */
 function zoneText(offset, { timeZone, timeZoneName }) {
-  // dayjs requests the short name on every offset lookup.
+  // dayjs requests the short zone name on every offset lookup, so return a placeholder that throws only when used.
   if (timeZoneName === "short") return timeZone === "UTC" ? "UTC" : unusable("the names of time zones");
   const [seconds, isLong] = [Math.abs(offset), timeZoneName === "longOffset"];
   const fields = [digits(Math.floor(seconds / 3600), isLong ? "2-digit" : "numeric")];

@@ -10,7 +10,8 @@ const MAX_DEPTH = 100;
 const sealed = new WeakMap();
 
 /**
- * An engine puts faster equivalents here (`src/values.rs`). They return `undefined` to fall back to JavaScript.
+ * The engine fills this object with faster Rust implementations (`src/values.rs`). They return `undefined` to fall back
+ * to JavaScript.
  * @type {{
  *   seal?: (value: unknown, isNew: boolean) => unknown,
  *   read?: (request: string) => any,

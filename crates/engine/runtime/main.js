@@ -39,7 +39,8 @@ class StateCache {
    * @param {unknown} state
    */
   set(keep, state) {
-    // This call sealed the state, so `largestBytes` bounds its size. An oversized state evicts all others.
+    // The state was sealed (checked and frozen) during this call, so `largestBytes` is an upper bound on its size. A
+    // state that is larger than the cache evicts all others.
     const bytes = Math.min(native.largestBytes?.() ?? 0, this.capacity);
     this.#entries.set(keep, { state, bytes });
     this.#bytes += bytes;

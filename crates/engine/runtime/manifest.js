@@ -36,7 +36,8 @@ export function describe(definition) {
   const calls = each(module.calls, "calls", CALL, call);
   const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
-    // `format` comes first: the log uses this prefix to determine which releases can read the manifest.
+    // `format` must be the first key, because the log reads the start of the manifest's JSON to determine which
+    // releases can read it.
     ...((views.some((it) => it.isScoped || it.store) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
     ...(views.some((it) => it.links || it.tables || "keepsErased" in it) && { format: 4 }),
     ...(module.api > 1 && { format: 4, api: module.api }),
@@ -256,7 +257,8 @@ function privateTable(value, path) {
 }
 
 /**
- * Deployment runs the same check for types outside this module.
+ * Throws if a view reads an erasable type without saying what happens to an erased aggregate's rows. Deployment runs
+ * the same check for types outside this module.
  * @param {Record<string, any>} it A view in the manifest.
  * @param {string} type An erasable aggregate type.
  */
@@ -269,14 +271,14 @@ export function checkErasure(it, type) {
 }
 
 /**
- * Like `reader`, for a view of a state.
+ * Like `reader`, but for a view that uses `from` to derive its rows from aggregates' states.
  * @param {Record<string, any>} it
  * @param {string} path
  */
 function stateReader(it, path) {
   const name = text(it.from, `${path}.from`);
   if (!TYPE.pattern.test(name)) throw new ContractError(`${path}.from must be the name of an aggregate type`);
-  if (it.on !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it cannot have \`on\`; \`row\` can shape its row`);
+  if (it.on !== undefined) throw new ContractError(`${path} uses \`from\` to derive its rows from states, so it cannot have \`on\`; use \`row\` to map a state to its row`);
   return {
     description: description(it, path),
     version: version(it.version, `${path}.version`),
@@ -293,13 +295,13 @@ function stateReader(it, path) {
  */
 function scope(it, path, sources) {
   const [isOfState, isOnDemand] = [it.from !== undefined, flag(it.onDemand, `${path}.onDemand`)];
-  if (it.row !== undefined && !isOfState) throw new ContractError(`${path}.row needs \`from\`, the type whose state it gets`);
+  if (it.row !== undefined && !isOfState) throw new ContractError(`${path}.row needs \`from\`, which names the aggregate type whose state is passed to \`row\``);
   if (it.scope === undefined && !isOfState && !isOnDemand) return {};
   if (it.scope !== undefined && it.scope !== "aggregate") throw new ContractError(`${path}.scope must be "aggregate"`);
   if (it.onErased !== undefined) throw new ContractError(`the rows of ${path} are deleted with their aggregate, so remove \`onErased\``);
   if (it.keepsErased) throw new ContractError(`the rows of ${path} are deleted with their aggregate, so remove \`keepsErased\``);
-  if (isOfState && it.tables !== undefined) throw new ContractError(`${path} shows a state with \`from\`, so it cannot have \`tables\``);
-  if (isOnDemand && it.links !== undefined) throw new ContractError(`${path} cannot have \`links\`: only lists follow them, and an \`onDemand\` view has no lists`);
+  if (isOfState && it.tables !== undefined) throw new ContractError(`${path} uses \`from\` to derive its rows from states, so it cannot have \`tables\``);
+  if (isOnDemand && it.links !== undefined) throw new ContractError(`${path} cannot have \`links\`: links apply only when rows are listed, and an \`onDemand\` view cannot be listed`);
   if (sources > 1) throw new ContractError(`each row of ${path} belongs to one aggregate, so \`on\` must name only one type`);
   return { isScoped: true, isOnDemand, isOfState, hasRow: it.row !== undefined };
 }

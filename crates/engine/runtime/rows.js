@@ -124,7 +124,7 @@ export class Tables {
   #rowsRead = new Set();
   #reads = 0;
   /**
-   * Maps each sorted row that the running handler put to its original.
+   * For each row that the running handler has put, maps the copy with sorted keys to the original.
    * @type {Map<Row, Row>}
    */
   #unsorted = new Map();

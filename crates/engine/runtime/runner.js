@@ -12,7 +12,7 @@ import { uniqueChange } from "./unique.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
 /**
- * `pins` has, by retired event, the versions that its `replace` was written for.
+ * `pins` maps each retired event to the versions of the events that its `replace` function was written to return.
  * @typedef {Event & {meta?: Record<string, any>, pins?: Record<string, Record<string, number>>}} StoredEvent
  */
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
@@ -39,8 +39,8 @@ export class Runner {
   step = 0;
 
   /**
-   * A node allows time zones when replaying `evolve`, because accepted events must replay: a library may originally
-   * have used offsets cached in `decide`.
+   * A node sets `replaysWithZones`, so that `evolve` may look up time zones in a replay. When the event was accepted, a
+   * library may have used offsets that it had cached in `decide`, and accepted events must always replay.
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
    */
@@ -165,13 +165,13 @@ export class Runner {
    * Upcasts a stored event to this module version. A missing `version` means the current one.
    * @param {string} type
    * @param {StoredEvent} stored
-   * @param {string[]} [replaced] The retired events that have led to it.
+   * @param {string[]} [replaced] The retired events already replaced on the way to `stored`, to detect cycles.
    * @returns {Event[]}
    */
   upcast(type, stored, replaced) {
     const aggregate = this.module.aggregates[type];
     if (aggregate.events[stored.type].replace === undefined) return [{ type: stored.type, data: this.#currentData(type, stored) }];
-    if (replaced?.includes(stored.type)) throw new ContractError(`the event \`${stored.type}\` is retired, and is replaced by itself`);
+    if (replaced?.includes(stored.type)) throw new ContractError(`the event \`${stored.type}\` is retired, but its \`replace\` function leads back to the same event`);
     return this.replacement(type, stored).flatMap(({ type: name, data, version: stated }) => {
       this.enter(type, stored.type, "replace");
       const definition = own(aggregate.events, name);
@@ -272,7 +272,7 @@ export class Runner {
     const aggregate = this.module.aggregates[type];
     this.enter(type, "", "present");
     const result = aggregate.present(state, caller);
-    if (result === undefined) throw new ContractError("it must return what the caller sees, but returned undefined");
+    if (result === undefined) throw new ContractError("it must return the state as the caller may see it, but returned undefined");
     const schema = aggregate.presented;
     const sealed = seal(conform(schema, result, "the result"), "the result");
     return !schema || schema["~standard"] ? sealed : seal(declaredPart(schema, sealed), "the result");

@@ -61,7 +61,7 @@ export function describeFields(schema, side, path) {
 export function validate(schema, value) {
   const standard = schema?.["~standard"];
   if (!standard) return { value };
-  // Always provide a clock: pending commands have no time, but luxon needs one to parse.
+  // Always provide a clock, because luxon reads it while parsing. None is set when a pending command is checked.
   const result = withAnyClock(() => standard.validate(value));
   if (result instanceof Promise) {
     // zod also returns a promise when a refinement throws.
@@ -77,7 +77,8 @@ export function validate(schema, value) {
 }
 
 /**
- * A time-independent schema violation, if any. Schemas that read the clock are checked when the value is used.
+ * Returns the value's schema violation, if any, unless the schema read the clock. In that case the result may change
+ * with time, so the value is checked when it is used.
  * @param {any} schema
  * @param {unknown} value
  */

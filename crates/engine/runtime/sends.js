@@ -40,7 +40,7 @@ export function readSend(returned, otherKeys = []) {
 }
 
 /**
- * @param {string} name May come from client data, so it must not name a transaction.
+ * @param {string} name The command's name. It may come from client data, so the transaction prefix is refused.
  * @param {unknown} body
  */
 export function readCommand(name, body) {

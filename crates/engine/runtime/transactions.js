@@ -14,7 +14,7 @@ import { isId, readSend, readTarget } from "./sends.js";
  * @param {Runner} runner
  * @param {string} name
  * @param {unknown} body
- * @param {number} now For the schema only.
+ * @param {number} now The time that the clock shows while the body is validated.
  * @param {boolean} isInvalid Whether the body violates a schema that the node checks.
  * @returns {{invalid?: Mismatch | undefined, participants: Target[]}}
  */

@@ -81,7 +81,8 @@ impl Budget {
         self.is_exceeded.set(false);
     }
 
-    /// Input parsing gets the higher CPU limit, because a state may have grown while cached.
+    /// Starts the CPU budget of a call. Parsing the input gets the higher limit of long calls, because the input may
+    /// hold a state that grew large while it was cached.
     fn begin_call(&self, limits: Limits, is_long: bool) {
         self.begin(limits.cpu_of(true));
         self.event_limit.set(limits.cpu_of(is_long));

@@ -27,14 +27,14 @@ const AFFINITY_WAIT: Duration = Duration::from_millis(20);
 /// Where engines run.
 #[derive(Debug, Clone)]
 pub enum Host {
-    /// In child processes of a program that calls [`serve_parent`](crate::serve_parent).
+    /// Engines run in child processes. Their program must call [`serve_parent`](crate::serve_parent).
     Processes {
         /// The executable.
         program: PathBuf,
         /// The command-line arguments.
         arguments: Vec<OsString>,
     },
-    /// In threads, where a loop around slow built-in functions can far exceed the CPU limit.
+    /// Engines run in threads, where a loop around slow built-in functions can far exceed the CPU limit.
     Threads,
 }
 

@@ -120,8 +120,8 @@ pub(crate) fn parse_variant<A: Aggregate>(
     }
 }
 
-/// A field of the data that the event does not have, as a JSON pointer. Event enums, unlike commands,
-/// need not refuse unknown fields by themselves.
+/// Returns a JSON pointer to a field of `data` that the event does not have. Parsing may not detect such a field,
+/// because event enums, unlike commands, are allowed to ignore unknown fields.
 fn unknown_field<E: DeserializeOwned + PartialEq + Serialize>(
     event: &E,
     name: &str,

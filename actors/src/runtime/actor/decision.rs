@@ -35,9 +35,10 @@ struct Decision<'a> {
     term: &'a ShardTerm,
     /// The request as stored in the header.
     request: Request<'a>,
-    /// An unindexed copy of the idempotency key for the participants' records. Also carries an effect's cause.
+    /// A copy of the idempotency key that goes into the participants' records, and that the journal does not index. If
+    /// an effect sent the transaction, it also carries that effect's `Cause`.
     member_key: Key,
-    /// In the order of the participants; never empty.
+    /// The aggregates that are lent to the transaction, in participant order. There is at least one.
     loans: &'a mut [Box<Loan>],
     /// The index of the participant that stores the idempotency key.
     key_participant: usize,
@@ -73,7 +74,8 @@ pub(super) async fn decide(
     loans: &mut [Box<Loan>],
     reply: TransactionReply,
 ) {
-    // Held from before reading the clock until the records are appended, as for a command.
+    // Mark each participant as deciding, as a single command does, from before the clock is read until the records are
+    // appended.
     let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
     let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
     let mut decision = Decision::new(term, request, loans);
@@ -160,7 +162,8 @@ impl<'a> Decision<'a> {
             return Ok(());
         }
         let mut participants = Vec::new();
-        // Participants are compared locally, so a value can move between them.
+        // Check the new unique values against the other participants' resulting states. This lets one transaction move
+        // a value from one participant to another.
         for loan in self.loans.iter() {
             let stream = loan.stream();
             let is_rival = |it: &&Gain| {
@@ -355,7 +358,8 @@ impl Members for Decision<'_> {
         let request = Request {
             name,
             key: &self.member_key,
-            // Retries never check these records' fingerprints, but an effect's records need distinct step ids.
+            // Retries are never compared with this fingerprint. But if an effect sent the transaction, each record
+            // needs a different fingerprint, so that it gets its own saga step id.
             fingerprint: match self.member_key.is_of_effect() {
                 true => Fingerprint::of_bytes(
                     &self.items.len().to_string(),
@@ -364,7 +368,8 @@ impl Members for Decision<'_> {
                 false => Fingerprint::NONE,
             },
             representation: self.request.representation,
-            // Later items must see the events. A dry run is undone as a whole.
+            // Apply the events even in a dry run, because the transaction's later items must see them. The whole dry
+            // run is rolled back at the end.
             dry_run: false,
             traceparent: self.request.traceparent,
             circumstances: self.request.circumstances,

@@ -35,7 +35,8 @@ pub(crate) struct Tombstone {
 pub(crate) struct Erased {
     pub(super) tombstone: Tombstone,
     pub(super) keys: Keys,
-    /// The ticket of the tombstone or a later receipt; 0 if loaded from the journal.
+    /// The sequencer ticket of the tombstone, or of a receipt appended after it. It is 0 if the tombstone was loaded
+    /// from the journal and nothing has been appended since.
     pub(super) ticket: u64,
 }
 
@@ -120,7 +121,8 @@ impl Erased {
         let Some((_, Answer::Accepted(mut reply))) = earlier else {
             return Err(erased);
         };
-        // Scheduling a command reserves its idempotency key by storing a refusal.
+        // This request schedules a command, and tries to reserve its idempotency key by storing a refusal under it.
+        // Report that the key is already used.
         if let Instruction::Answer(answer) = &message.command
             && matches!(**answer, Answer::Rejected { .. })
             && transactions::name_in(&message.name).is_none()

@@ -257,8 +257,8 @@ fn is_reply_withheld(
     principal: u128,
 ) -> bool {
     let sender = origin.and_then(|origin| origin.principal.as_deref());
-    // A request digest also restricts replays, because the application that embeds the node may authenticate senders
-    // itself.
+    // A request that carries a digest is also replayed only to its original sender, because the application that embeds
+    // the node may authenticate senders itself.
     let is_restricted = term.services().restricts_replays() || key.request_digest.is_some();
     // Commands from before authentication was enabled have no principal, and must stay retryable.
     is_restricted && principal != 0 && principal != principal_hash(sender.unwrap_or_default())

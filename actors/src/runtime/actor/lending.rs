@@ -148,7 +148,8 @@ impl Lend {
         self.arrive(Arrival::Lent(loan));
     }
 
-    /// Fails the transaction once `ticket` commits. A stored reply overrides this, unless a participant is erased.
+    /// Fails the transaction once `ticket` commits. If another participant has a stored reply for the idempotency key,
+    /// that reply is sent instead, unless a participant is erased.
     pub(super) fn decline(mut self, ticket: u64, failure: Failure) {
         self.arrive(Arrival::Declined(ticket, failure));
     }

@@ -107,7 +107,7 @@ impl Key {
         self.lasting.as_ref()?.timer.as_ref()
     }
 
-    /// The answer that a request asks to store under this key, if it is a [`Refusal::command`].
+    /// If the request is a [`Refusal::command`] and this key never expires, returns the refusal to store under the key.
     pub(crate) fn refusal(&self, request: &CommandRequest) -> Option<Answer> {
         self.lasting.as_ref()?;
         Refusal::answer_from_request(request)
@@ -118,7 +118,8 @@ impl Key {
         if let Some(digest) = &self.request_digest {
             Fingerprint::of_bytes(name, digest)
         } else if self.is_new || self.is_of_effect() {
-            // A generated key is retried only by its node, with the same bytes.
+            // Only the node that generated a key retries with it, and it sends the same bytes, so hashing the raw body
+            // is enough.
             Fingerprint::of_bytes(name, body)
         } else {
             Fingerprint::of_value(name, body)
@@ -135,7 +136,7 @@ impl Key {
         Some((text, hash))
     }
 
-    /// Whether the stored reply counts as a replay: true unless this request stored it.
+    /// Whether a stored reply should be marked as replayed. It is, unless `stored_by` is this request's own id.
     pub(crate) fn replays(&self, stored_by: Option<u64>) -> bool {
         stored_by.is_none() || stored_by != self.request_id
     }

@@ -134,8 +134,8 @@ impl Request<'_> {
         })
     }
 
-    /// Each receipt has its own stream, named after the target and idempotency key, which is unique. The journal
-    /// indexes the key under the target.
+    /// Names the stream of a receipt. Each receipt has its own stream, because the name is a hash of the target and the
+    /// idempotency key. The journal still indexes the key under the target.
     fn receipt_stream(&self, target: &StreamName) -> Result<StreamName, CodecError> {
         let id = hash_key(&format!("{target} {}", self.key.text));
         StreamName::new(BOOKKEEPING_TYPE, &format!("{id:032x}")).map_err(CodecError::encoding)
@@ -161,8 +161,8 @@ impl Request<'_> {
         })
     }
 
-    /// Builds a transaction header. Its stream is named after the first record, because expired idempotency keys can be
-    /// reused.
+    /// Builds a transaction's header record. The header's stream is named after the transaction's first record. The
+    /// idempotency key would not give a unique name, because it can be reused after it expires.
     pub(super) fn header(
         &self,
         header: &Header,

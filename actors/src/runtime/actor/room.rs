@@ -12,7 +12,7 @@ use crate::format::version::targets_partition;
 use crate::replay::ports::DiskSpace;
 use crate::runtime::shard_term::ShardTerm;
 
-/// The one hidden type that format 1 has.
+/// The hidden aggregate type for cluster membership. It is the only hidden type that exists in data format 1.
 pub(crate) const MEMBERS_TYPE: &str = "_members";
 
 /// [`Space::Reserve`] must leave a quarter of the disk reserve free, or this many bytes if that is less.
@@ -21,11 +21,11 @@ const MAX_FLOOR_BYTES: u64 = 64 << 20;
 /// The disk space that a record may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Space {
-    /// Only space above the reserve.
+    /// The record is refused if free space is below the disk reserve (`journal.reserve_free_bytes`).
     Ordinary,
-    /// Also most of the disk reserve. This is for records that complete pending work or remove data.
+    /// The record may use most of the disk reserve. This is for records that complete pending work or remove data.
     Reserve,
-    /// All space. For the few operator records that add capacity or pause effects.
+    /// The record may use all free space. This is for the few operator commands that add capacity or pause effects.
     All,
 }
 
@@ -48,7 +48,7 @@ fn check_space(term: &ShardTerm, space: Space) -> Result<(), Failure> {
             "the disk has less free space than the reserve; nothing was stored"
         }
         Space::Ordinary if journal.is_short(term.shard()) => {
-            "the disks of most nodes that keep this shard have less free space than the reserve; \
+            "the disks of most nodes that replicate this shard have less free space than the reserve; \
              nothing was stored"
         }
         Space::Reserve if journal.is_full() && journal.disk_space().is_none_or(is_spent) => {
@@ -90,7 +90,7 @@ pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> R
     } else if has_call(effects) {
         services.require_format(3, "a call")
     } else if targets_partition(effects) {
-        services.require_format(3, "an effect for an id with `!`")
+        services.require_format(3, "an effect whose target id contains `!`")
     } else {
         Ok(())
     }
@@ -98,7 +98,9 @@ pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> R
 
 pub(crate) fn check_partition_gate(term: &ShardTerm, stream: &StreamName) -> Result<(), Failure> {
     match stream.partition() {
-        Some(_) => term.services().require_format(3, "an id with `!`"),
+        Some(_) => term
+            .services()
+            .require_format(3, "an aggregate id that contains `!`"),
         None => Ok(()),
     }
 }

@@ -44,7 +44,8 @@ impl Leadership {
         Ok(self.term.sequencer().released_position())
     }
 
-    /// If the change applies, commits the `gap` records and the new phase, ending the term. Works on a full disk.
+    /// Changes the shard's phase if `change` applies to the current phase. This ends the term, and works even on a full
+    /// disk. The `gap` records, which skip unused positions, are committed before the new phase.
     ///
     /// # Errors
     /// When the term is ending, the node is overloaded, or a member may be unable to read the record.
@@ -55,11 +56,12 @@ impl Leadership {
         gap: Vec<Record>,
     ) -> Result<(), Failure> {
         let Some(next) = self.phase().after(change) else {
-            // Confirm that our phase is current: the change might apply to a newer one.
+            // The change does not apply to the phase that this node knows. Confirm leadership before reporting success,
+            // because a newer leader may be in a phase to which it does apply.
             return self.head().await.map(drop);
         };
         let services = self.term.services();
-        services.require_format(5, "a seal or a standby")?;
+        services.require_format(5, "sealing a cluster or running a standby")?;
         let record = phase::change_record(
             self.shard(),
             services.layout().shards(),
@@ -71,8 +73,8 @@ impl Leadership {
         answered(receiver).await.map_err(into_retryable)
     }
 
-    /// The standby's progress `Mark` with this number, or for `None` the newest after a read barrier. Works in every
-    /// phase.
+    /// Reads a `Mark`, which records how far a standby has copied. If `number` is `None`, runs a read barrier and
+    /// returns the newest mark. This works in every phase of the shard.
     ///
     /// # Errors
     /// When the term has ended, the node is overloaded or the journal fails.
@@ -181,7 +183,7 @@ impl Leadership {
         if bytes > limit {
             // Such a batch could never be replicated, and would block the shard.
             return Err(internal(format!(
-                "a batch has {bytes} bytes, and at most {limit} fit into one log entry; raise transport.max_message_bytes"
+                "a batch of records has {bytes} bytes, but at most {limit} fit into one log entry; raise transport.max_message_bytes"
             )));
         }
         let (reply, receiver) = self.reply(bytes)?;
@@ -209,7 +211,9 @@ fn check_batch(records: &[Record]) -> Result<(), Failure> {
     for record in records {
         let kind = record.stream.aggregate_type();
         if kind == PHASE_TYPE || kind == MEMBERS_TYPE {
-            return Err(internal(format!("a record of {kind} cannot be copied")));
+            return Err(internal(format!(
+                "a standby cannot copy records of the internal type {kind}"
+            )));
         }
         group.push(record);
     }

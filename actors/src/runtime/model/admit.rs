@@ -65,7 +65,8 @@ impl CommandModel {
         access: Access,
     ) -> Result<Admitted<'_>, Failure> {
         let erased = self.erased(kind, stream).map_err(|failure| {
-            // Report a sealed or standby shard first: a standby may lack its source's types.
+            // If the shard is sealed or on standby, report that instead of the failed type lookup. A standby may lack
+            // the types of the cluster that it copies.
             let serving = self.serving(stream).ok();
             let refusal = serving.and_then(|(_, it)| it.phase.admit(stream, access).err());
             refusal.unwrap_or(failure)
@@ -170,7 +171,8 @@ impl CommandModel {
         Ok(erased)
     }
 
-    /// [`Self::erased`] for a module's type. Only the shard's leader knows which revision it needs.
+    /// Looks up the code of a module's type for [`Self::erased`]. This must run on the shard's leader, because only the
+    /// leader knows which module revision the shard requires.
     fn deployed(&self, name: &str, stream: &StreamName) -> Result<Arc<ErasedType>, Failure> {
         let serving = self.serving(stream);
         if let Ok((_, term)) = &serving {
@@ -213,7 +215,7 @@ impl CommandModel {
         self.shard(self.layout().shard_of(stream)).ok_or_else(|| {
             Failure::new(
                 FailureKind::Internal,
-                "this node has no handle for the aggregate's shard",
+                "this node does not know the aggregate's shard",
             )
         })
     }

@@ -224,7 +224,8 @@ impl CommandModel {
                 ));
             }
         }
-        // The barrier's permit has been released by now, so this works even if only one request may be in flight.
+        // The leadership check has released its permit by now, so taking another works even if only one request may be
+        // in flight.
         let permit = admit(bytes)?;
         let released = shard_term.sequencer().released_position();
         services
@@ -246,8 +247,8 @@ enum Visibility {
     Decided,
 }
 
-/// A historical read is complete only if the shard was served throughout: a damaged replica is discarded once out
-/// of service, and its replacement starts incomplete.
+/// Fails if this node stopped serving the shard during a historical read. The read may then have missed records,
+/// because a damaged replica is discarded once it is out of service, and its replacement starts incomplete.
 fn still_serves(shard_term: &ShardTerm) -> Result<(), Failure> {
     if shard_term.sequencer().is_closed() {
         return Err(Failure::new(

@@ -155,8 +155,8 @@ impl TypeRegistry {
         reply: &Reply,
     ) -> Result<(), Failure> {
         let is_module = self.activated_by(source_type).is_some();
-        // A reply declared in Rust already holds a placeholder of the call's output type. Other replies need one filled
-        // in.
+        // A reply command declared in Rust that receives the call's output already holds a placeholder of that type.
+        // For any other reply command, fill in a placeholder string.
         let sample = match delivery.fills_output(reply) && !is_module {
             true => reply.command.clone(),
             false => reply.filled("rejected"),

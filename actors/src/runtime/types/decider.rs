@@ -85,7 +85,7 @@ pub(crate) trait Decider: Rules {
     /// The error text that is safe to log. A module's text may quote personal data, and logs are never purged.
     fn loggable<'a>(&self, reason: &'a str) -> &'a str {
         match self.is_module() {
-            true => "withheld, because a module's text may quote personal data",
+            true => "the reason is withheld, because a module's error text may quote personal data",
             false => reason,
         }
     }
@@ -109,7 +109,7 @@ pub(crate) trait Decider: Rules {
         failure
     }
 
-    /// The same code with the type's reactors, if it has any.
+    /// Returns a copy of this decider that also runs the type's reactors (additional effects hooks), if there are any.
     fn with_reactors(&self, _types: &TypeRegistry) -> Option<Arc<dyn Decider>> {
         None
     }
@@ -120,7 +120,8 @@ pub(crate) trait Decider: Rules {
     /// Parses a command without panicking.
     fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure>;
 
-    /// Validates a command as [`Self::decide`] would. Time-dependent rules apply only if it is due.
+    /// Validates a command as [`Self::decide`] would. Schema rules that depend on the time are checked only if the
+    /// command is due to run now.
     fn check_command(&self, _command: &AnyCommand, _is_due: bool) -> Result<(), Failure> {
         Ok(())
     }
@@ -175,13 +176,14 @@ pub(crate) trait Decider: Rules {
     /// The unique values of an aggregate that exists. It does not panic.
     fn unique_values(&self, state: &DynState, id: &str) -> Result<Values, RuleError>;
 
-    /// Whether the type has `present`.
+    /// Whether the type has a `present` function, which determines what a caller sees of a state.
     fn presents(&self) -> bool;
 
     /// The schema of what `present` returns.
     fn presented_schema(&self) -> Option<Value>;
 
-    /// The state for a caller; `None` without `present`. It does not panic, and a failure never quotes the state.
+    /// Returns the state as `viewer` may see it, or `None` if the type has no `present` function. It does not panic,
+    /// and a failure never quotes the state.
     fn present(
         &self,
         state: &DynState,
@@ -294,7 +296,7 @@ impl<A: Aggregate> Decider for Native<A> {
         };
         fold::guarded(render).map(Some).map_err(|reason| {
             let (kind, id) = (A::TYPE, viewer.id);
-            tracing::error!(kind, id, %reason, "failed to present a state");
+            tracing::error!(kind, id, %reason, "the `present` function failed on an aggregate's state");
             let detail = format!("`present` failed for {kind}; see the log of the shard's leader");
             Failure::new(FailureKind::Internal, detail)
         })

@@ -75,7 +75,7 @@ pub(crate) fn variants<T: JsonSchema>() -> Option<Vec<VariantDescription>> {
     let root = schemars::schema_for!(T).to_value();
     let definitions = root.get("$defs").cloned();
     let Some(alternatives) = root.get("oneOf").and_then(Value::as_array) else {
-        // Only variants without fields: a list of names.
+        // If no variant has fields, the schema is just a list of the variants' names.
         let names = root.get("enum").and_then(Value::as_array)?;
         return Some(names.iter().filter_map(Value::as_str).map(bare).collect());
     };

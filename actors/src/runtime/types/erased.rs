@@ -81,7 +81,8 @@ impl ErasedType {
         self.rules.parse_command(name, body)
     }
 
-    /// Effects are not checked: they are stored, and their sender cannot correct them.
+    /// Checks a command against its schema, if schemas are enforced. Commands from effects are exempt, because they are
+    /// already stored and their sender cannot correct them.
     fn validate(&self, name: &str, body: &[u8], is_effect: bool) -> Result<(), Failure> {
         match self.schemas.get().filter(|_| !is_effect) {
             Some(schemas) => schemas.check(name, body).map_err(malformed),
@@ -154,7 +155,8 @@ impl ErasedType {
         reply: Reply,
     ) {
         let fingerprint = if key.refusal(&request).is_some() {
-            // Omit the body, so any later refusal counts as a retry and gets the first outcome.
+            // Leave the body out of the fingerprint, so that a later refusal under the same idempotency key counts as a
+            // retry and gets the first outcome.
             Fingerprint::of_bytes(&request.command, &[])
         } else if key.lasting.is_some() && transactions::name_in(&request.command).is_some() {
             transactions::receipt_fingerprint(&request.command)

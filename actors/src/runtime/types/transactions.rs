@@ -155,12 +155,13 @@ pub(crate) struct Prepared {
     /// `Err` is a schema violation, deferred until after the idempotency key lookup: the request may retry one stored
     /// under a looser schema.
     decide: Result<Decide, Box<Aborted>>,
-    /// Set if commands are validated as they are sent. A client's command list is validated beforehand.
+    /// The participants' types, if each command must be validated when the transaction's code sends it. A client's
+    /// command list does not need this, because it is validated beforehand.
     schemas: Option<ParticipantTypes>,
 }
 
 impl Prepared {
-    /// `decide` must validate its commands itself.
+    /// Creates a prepared transaction that checks no schemas, so `decide` must validate the commands that it sends.
     pub(crate) fn new(streams: Vec<StreamName>, decide: Result<Decide, Failure>) -> Self {
         Self {
             streams,
@@ -197,7 +198,7 @@ impl TypeRegistry {
     /// When its name is invalid or taken, or clients could not use its body or its rejections.
     pub fn register_transaction<T: Transaction>(&mut self) -> Result<(), TransactionSetupError> {
         let schema = schemars::schema_for!(T).to_value();
-        // No value fits the schema of an enum without variants.
+        // Detect a rejection enum without variants. Its schema is `{"not": {}}`, which no value fits.
         let is_empty = schemars::schema_for!(T::Rejection).get("not") == Some(&json!({}));
         let rejections = variants::<T::Rejection>().or(is_empty.then(Vec::new));
         self.add_transaction(

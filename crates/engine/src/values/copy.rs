@@ -36,7 +36,7 @@ impl<'js> Values<'js> {
     }
 
     fn copy_value(&self, value: Value<'js>, sorts: bool, depth: usize) -> Attempt<Value<'js>> {
-        // A function appears if a missing column is named `constructor`.
+        // The value can be a function: reading a missing column named `constructor` yields the inherited one.
         if !value.is_object() || value.is_function() {
             return Ok(value);
         }

@@ -9,7 +9,7 @@ use super::{
     Attempt, MAX_DEPTH, MAX_SAFE_INTEGER, NeedsFallback, Size, SizedValue, Values, string_bytes,
 };
 
-/// A publication may mutate its state, so that stays unsealed.
+/// The prefix of a publish request. Its state is not frozen, because a publication's mapping may mutate it.
 const PUBLISH: &str = r#"{"op":"publish""#;
 
 impl<'js> Values<'js> {

@@ -11,8 +11,8 @@ use super::{
     ENTRY_BYTES, MAX_DEPTH, MAX_SAFE_INTEGER, OBJECT_BYTES, Size, SizedValue, Values, string_bytes,
 };
 
-/// Deeper objects are first copied by JavaScript, which checks the depth. The copies count against the heap's limit,
-/// which bounds the memory that a cyclic value uses here.
+/// Objects nested deeper than this are first copied by JavaScript, which checks the depth limit. The copies count
+/// against the heap limit, which bounds the memory used to seal a cyclic value.
 const MAX_DIRECT_DEPTH: usize = 6;
 
 impl<'js> Values<'js> {
@@ -45,7 +45,8 @@ impl<'js> Values<'js> {
         }
         let mut source = Object::from_value(value)?;
         let is_ordinary = self.is_ordinary(&source);
-        // Plain objects and arrays only: others could inherit the private field, or leak it to a proxy trap.
+        // Reuse an object whose private field shows that it is already sealed. Read that field only on plain objects
+        // and arrays, because other objects could inherit it, or leak it to a proxy trap.
         if is_ordinary
             && let Some(mark) = source.get::<_, Value<'js>>(self.mark.clone())?.as_number()
             && let size = Size::from_mark(mark)

@@ -23,7 +23,7 @@ const KEYS_PER_WORD: usize = 5;
 const BITS_PER_HASH: u32 = 5;
 
 pub(super) struct KeyFilter {
-    /// Empty before the first page.
+    /// The bits of the Bloom filter. They are allocated when the first page of keys is read from the index.
     words: Box<[u64]>,
     inserted: usize,
     /// The next page's starting hash; `None` once the scan is complete.

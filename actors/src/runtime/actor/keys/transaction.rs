@@ -20,11 +20,11 @@ type StoredReply = (Accepted, Arc<[Accepted]>);
 
 /// An earlier use of a transaction's idempotency key.
 pub(in crate::runtime::actor) struct Earlier {
-    /// The ticket of its last record; 0 if it was read from the journal.
+    /// The sequencer ticket of the earlier request's last record; 0 if that record was read from the journal.
     pub(in crate::runtime::actor) ticket: u64,
     /// `None` if a different request used the key.
     pub(in crate::runtime::actor) reply: Option<StoredReply>,
-    /// Whether that request had the same sender and items, reordered.
+    /// Whether the earlier request had the same sender and the same items, but in a different order.
     pub(in crate::runtime::actor) is_reordered: bool,
 }
 
@@ -152,8 +152,9 @@ async fn stored_reply(
     request: &TransactionRequest,
     header: &RecordView<'_>,
 ) -> Result<Option<StoredReply>, Failure> {
-    // A purge has removed the header's fingerprint. A retry normally names the erased participant and fails earlier,
-    // but one that is identified by a digest may omit it.
+    // A participant was erased, and a purge has removed the header's fingerprint. A retry normally names that
+    // participant, and so fails before this point. But a retry that is identified by a request digest may name other
+    // participants.
     if header.head.command.is_empty() && request.key.request_digest.is_some() {
         return Err(Failure {
             detail: "this idempotency key belongs to a transaction with an erased participant"

@@ -86,7 +86,8 @@ impl Live {
                 Answer::Failed(Failure::new(FailureKind::NotReady, reason))
             }
             None | Some(true) => return Some(message),
-            // A replaced timer never becomes current again, so dropping it needs no receipt.
+            // The timer was replaced, so drop its command. No receipt needs to be stored, because a replaced timer
+            // never becomes current again.
             Some(false) => Answer::Accepted(self.accepted(stream, shard_term, Arc::new([]))),
         };
         let sequencer = shard_term.sequencer();

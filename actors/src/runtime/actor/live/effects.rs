@@ -23,7 +23,7 @@ pub(super) fn checked_effects(
     let types = rules.is_module().then(|| term.services().types()).flatten();
     let effects = match effects {
         effects if let Some(types) = &types => {
-            // Hook failures are already logged.
+            // If the hook itself failed, that is already logged. Log only the failures of the checks below.
             let has_returned = effects.is_ok();
             let list = effects.and_then(|list| deliverable(term, list, limit));
             let checked = check_targets(types, source, list);

@@ -30,7 +30,7 @@ impl Live {
         let decided = if self.has_events() {
             self.rules.erase(&self.folded.state, &context)
         } else if self.rules.is_erasable(&context) {
-            // There is no state to retain, and nothing that depends on it.
+            // The aggregate has no events, so the `erase` hook has no state to protect and nothing to clean up.
             Ok(Ok(Vec::new()))
         } else {
             Err(NOT_ERASABLE.into())
@@ -78,7 +78,8 @@ impl Live {
     }
 }
 
-/// The answer to erasing an unknown id. Effects get a rejection, since `NotFound` cannot be stored.
+/// The answer to a request to erase an aggregate that does not exist. An effect gets a rejection, because its outcome
+/// must be stored and `NotFound` cannot be.
 pub(super) fn not_found(key: &Key) -> Answer {
     if !key.is_of_effect() {
         return Answer::NotFound;

@@ -36,10 +36,11 @@ pub(in crate::runtime::actor) struct Progress {
     pub(in crate::runtime::actor) ticket: u64,
 }
 
-/// The aggregate, and a new request if it must be lent again under newer code.
+/// What a transaction hands back to an actor: its aggregate and, if a deployment replaced the code meanwhile, a request
+/// to lend the aggregate again.
 type Returned = (Box<Live>, Option<Lend>);
 
-/// A participant of a transaction.
+/// An aggregate that its actor has handed over to a transaction until the transaction is decided.
 pub(in crate::runtime::actor) struct Loan {
     live: Box<Live>,
     stream: StreamName,
@@ -58,7 +59,7 @@ struct Savepoint {
 }
 
 impl Live {
-    /// Returns the loan, and the channel on which the aggregate returns.
+    /// Hands the aggregate over to a transaction as a `Loan`. The actor gets it back through the returned channel.
     pub(in crate::runtime::actor) fn lend(
         self: Box<Self>,
         stream: &StreamName,
@@ -118,7 +119,10 @@ impl Loan {
         let json = self.live.rules.state_json(&self.live.folded.state);
         json.map_err(|error| match error {
             RuleError::Unavailable(reason) => Failure::new(FailureKind::Overloaded, reason),
-            error => internal(format!("the state of {}: {error}", self.stream)),
+            error => internal(format!(
+                "failed to serialize the state of {}: {error}",
+                self.stream
+            )),
         })
     }
 

@@ -30,7 +30,8 @@ impl Live {
             return Box::pin(Self::load(rules, stream, term)).await;
         };
         let services = term.services();
-        // The previous actor's idempotency keys and timers must be indexed first. They usually are.
+        // The cache holds no idempotency keys or timers, so wait until the journal has indexed those of the aggregate's
+        // previous actor. Usually it already has.
         let indexed = (services.journal).wait_indexed(term.shard(), cached.needs_indexed);
         let indexed = indexed.await;
         indexed.map_err(|error| LoadError::from(error).into_failure(stream))?;
@@ -159,7 +160,8 @@ impl Live {
         stream: &StreamName,
         term: &ShardTerm,
     ) -> Option<CachedState> {
-        // Nonexistent aggregates and module source texts must not evict cached states.
+        // Do not save a state that may be wrong. Also skip aggregates that have no events or that hold a module's
+        // source text, because they would evict more useful states from the cache.
         if self.is_stale
             || self.folded.is_unverified
             || self.folded.sequence == 0

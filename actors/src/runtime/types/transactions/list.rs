@@ -157,7 +157,7 @@ impl TypeRegistry {
         })
     }
 
-    /// Hidden types are unknown to clients.
+    /// Looks up the aggregate type of a list item. Hidden types are reported as unknown.
     fn type_of_item(
         &self,
         index: usize,
