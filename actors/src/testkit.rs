@@ -180,7 +180,7 @@ impl<A: Aggregate> Given<A> {
             assert_eq!(
                 &A::reconsider(&self.state, event),
                 event,
-                "reconsidering an event where it was recorded must not change it"
+                "`reconsider` must not change an event when given the state in which the event was decided"
             );
             self.fold(event);
             effects.collect(reactors, &self.state, event);
@@ -220,7 +220,8 @@ impl<A: Aggregate> Given<A> {
         let state = &self.state;
         let json = as_json(state);
         let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append(out, state);
-        // A field that serde skips prevents snapshots, but causes no wrong answers.
+        // Equal JSON is enough. A field that serde skips keeps a node from taking snapshots, but causes no wrong
+        // answers.
         let is_same = |a: &A::State, b: &A::State| as_json(b) == json || payload::debug_eq(a, b);
         payload::append_checked(&mut Vec::new(), state, write, payload::decode, is_same)
             .unwrap_or_else(|e| panic!("a state must round-trip through its stored form: {e}"));

@@ -71,7 +71,7 @@ pub(crate) enum EffectError {
         expression: String,
         source: cron::InvalidCron,
     },
-    #[error("a command for `{target_type}` does not read back from JSON: {reason}")]
+    #[error("a command for `{target_type}` cannot be written as JSON and read back: {reason}")]
     Command {
         target_type: &'static str,
         reason: String,
@@ -288,7 +288,7 @@ where
         ) {
             (Err(error), _) => self.effects.fail(error),
             (Ok(reply), Some(Action::Deliver(delivery))) => *slot(delivery) = Some(reply),
-            // The delivery itself was invalid, so the command already fails.
+            // The effect that this reply belongs to was invalid, so the command already fails.
             (Ok(_), _) => {}
         }
         self
@@ -340,8 +340,8 @@ pub(crate) fn json_command<T: Aggregate>(command: &T::Command) -> Result<JsonCom
 where
     T::Command: Serialize,
 {
-    let name =
-        variant::variant_name(command).ok_or_else(|| unreadable::<T>("it is not an enum"))?;
+    let name = variant::variant_name(command)
+        .ok_or_else(|| unreadable::<T>("the command is not an enum"))?;
     finite::check(command).map_err(unreadable::<T>)?;
     let body = variant::variant_fields(command, name).map_err(unreadable::<T>)?;
     let command = JsonCommand {

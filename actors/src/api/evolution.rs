@@ -289,7 +289,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         let event_type = |names: &'static [&'static str]| {
             let is_primary = |name: &&&str| names.len() == 1 || is_in_schema::<E>(name);
             let name = (names.iter().find(is_primary))
-                // A retired variant is not in the schema.
+                // A retired variant is not in the schema, so use the name under which its upcasters are registered.
                 .or_else(|| names.iter().find(|name| has_upcasters(name)))
                 .or(names.first());
             EventType {
@@ -356,7 +356,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     pub(crate) fn declare(&self) -> Vec<DeclaredEvent> {
         let fields = |shape| Fields {
             shape: match shape {
-                // A variant without braces may gain fields too.
+                // Treat a unit variant as an empty struct, so that it can gain fields later.
                 Shape::Unit => Shape::Struct(Vec::new()),
                 shape => shape,
             },
@@ -392,7 +392,9 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
             .decode_by(translation, &StoredEvent { version, bytes })?
         {
             Upcast::One(event) => Ok(event),
-            _ => Err(CodecError::decoding("it decodes as an older version")),
+            _ => Err(CodecError::decoding(
+                "the event that was just encoded decodes as an older version",
+            )),
         };
         let copy = payload::append_event(out, event, |bytes| read(None, bytes))?;
         let Some(translation) = self.translation.for_events() else {

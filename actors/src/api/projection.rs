@@ -157,7 +157,7 @@ pub struct HandlerError(#[from] Stop);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum Stop {
     /// A row is not cached. Handlers propagate this with `?`, and run again once it is loaded.
-    #[error("a row has not been read yet")]
+    #[error("the handler needs a row that has not been read yet")]
     Missing,
     /// The event cannot be handled, and becomes a dead letter.
     #[error("{0}")]

@@ -256,11 +256,11 @@ impl Failure {
         }
     }
 
-    /// The failure of `what`, which needs a data format that some member may be unable to read.
+    /// The failure for a feature, named by `what`, that needs a data format which some member may be unable to read.
     pub(crate) fn needs_format(format: u32, what: &str) -> Self {
         let detail = format!(
-            "{what} needs data format {format}, which is written only after every member of the cluster \
-             has been reached on a release that reads it; start or upgrade the others. Nothing was stored"
+            "{what} needs data format {format}, which is enabled only once every member of the cluster is known to \
+             run a release that reads it; start or upgrade the other members. Nothing was stored"
         );
         Self {
             pointer: (format == 2).then(|| "/events".to_owned()),

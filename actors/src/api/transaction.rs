@@ -155,8 +155,8 @@ pub(crate) fn check_partition(
     match others.iter().find(|it| !layout.keeps_together(first, it)) {
         Some(other) if is_bounded(first) || is_bounded(other) => {
             Err(InvalidTransaction::CrossPartition(format!(
-                "{first} and {other} share no boundary, and a type in `cluster.boundaries` can share a \
-             transaction only with the types of its boundary, whatever the ids"
+                "{first} and {other} share no boundary; a type that is listed in `cluster.boundaries` can share a \
+                 transaction only with the types of its boundary, even if the ids have the same partition"
             )))
         }
         Some(other) => Err(InvalidTransaction::CrossPartition(format!(
@@ -364,7 +364,9 @@ impl<'a> Tx<'a> {
             }
             (Some(aborted), _) => Err(Ended::Aborted(aborted)),
             (None, Err(_)) => {
-                let failure = internal("the transaction returned another transaction's refusal");
+                let failure = internal(
+                    "`decide` returned a `Refused` error that came from another transaction",
+                );
                 Err(Ended::Aborted(Aborted::whole(Answer::Failed(failure))))
             }
         }

@@ -83,8 +83,8 @@ pub fn relocated(record: &Record, layout: &Layout) -> Result<Option<Record>, Cod
     if !is_changed {
         return Ok(None);
     }
-    // Name and section keep their lengths, so they are overwritten in place. The name precedes the events, and the
-    // section follows them, so neither search can match inside an event.
+    // The stream name and the effects section keep their lengths, so they are found in the bytes and overwritten in
+    // place. The name precedes the events, and the section follows them, so neither search can match inside an event.
     let old_name = record.stream.as_str().as_bytes();
     let old_section = codec::to_bytes(&effects::section(record)?)?;
     let new_section = codec::to_bytes(&section)?;

@@ -41,7 +41,8 @@ impl Catalog {
                 ours.events = theirs.without_defaults();
                 ours.copy_defaults(&shared);
             }
-            // Release 0.3.0 drops the defaults when it writes the catalog.
+            // Restore field defaults from the local catalog, because release 0.3.0 drops them when it writes the shared
+            // one.
             ours.copy_defaults(theirs);
         }
     }
@@ -63,7 +64,7 @@ pub(crate) struct Layout {
     pub(crate) tag: u32,
     /// The catalog update that added this layout, from 1.
     revision: u32,
-    /// `Upcasters::accept` declared that no such event is stored.
+    /// Whether `Upcasters::accept` declared that no event is stored in this layout.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unused: bool,
     #[serde(flatten)]
@@ -77,8 +78,9 @@ pub(crate) struct Layout {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fields {
     pub(crate) shape: Shape,
-    /// `None` if the shape is complete or no schema is known. An upcaster's struct has no schema, so its outline
-    /// covers only field types that a current event also has.
+    /// What the JSON Schema says about the parts of `shape` that cannot be traced. `None` if there are no such parts or
+    /// no schema is known. An upcaster's struct has no schema, so its outline covers only field types that a current
+    /// event also has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) outline: Option<Outline>,
 }
@@ -254,7 +256,8 @@ impl Layout {
             let fingerprint = format!("{:08x}", hash(self.version, &(path, &*recorded)) >> 32);
             match recorded.merged(&field.value, &field.shape) {
                 Some(merged) => *recorded = merged,
-                // Keep the entry, or merging a node's copy would restore the old default.
+                // The code accepts the changed default. Overwrite the entry instead of removing it, or merging a node's
+                // local catalog would restore the old default.
                 None if declared.accepted.contains(&(&self.event, &fingerprint)) => {
                     *recorded = field.value.stable().unwrap_or(DefaultValue::Unstable);
                 }
@@ -269,7 +272,8 @@ impl Layout {
         problems
     }
 
-    /// Ignores outlines, since an upcaster's struct has none.
+    /// Whether both layouts have the same tag, version, event and shape. Outlines are ignored, since an upcaster's
+    /// struct has none.
     fn is_same(&self, other: &Self) -> bool {
         (self.tag, self.version, &self.event, &self.fields.shape)
             == (other.tag, other.version, &other.event, &other.fields.shape)
@@ -279,7 +283,8 @@ impl Layout {
         &self.event
     }
 
-    /// Independent of the cluster, so one `accept` works everywhere.
+    /// The hash by which `Upcasters::accept` names this layout. It is the same in every cluster, so one `accept` works
+    /// everywhere.
     fn fingerprint(&self) -> String {
         format!("{:08x}", hash(self.version, &self.fields) >> 32)
     }
@@ -409,7 +414,8 @@ impl TypeShapes {
         needed
     }
 
-    /// Prefers the event type's first tag, or a new type's variant index. If that is taken, picks an unused tag.
+    /// Chooses the tag that events of a new layout are stored with. Prefers the event type's first tag, or a new type's
+    /// variant index. If that is taken, picks an unused tag.
     fn choose_tag(
         &self,
         declared: &Declared,
@@ -438,7 +444,8 @@ impl TypeShapes {
             declared.state_version,
             hash(declared.state_version, &declared.state),
         );
-        // Derive the version from the hash, so that shapes differ even if the catalog is never saved.
+        // If another shape already uses the declared version, derive a version from the shape's hash. Different shapes
+        // then get different versions even if the catalog is never saved.
         let [low, high, ..] = hash.to_le_bytes();
         let derived = (0..0x8000).map(|n| 0x8000 | u16::from_le_bytes([low, high]).wrapping_add(n));
         let is_free = |wanted: &u16| self.states.iter().all(|s| s.stored_version != *wanted);

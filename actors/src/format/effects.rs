@@ -39,7 +39,8 @@ pub struct Section {
     pub receipt: Option<Receipt>,
     /// Bookkeeping records only: updates to this shard's pending effects.
     pub updates: Vec<Update>,
-    /// Positions that a restore must include with this record, such as effect outcomes and unique-value takeovers.
+    /// The positions of the records that this one depends on, such as the outcome of an effect, or the record that
+    /// freed a unique value. A restore that includes this record must include them too.
     pub outcomes: Vec<Position>,
 }
 
@@ -70,7 +71,8 @@ pub struct Delivery {
     pub command: JsonCommand,
     /// `None` for a command that is delivered at once.
     pub timer: Option<Timer>,
-    /// The reply if the target accepts. Timers store their [schedule](cron) here.
+    /// The reply to send if the target accepts. Timers have no replies, so a cron timer stores its [schedule](cron)
+    /// here.
     pub done: Option<Reply>,
     /// The reply if the target rejects.
     pub rejected: Option<Reply>,
@@ -251,8 +253,8 @@ pub fn reply_key(delivery_key: &str) -> String {
     format!("{delivery_key} reply")
 }
 
-/// Identifies a saga step's outcome. Unchanged if a restored cluster repeats the step at another time or target
-/// sequence number. Format 3.
+/// Identifies the outcome of a saga step. It stays the same if a restored cluster repeats the step at another time, or
+/// at another sequence number of the target. It needs data format 3.
 pub type StepId = [u8; 16];
 
 /// The [`StepId`] of the command with this [`delivery_key`] or [`reply_key`].

@@ -151,7 +151,8 @@ fn commands(effects: Vec<StoredEffect>) -> Vec<LostEffect> {
         .collect()
 }
 
-/// The commands and calls that a stub's original record triggered; empty for other records.
+/// For a record that a purge has emptied (a stub), returns the ids of the commands and calls that it originally
+/// triggered. Returns an empty list for other records.
 ///
 /// # Errors
 /// When the record is damaged.

@@ -21,8 +21,8 @@ use super::record::{
 };
 use crate::api::names::StreamName;
 
-/// Identifies a header among bookkeeping records: receipts also have `FLAG_LASTING_KEY`, and updates lack
-/// [`FLAG_CREATED`].
+/// The flags that distinguish a transaction header from other bookkeeping records. Receipts also have
+/// `FLAG_LASTING_KEY`, and updates to pending effects lack [`FLAG_CREATED`].
 const HEADER_FLAGS: u8 = FLAG_CREATED | FLAG_EFFECTS;
 
 /// A transaction header's content, apart from the request.
@@ -49,7 +49,7 @@ pub(crate) struct Item {
 }
 
 impl Header {
-    /// `head` must have [`FLAG_CREATED`] and [`FLAG_EFFECTS`].
+    /// Encodes the transaction header as a record. `head` must have [`FLAG_CREATED`] and [`FLAG_EFFECTS`].
     pub(crate) fn draft(
         &self,
         head: &RecordHead<'_>,

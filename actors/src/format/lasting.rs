@@ -6,7 +6,7 @@
 //!
 //! The released functions and the wire take a lasting key inside `CommandRequest::idempotency_key`; within
 //! a node it is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`, and the request to
-//! store a refusal as a command. This file alone knows these encodings.
+//! store a refusal travels as a command. This file alone knows these encodings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -69,7 +69,7 @@ impl LastingKey {
             key: self,
             retryable,
         };
-        // Strings and numbers always have a JSON form.
+        // Serialization cannot fail, because the key holds only strings and numbers.
         let json = serde_json::to_string(&encoded).unwrap_or_default();
         format!("{MARKER}{json}")
     }
@@ -91,7 +91,7 @@ impl LastingKey {
 pub struct Receipt {
     /// The aggregate that decided the command.
     pub target: StreamName,
-    /// The target's sequence number at the decision; 0 without a usable state.
+    /// The target's sequence number when the command was decided, or 0 if the target had no usable state.
     pub sequence_number: u64,
     /// `None` for a command that was accepted and needed no event.
     pub refusal: Option<Refusal>,
@@ -133,13 +133,14 @@ impl Refusal {
         }
     }
 
-    /// A command that stores this refusal under its idempotency key, unless that already has an outcome. Any aggregate
-    /// accepts it, even if quarantined or of a type unknown to its leader.
+    /// Builds a command that stores this refusal under the command's idempotency key, unless the key already has an
+    /// outcome. Any aggregate accepts the command, even if it is quarantined or the shard's leader does not know its
+    /// type.
     #[must_use]
     pub fn command(&self) -> JsonCommand {
         JsonCommand {
             name: REFUSE_COMMAND.to_owned(),
-            // Strings always have a JSON form.
+            // Serialization cannot fail, because a refusal holds only strings.
             body: serde_json::to_string(self).unwrap_or_default(),
         }
     }

@@ -176,7 +176,7 @@ pub(crate) struct Unstorable {
 impl Unstorable {
     /// The error for an event that round-trips in this binary's shape, but in no recorded one.
     pub(crate) fn in_recorded_shapes<T>() -> Self {
-        let reason = "it fits no recorded shape";
+        let reason = "the event fits no recorded shape of its type";
         Self {
             type_name: type_name::<T>(),
             bincode: reason.to_owned(),
@@ -245,7 +245,7 @@ pub(crate) fn debug_eq<T: Debug>(a: &T, b: &T) -> bool {
     DebugDigest::of(a) == DebugDigest::of(b)
 }
 
-/// The sum of the hashes of the items between commas and brackets.
+/// An order-independent digest of `Debug` output: the sum of the hashes of the items between commas and brackets.
 #[derive(Default)]
 struct DebugDigest {
     item: Vec<u8>,

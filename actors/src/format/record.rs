@@ -298,7 +298,8 @@ impl Draft {
         Self::build(head, &events, RecordTrailer::default(), None, None)
     }
 
-    /// The head needs [`FLAG_METADATA`] for a canonical fingerprint, and [`FLAG_EFFECTS`] for a section.
+    /// Encodes a record. `head` must have [`FLAG_METADATA`] if `canonical_fingerprint` is given, and [`FLAG_EFFECTS`]
+    /// if `section` is.
     pub(crate) fn build(
         head: &RecordHead<'_>,
         events: &EncodedEvents,

@@ -81,7 +81,7 @@ pub(crate) fn target_hash(name: &[u8]) -> Option<u64> {
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[non_exhaustive]
 pub enum RetryRejection {
-    /// It has no view.
+    /// The retry does not name a view.
     #[error("a retry must name its view")]
     NoView {},
 }

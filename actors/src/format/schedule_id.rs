@@ -23,7 +23,8 @@ const HASH_DIGITS: usize = 16;
 /// The length of `type NUL hash -`.
 const GROUP_BYTES: usize = SCHEDULE_TYPE.len() + 1 + HASH_DIGITS + 1;
 
-/// The id of a schedule in the shard of `target`. `rest` has no `.`.
+/// Builds the id of a scheduled command for `target`, so that both hash to the same shard. `rest` is the end of the id,
+/// and must not contain a `.`.
 #[must_use]
 pub fn beside(target: &StreamName, rest: &str) -> String {
     let hash = hash_name(target.as_str().as_bytes());
@@ -33,7 +34,8 @@ pub fn beside(target: &StreamName, rest: &str) -> String {
     }
 }
 
-/// The shard of `target`'s schedules, if a boundary puts `target` itself elsewhere.
+/// The shard that holds the commands scheduled for `target`. Returns `None` unless `cluster.boundaries` puts `target`
+/// itself in a different shard.
 #[must_use]
 pub fn separate_shard(target: &StreamName, layout: &Layout) -> Option<ShardId> {
     let own = layout.shard_of_type(target.aggregate_type())?;

@@ -73,7 +73,7 @@ pub(crate) struct Member {
     /// Whether this binary can deserialize the struct without this field. Says nothing about stored bytes.
     #[serde(skip)]
     pub(crate) has_default: bool,
-    /// The catalog cannot record this binary's default, so the field must never be omitted.
+    /// Whether the field must never be omitted from a stored event, because the catalog cannot record its default.
     #[serde(skip)]
     pub(crate) must_be_stored: bool,
     /// The field's Rust type, if its shape is [opaque](Shape::is_opaque).

@@ -18,7 +18,8 @@ pub const UNIQUE_TYPE: &str = "_unique";
 /// The hidden type that tracks the backfill of claims for existing aggregates.
 pub const PASSES_TYPE: &str = "_unique_passes";
 
-/// The claim of a value. Its id is a hash, so no stream holds the value itself.
+/// The stream that tracks which aggregates may hold a unique value. Its id is a hash, so the stream does not reveal the
+/// value.
 pub(crate) fn claim_stream(aggregate_type: &str, name: &str, value: &str) -> StreamName {
     let id = claims::id(&format!("{aggregate_type}/{name}"), value);
     StreamName::new(UNIQUE_TYPE, &id).expect("a hash is a valid id")
@@ -27,7 +28,7 @@ pub(crate) fn claim_stream(aggregate_type: &str, name: &str, value: &str) -> Str
 /// The command and the event of [`UniqueClaim`]. Stored: never reorder its variants or fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ClaimChange {
-    /// Replaces the list.
+    /// Replaces the list of aggregates that may hold the unique value.
     Listed {
         /// The ids of the aggregates that may have the value.
         holders: Vec<String>,
@@ -36,11 +37,11 @@ pub enum ClaimChange {
     },
 }
 
-/// Why a list is refused.
+/// Why a change to a unique value's list of holders is refused.
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 pub enum ClaimRejection {
-    /// Claims are taken over, never released.
-    #[error("a claim needs a holder")]
+    /// The list is empty. A claim is never released; it can only pass to another aggregate.
+    #[error("the claim of a unique value must list at least one aggregate")]
     NoHolder {},
 }
 
@@ -51,7 +52,8 @@ pub struct UniqueClaim;
 
 impl Aggregate for UniqueClaim {
     const TYPE: &'static str = UNIQUE_TYPE;
-    const DESCRIPTION: &'static str = "The aggregates that may have a unique value.";
+    const DESCRIPTION: &'static str =
+        "Lists the aggregates that may currently hold one unique value.";
 
     type State = Vec<String>;
     type Command = ClaimChange;

@@ -62,7 +62,9 @@ impl<'de> serde::Deserializer<'de> for NamesFinder<'_> {
         _visitor: V,
     ) -> Result<V::Value, Self::Error> {
         *self.0 = Some(variants);
-        Err(serde::de::Error::custom("only the names were wanted"))
+        Err(serde::de::Error::custom(
+            "stopped on purpose after reading the variant names",
+        ))
     }
 
     serde::forward_to_deserialize_any! {

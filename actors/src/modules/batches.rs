@@ -53,7 +53,8 @@ impl Batches {
                 return Batched::Alone(turn);
             }
             for (sender, output) in senders.into_iter().zip(script.call_batch(&inputs, engine)) {
-                // If the actor is gone, its term has ended too.
+                // A send fails only if the waiting actor is gone. Its leadership term has then ended, so nobody needs
+                // the reply.
                 let _gone = sender.send(output);
             }
         }

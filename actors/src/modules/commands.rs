@@ -40,7 +40,7 @@ pub(crate) struct Command {
     name: String,
     body: Box<RawValue>,
     value: Value,
-    /// Set once the command is validated and has run in a batch.
+    /// The engine call and its result, if the command was already validated and run as part of a batch.
     batched: Option<Box<(Attempt, Replied)>>,
 }
 
@@ -114,7 +114,8 @@ impl Scripted {
 
     fn attempt(&self, state: &State) -> Attempt {
         let (code, bytes) = (&self.0.code, state.known_bytes());
-        // In development, each command is repeated in a fresh context, which has no cache.
+        // Do not cache the state in development mode: each command is repeated there in a fresh JavaScript context,
+        // which has no cache.
         let keeps = bytes >= LARGE_STATE_BYTES && !code.is_development;
         Attempt {
             source: state.source(&code.evictions),
@@ -224,7 +225,7 @@ impl Scripted {
         self.request(attempt, command, &context.into()).text().ok()
     }
 
-    /// The inner error is a rejection.
+    /// Decides a command. The inner `Err` is the command's rejection, and the outer one is a failure.
     fn try_decide(
         &self,
         state: &State,
@@ -290,7 +291,9 @@ impl Scripted {
             unique: decided.unique,
             outcome: Box::new(Outcome {
                 effects: effects.inspect_err(|failure| self.log_refusal(failure))?,
-                next: next.ok_or_else(|| Failure::module_failed("the decision has no state"))?,
+                next: next.ok_or_else(|| {
+                    Failure::module_failed("the engine decided the command, but returned no state")
+                })?,
             }),
         }))
     }
@@ -377,7 +380,8 @@ impl Decider for Scripted {
             let replied = output.and_then(|(text, engine)| Ok((read_reply(&text)?, engine)));
             command.batched = Some(Box::new((attempt, replied)));
             match engine {
-                // Hold a permit: a cache miss, hash or snapshot may need another engine call.
+                // Take an engine permit. The state is cached in the engine, so a cache miss, a state hash or a snapshot
+                // may need another engine call.
                 Some(_) => revisions.turn().await,
                 None => None,
             }

@@ -268,8 +268,8 @@ pub(super) fn failure(error: &EffectError) -> Failure {
     }
 }
 
-/// Checks that the targets accept a module's effect commands, and that the source accepts the replies.
-/// `choose_home` has already checked transactions.
+/// Checks that the commands which a module's effects send are valid for their targets, and that the reply commands are
+/// valid for `source`. `choose_home` has already checked transactions.
 pub(crate) fn check_targets(
     types: &TypeRegistry,
     source: &StreamName,

@@ -16,9 +16,10 @@ type Load = Box<dyn FnOnce() -> Option<Arc<Revision>> + Send>;
 
 #[derive(Debug)]
 struct Former {
-    /// The version of each view that it built.
+    /// The version of each view whose rows this earlier revision built.
     views: BTreeMap<String, u32>,
-    /// Loaded lazily, as it is rarely needed. `None` if its code is lost or incompatible with this binary.
+    /// The earlier revision, which is loaded lazily because it is rarely needed. `None` if its code is lost or
+    /// incompatible with this binary.
     revision: LazyLock<Option<Arc<Revision>>, Load>,
 }
 
@@ -41,12 +42,13 @@ impl Formers {
         self.all.push(Former { views, revision });
     }
 
-    /// Ends the cross-check.
+    /// Stops comparing the results of the views' current code with those of their previous code.
     pub fn mark_checked(&self) {
         self.is_checked.store(true, Ordering::Relaxed);
     }
 
-    /// The views that have failed the cross-check. They stop updating until they get a new version.
+    /// The views whose previous and current code have disagreed on an event. They stop updating until they get a new
+    /// version.
     #[must_use]
     pub fn differing(&self) -> watch::Receiver<BTreeSet<String>> {
         self.differing.subscribe()
@@ -58,7 +60,8 @@ impl Formers {
         former.revision.as_ref()
     }
 
-    /// The revision that a view's code must still agree with.
+    /// Returns the earlier revision that built the view's rows, so that its results can be compared with the current
+    /// code's. Returns `None` once that comparison has ended.
     pub(super) fn cross_check(
         &self,
         view: &'static str,

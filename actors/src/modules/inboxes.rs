@@ -77,7 +77,7 @@ impl InboxCode {
         self.map(&event, &Headers::new(), None, commands).map(drop)
     }
 
-    /// Returns the webhook's id.
+    /// Maps a webhook's plain JSON body to `commands`, and returns the webhook's id.
     pub(crate) fn map_plain(
         &self,
         body: &[u8],
@@ -114,7 +114,7 @@ impl InboxCode {
         for sent in mapped.commands {
             // NUL separates type and id in a stream name.
             if sent.r#type.contains('\0') {
-                return Err(self.mistake("`send` is not the name of a type"));
+                return Err(self.mistake("the `send` field of a command is not the name of a type"));
             }
             let target = StreamName::new(&sent.r#type, &sent.id);
             let target = target.map_err(|_| MappingError::Id(brief(sent.r#type)))?;

@@ -24,7 +24,8 @@ pub struct Manifest {
     pub format: u32,
     #[serde(default = "first_api")]
     pub api: u8,
-    /// By aggregate type. Filled in during deployment.
+    /// For each aggregate type, the outdated event versions that the `replace` functions of its retired events return.
+    /// Filled in during deployment.
     #[serde(default)]
     pub pins: BTreeMap<String, Pins>,
     pub description: String,

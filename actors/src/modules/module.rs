@@ -35,7 +35,7 @@ use crate::runtime::types::{
 pub struct Activation {
     /// The module's name.
     pub name: String,
-    /// The earlier versions that were not rolled back, then this one.
+    /// The module's earlier versions that were not rolled back, followed by this version.
     pub lineage: Vec<u64>,
     /// The revision that activates it. Its events carry this number.
     pub revision: u64,
@@ -43,7 +43,7 @@ pub struct Activation {
     pub manifest: Arc<Manifest>,
     /// Its code.
     pub script: Arc<dyn Script>,
-    /// States recorded before this revision may differ from this code's.
+    /// States that were recorded before this revision may differ from those that this code folds from the same events.
     pub refolded: u64,
     /// Development mode: ignores other versions' snapshots, and may run each command twice.
     pub is_development: bool,
@@ -105,10 +105,11 @@ impl Code {
     }
 
     pub(super) fn maker(&self, signature: u64) -> SnapshotOrigin {
-        // Release 0.3.0 wrote only the version.
+        // The upper 32 bits identify the module. They are 0 in snapshots of release 0.3.0, which wrote only the
+        // version.
         let origin = match [0, self.signature() >> 32].contains(&(signature >> 32)) {
             true => self.lineage.maker(signature & u64::from(u32::MAX)),
-            // The type moved from another module.
+            // Another module wrote the snapshot, before the aggregate type moved to this one.
             false if self.refolded == 0 => SnapshotOrigin::Earlier,
             false => SnapshotOrigin::RolledBack,
         };

@@ -40,7 +40,7 @@ impl Scripted {
             if let Err(Mismatch { pointer, detail }) = self.0.presented.check(&schema.name, &value)
             {
                 let reason = format!(
-                    "the result violates `presented{pointer}`: {detail} (in `present` of {kind})"
+                    "the result violates the schema at `presented{pointer}`: {detail} (in `present` of {kind})"
                 );
                 return Err(ScriptError::failed(code.refusal(&reason)));
             }

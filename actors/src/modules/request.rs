@@ -80,7 +80,7 @@ impl ScriptError {
         Self::Failed { detail, step: 0 }
     }
 
-    /// `sequence_of` gives the sequence number of the event at an index.
+    /// Converts an error from folding events. `sequence_of` maps the failed event's index to its sequence number.
     pub(super) fn into_load_error(self, sequence_of: impl FnOnce(usize) -> u64) -> LoadError {
         let sequence = match self {
             Self::Failed { step, .. } => sequence_of(step),
@@ -161,7 +161,7 @@ pub(super) enum Request<'a> {
         id: &'a str,
         identity: &'a Identity,
     },
-    /// `invalid` means that the body failed the node's JSON Schema check.
+    /// Asks for a transaction's participants. `invalid` means that the body failed the node's JSON Schema check.
     Participants {
         transaction: &'a str,
         body: &'a RawValue,
@@ -174,7 +174,7 @@ pub(super) enum Request<'a> {
         body: &'a RawValue,
         context: TransactionContext<'a>,
     },
-    /// `json` travels as a string, so that no number in it is rounded.
+    /// Runs an inbox's mapping. `json` is sent as a string, so that no number in it is rounded.
     Receive {
         inbox: &'a str,
         json: &'a str,
@@ -205,21 +205,21 @@ pub(super) enum Request<'a> {
         call: &'a str,
         body: &'a RawValue,
     },
-    /// Runs a call's `request`. `time` is the effect's time, for schema validation.
+    /// Runs the `request` function of an outgoing call. `time` is the effect's time, which schema validation sees.
     Prepare {
         call: &'a str,
         body: &'a RawValue,
         key: &'a str,
         time: i64,
     },
-    /// Runs a call's `response`.
+    /// Runs the `response` function of an outgoing call on the HTTP reply.
     Interpret {
         call: &'a str,
         body: &'a RawValue,
         reply: &'a HttpReply,
         time: i64,
     },
-    /// `rows` pairs each key with its row, or null if absent.
+    /// Runs a view's handlers on `events`. `rows` pairs each loaded key with its row, or with null if there is none.
     Project {
         view: &'a str,
         events: &'a [ViewInput<'a>],
@@ -230,7 +230,7 @@ pub(super) enum Request<'a> {
         state: &'a RawValue,
         meta: &'a ScriptMeta<'a>,
     },
-    /// An `event` of `None` means an erasure.
+    /// Runs a publication's mapping on an event, or on an erasure if `event` is `None`.
     Publish {
         publication: &'a str,
         r#type: &'a str,
@@ -252,7 +252,7 @@ impl Request<'_> {
         Ok(self.send_to(script, None)?.0)
     }
 
-    /// Also returns the engine that answered.
+    /// Sends the request. Returns the parsed reply and the index of the engine that answered.
     pub(super) fn send_to<T: DeserializeOwned>(
         &self,
         script: &dyn Script,
@@ -304,7 +304,7 @@ pub(super) struct EventRef<'a> {
     /// Passed to the event's upcasters and `replace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) meta: Option<ScriptMeta<'a>>,
-    /// The aggregate type's pins, if the event is retired.
+    /// Set for a retired event: the outdated event versions that the aggregate type's `replace` functions return.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) pins: Option<&'a Pins>,
 }

@@ -110,7 +110,7 @@ impl Revision {
 pub struct ViewVersion {
     /// The version of its rows.
     pub version: u32,
-    /// The revision that changed the code but kept the rows.
+    /// The last revision that changed the view's code without rebuilding its rows, if any.
     pub kept: Option<u64>,
 }
 
@@ -136,7 +136,8 @@ pub struct Revisions {
     installed: watch::Sender<u64>,
     /// The newest revision that is known to exist.
     wanted: AtomicU64,
-    /// When `wanted` last got ahead of `number`. This lock also guards writes to `wanted`.
+    /// Since when this node has known of a revision that it has not installed. This lock also guards writes to
+    /// `wanted`.
     behind_since: Mutex<Option<Instant>>,
     /// Whether this node has reached the newest revision at least once since starting.
     has_caught_up: AtomicBool,
@@ -296,7 +297,7 @@ impl Revisions {
         self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Waits until an uninstalled revision or unknown type is encountered.
+    /// Waits until this node encounters a module revision that it has not installed, or an unknown aggregate type.
     pub async fn fell_behind(&self) {
         self.behind.notified().await;
     }
@@ -347,14 +348,16 @@ impl Revisions {
         })
     }
 
-    /// Returns the unknown types that [`Self::can_read`] refuses until this node is known to have the newest revision.
+    /// Returns the unknown aggregate types that a newer module revision might declare. [`Self::can_read`] refuses their
+    /// records until this node is known to have the newest revision.
     pub fn types_in_doubt(&self) -> Vec<String> {
         let unknown = self.unknown_types.lock();
         let in_doubt = unknown.iter().filter(|(_, is_settled)| !**is_settled);
         in_doubt.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Records that the newest revision was installed after these types were encountered.
+    /// Records that the newest revision was installed after these unknown aggregate types were encountered, so readers
+    /// no longer wait for them.
     pub fn settle(&self, types: Vec<String>) {
         self.has_caught_up.store(true, Ordering::Relaxed);
         (self.unknown_types.lock()).extend(types.into_iter().map(|name| (name, true)));
@@ -426,7 +429,7 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
             if let Some(owner) = owners.insert(
                 (kind, name),
                 format!(
-                    "the module `{}` (to move it, deploy both in one command)",
+                    "the module `{}` (to move it between the modules, deploy both in one command)",
                     code.name
                 ),
             ) {

@@ -250,7 +250,8 @@ impl Rules for Scripted {
     fn state_version(&self) -> u16 {
         let code = &self.0.code;
         match code.is_development {
-            // Invalidate the snapshots and hashes of earlier versions.
+            // In development mode, use the module's version, so that each deployment invalidates earlier snapshots and
+            // state hashes.
             true => (code.version % u64::from(u16::MAX)) as u16,
             false => self.manifest().state_version,
         }
@@ -315,7 +316,7 @@ impl Rules for Scripted {
         serde_json::from_str(json.get()).map_err(RuleError::new)
     }
 
-    /// Sorts keys, because their order is insignificant.
+    /// Serializes the state as JSON with sorted keys, because key order is not part of a state.
     fn state_bytes(&self, state: &DynState, capacity: usize) -> Result<Vec<u8>, CodecError> {
         let mut value = self.state_value(state).map_err(CodecError::encoding)?;
         value.sort_all_objects();
@@ -376,7 +377,7 @@ impl Rules for Scripted {
             })),
             (Some(invalid), _) => Err(malformed(invalid.into())),
             (None, None) => Err(Failure::module_failed(
-                "the event's schema returned no data",
+                "validating the event against its schema returned no data",
             )),
         }
     }
@@ -452,7 +453,7 @@ pub(super) fn read_object(body: &[u8]) -> Result<Value, Mismatch> {
         None => Ok(value),
         Some(pointer) => Err(Mismatch {
             pointer: variant::brief(pointer),
-            detail: "a module cannot represent numbers of magnitude 2^53 or more exactly; send it as a string"
+            detail: "a module cannot represent numbers of magnitude 2^53 or more exactly; send this number as a string"
                 .to_owned(),
         }),
     }

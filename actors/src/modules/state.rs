@@ -31,7 +31,7 @@ impl Event {
     }
 }
 
-/// Where an engine holds a state.
+/// Locates an aggregate's state in the cache of a JavaScript engine.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Cached {
     pub(super) engine: usize,
@@ -44,7 +44,8 @@ pub(super) fn next_token() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// The last token that each engine has evicted. Earlier ones are likely gone too, and a wrong guess costs only time.
+/// For each engine, the token of the last state that it evicted from its cache. States with earlier tokens are assumed
+/// to be gone too; a wrong guess costs only time.
 #[derive(Debug, Default)]
 pub(super) struct Evictions(Mutex<BTreeMap<usize, u64>>);
 
@@ -62,7 +63,7 @@ impl Evictions {
 #[derive(Debug)]
 pub(super) enum Source {
     Cached(Cached),
-    /// The JSON and the events after it.
+    /// The state as it was last serialized, and the events that were applied since.
     Json(Arc<RawValue>, Vec<Event>),
 }
 
@@ -118,7 +119,7 @@ struct Folded {
     /// `null` is a valid state, so it must not deserialize to `None`.
     #[serde(default, deserialize_with = "present")]
     state: Option<Box<RawValue>>,
-    /// How many events the engine folded in time.
+    /// How many events the engine folded within the call's time limit.
     #[serde(default)]
     count: usize,
 }
@@ -203,7 +204,8 @@ impl State {
     }
 }
 
-/// Folds in as many calls as needed, so the limits apply per event, not to the total.
+/// Folds the events in as many engine calls as needed, so that the engine's limits apply to each event and not to their
+/// total.
 pub(super) fn fold(
     script: &dyn Script,
     aggregate_type: &str,
@@ -230,8 +232,9 @@ pub(super) fn fold(
             }
             error
         })?;
-        let next =
-            (folded.state).ok_or_else(|| ScriptError::failed("the fold returned no state"))?;
+        let next = (folded.state).ok_or_else(|| {
+            ScriptError::failed("the engine folded the events, but returned no state")
+        })?;
         done += folded.count;
         if done >= events.len() {
             return Ok(next.into());

@@ -82,7 +82,7 @@ impl TransactionCode {
         manifest: &TransactionManifest,
     ) -> Result<Self, InvalidModule> {
         let TransactionManifest { body, rejections } = manifest;
-        // `index` distinguishes a command's rejection from the transaction's own.
+        // The field name `index` is reserved: clients use it to tell a command's rejection from the transaction's own.
         check_rejections(rejections, &["index"])?;
         let name = intern(&body.name);
         Ok(Self {
@@ -249,7 +249,9 @@ impl TransactionCode {
         let reason = match participants.iter().find(is_it) {
             Some(found) if found.kind.rules.has_command(name) => return Ok(found),
             Some(_) => format!("`{kind}` has no command `{name}`"),
-            None => format!("`{name}` is for {kind}/{id}, which `participants` does not name"),
+            None => format!(
+                "the command `{name}` is for {kind}/{id}, which `participants` does not name"
+            ),
         };
         Err(self.invalid_result("decide", &reason))
     }

@@ -13,7 +13,9 @@ enum Failed {
     Io(#[from] io::Error),
     #[error("the file cannot be read: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("{0}. For a shape that was never deployed, restore the file's earlier version instead")]
+    #[error(
+        "{0}. If the recorded shape was never deployed, restore the file's earlier version instead"
+    )]
     Shapes(ShapeError),
     #[error(
         "the file lacks the current event shapes; run the test with CI unset, and commit the file"

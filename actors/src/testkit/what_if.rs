@@ -47,7 +47,7 @@ pub fn what_if<A: Aggregate>(
     if let Some(beyond) = branch.first_unapplied() {
         let (count, event) = (history.len(), beyond.event.get::<A::Event>());
         panic!(
-            "the history has {count} events: {event:?} cannot follow event {}",
+            "the history has {count} events, so the inserted {event:?} cannot follow event {}",
             beyond.after_sequence
         );
     }

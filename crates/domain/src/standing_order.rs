@@ -45,7 +45,7 @@ pub struct StandingOrderState {
     /// Number of payments whose transfer could not be started. They are not among `payments`.
     #[serde(default)]
     pub failed_payments: i64,
-    /// The code with which the last of them was rejected.
+    /// The rejection code of the last payment whose transfer could not be started.
     pub last_failure: Option<String>,
 }
 

@@ -191,9 +191,9 @@ impl Returned {
             |json: Box<RawValue>| serde_json::from_str::<C::Output>(json.get()).map(|_| json);
         match output.and_then(read_back) {
             Ok(json) => Self::of_json(json),
-            Err(error) => {
-                Self::Unstorable(format!("its output does not read back from JSON: {error}"))
-            }
+            Err(error) => Self::Unstorable(format!(
+                "the call's output cannot be written as JSON and read back: {error}"
+            )),
         }
     }
 
@@ -201,7 +201,7 @@ impl Returned {
         match output.get().len() {
             ..=MAX_CALL_OUTPUT_BYTES => Self::Done(output),
             bytes => Self::Unstorable(format!(
-                "its output is {bytes} bytes long, but must not be more than {MAX_CALL_OUTPUT_BYTES}"
+                "the call's output is {bytes} bytes long, but must not be more than {MAX_CALL_OUTPUT_BYTES}"
             )),
         }
     }
@@ -251,7 +251,11 @@ fn delivery<C: Call>(source: &StreamName, call: &C) -> Result<Delivery, EffectEr
     let body = finite::check(call)
         .and_then(|()| serde_json::to_string(call))
         .and_then(|body| serde_json::from_str::<C>(&body).map(|_| body))
-        .map_err(|error| invalid::<C>(format!("it does not read back from JSON: {error}")))?;
+        .map_err(|error| {
+            invalid::<C>(format!(
+                "the input cannot be written as JSON and read back: {error}"
+            ))
+        })?;
     let name = C::NAME.to_owned();
     Ok(Delivery::new(target, JsonCommand { name, body }))
 }
@@ -309,7 +313,7 @@ fn output_reply<C: Call>(command: JsonCommand, field: &str) -> Result<Reply, Eff
     if !fields.remove(field).is_some_and(fits) {
         let name = &command.name;
         return Err(invalid::<C>(format!(
-            "its reply `{name}` has no field `{field}` of the output's type"
+            "the reply command `{name}` has no field `{field}` of the output's type"
         )));
     }
     let fill = Fill::Outcome(field.to_owned());

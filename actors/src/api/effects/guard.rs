@@ -59,7 +59,7 @@ impl Guard<'_> {
             Some(None) => Ok(T::State::default()),
             None if self.states.len() < MAX_STATES => Err(GuardError(Stop::Read(stream))),
             None => Err(failed(format!(
-                "it reads more than {MAX_STATES} aggregates"
+                "the guard reads more than {MAX_STATES} aggregates"
             ))),
         }
     }
@@ -74,7 +74,7 @@ pub struct GuardError(pub(crate) Stop);
 pub(crate) enum Stop {
     #[error("the state of {0} has not been read yet")]
     Read(StreamName),
-    #[error("it rejects the command as `{0}`")]
+    #[error("the guard rejects the command as `{0}`")]
     Rejected(String),
     #[error("{0}")]
     Failed(String),

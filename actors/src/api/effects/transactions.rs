@@ -55,7 +55,8 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         self.deliver(timer);
     }
 
-    /// The target is a placeholder. The actor later picks the aggregate that stores the idempotency key.
+    /// Builds the delivery of a transaction. Its target is a placeholder, which the actor later replaces with the
+    /// aggregate that stores the idempotency key.
     fn transaction_delivery<T: Transaction + Serialize>(
         &self,
         transaction: &T,
@@ -71,7 +72,7 @@ pub(crate) fn json_transaction<T: Transaction + Serialize>(
 ) -> Result<JsonCommand, EffectError> {
     let unreadable = |reason: String| EffectError::Transaction {
         name: T::NAME.to_owned(),
-        reason: format!("it does not read back from JSON: {reason}"),
+        reason: format!("the body cannot be written as JSON and read back: {reason}"),
     };
     finite::check(transaction).map_err(|it| unreadable(it.to_string()))?;
     let body = serde_json::to_string(transaction).map_err(|it| unreadable(it.to_string()))?;

@@ -21,7 +21,8 @@ use crate::format::shape::{Shape, writer};
 pub(crate) struct Translation {
     /// The version stored in snapshots and state hashes.
     state_version: u16,
-    /// Empty if every tag is its variant's index, and every shape is this binary's.
+    /// How to read each stored tag and version. Empty if events need no translation, because every tag is its variant's
+    /// index and every shape is this binary's.
     sources: Vec<Source>,
     /// The current shape of each variant; `None` if it is retired.
     own: Vec<Option<(u16, Shape)>>,
@@ -135,7 +136,8 @@ impl Translation {
                 (Encoding::Bincode, Some(stored)) => {
                     writer::rewrite(own, stored, fields, &mut out).ok()?;
                 }
-                // An older binary would ignore the field, or not know the variant.
+                // Skip this layout if the event uses a field or variant that the layout lacks: an older binary would
+                // ignore the field, or not know the variant.
                 (Encoding::MessagePack, _)
                     if !source.added.is_empty() && uses(&json()?, &source.added) =>
                 {

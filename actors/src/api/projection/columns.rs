@@ -8,7 +8,7 @@ use super::row::Value;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Columns(u64);
 
-/// The first index without its own bit.
+/// The number of columns that have their own bit in a `Columns` set.
 const COLUMN_BITS: usize = 63;
 
 impl Columns {

@@ -184,7 +184,8 @@ impl Table {
         }
         let mut markers = self.indexes.iter().filter_map(|entry| marker(entry));
         if !is_view && markers.any(|marker| matches!(marker, SEARCH | LINK)) {
-            let reason = "only the first table is queried, so only it can be searched or linked";
+            let reason =
+                "only the first table of a projection can have searchable columns or links";
             return Some(reason.to_owned());
         }
         let plain = |name: &str| {

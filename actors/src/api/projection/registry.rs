@@ -139,7 +139,7 @@ impl ProjectionDefinition {
         self
     }
 
-    /// The last revision that changed the view's code but opted out of a rebuild.
+    /// The last module revision that changed the view's code but kept its rows instead of rebuilding them.
     #[doc(hidden)]
     #[must_use]
     pub fn kept_rows(&self) -> Option<u64> {
@@ -248,9 +248,10 @@ impl ProjectionDefinition {
         let problem = if definition.handlers.len() != 1 {
             "a per-aggregate view must subscribe to exactly one aggregate type".to_owned()
         } else if !definition.on_erased.is_empty() {
-            "its rows are deleted with their aggregate, so remove `on_erased`".to_owned()
+            "the rows of a per-aggregate view are deleted with their aggregate, so remove `on_erased`".to_owned()
         } else if subscriptions.in_time_order {
-            "its rows are the same in any order, so remove `in_time_order`".to_owned()
+            "a per-aggregate view does not depend on the order of different aggregates' events, so remove \
+             `in_time_order`".to_owned()
         } else if let Some(column) = missing {
             format!("the state has no field `{column}`")
         } else {

@@ -18,7 +18,8 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Validates the tables and records the scope in them, since stores identify a view build only by its tables.
+    /// Validates the tables and records the scope in their definitions. Stores compare only table definitions, so they
+    /// would otherwise miss a change of scope.
     pub(super) fn declare(
         &self,
         projection: &'static str,

@@ -31,7 +31,8 @@ pub(super) const STATE_TABLE: &str = "__state";
 const TIME_FORMS: &str = "the state's field must be an RFC 3339 time with `Z` or an offset, as in \
     2026-11-21T08:30:00Z, or whole epoch milliseconds, up to 9999-12-30T22:00:00Z";
 
-/// `state` is a snapshot in base64. `failure` says why the next events could not be folded.
+/// The private table in which a state view keeps each aggregate's state. The column `state` is a snapshot in base64,
+/// and `failure` says why the next events could not be folded.
 pub(super) fn state_table() -> Table {
     let table = Table::new(STATE_TABLE, "id").text("id");
     table.text("state").nullable().text("failure").nullable()
@@ -312,7 +313,7 @@ impl StateEvent {
             let column_error = || match field {
                 "null" => table.column_error(
                     name,
-                    "the state has no value for it, and it is not nullable",
+                    "the state has no value for this column, which is not nullable",
                 ),
                 _ if column.column_type == ColumnType::Time => table.column_error(name, TIME_FORMS),
                 _ => table.column_error(
@@ -343,7 +344,7 @@ fn keyed(mut row: Row, table: &Table, id: &str) -> Result<Row, HandlerError> {
     match row.get(&table.key) {
         None => row.push(table.key.clone(), id.into()),
         Some(Value::Text(key)) if **key == *id => {}
-        Some(_) => return Err(table.column_error(&table.key, "it must be the aggregate's id")),
+        Some(_) => return Err(table.column_error(&table.key, "the key must be the aggregate's id")),
     }
     Ok(row)
 }

@@ -113,8 +113,9 @@ impl Subscriptions {
         self
     }
 
-    /// Gives a single-type projection the time ordering of multi-type ones: it waits for briefly lagging replicas, and
-    /// stops before an event that only a newer binary can read, instead of making it a dead letter.
+    /// Makes a projection of one aggregate type handle events in time order, as projections of several types do. It
+    /// then waits for briefly lagging replicas. It also stops before an event that only a newer binary can read,
+    /// instead of making that event a dead letter.
     #[must_use]
     pub fn in_time_order(mut self) -> Self {
         self.in_time_order = true;

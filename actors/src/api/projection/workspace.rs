@@ -99,7 +99,7 @@ impl Changed {
         )
     }
 
-    /// `None` if the row equals its stored version.
+    /// Returns the row's change, or `None` if the row equals its stored version.
     fn change(&self, position: Position) -> Option<Change<'_>> {
         let stored = match &self.stored {
             None => Stored::Unknown,
@@ -146,7 +146,7 @@ pub struct Workspace {
     /// The event being handled.
     event: Position,
     generation: u64,
-    /// Rows cached since the generation began.
+    /// The number of rows that were cached since `generation` last changed.
     newly_cached: usize,
     is_scoped: bool,
     pub(super) is_looking_ahead: bool,
@@ -289,8 +289,8 @@ impl Workspace {
         }
     }
 
-    /// The keys of the rows with `value` in `column`: all of them, or more than `max_rows`. A miss returns `None`
-    /// and requests a scan.
+    /// Returns the keys of the rows with `value` in `column`. The list may be incomplete if it has more than `max_rows`
+    /// keys. If the rows are not loaded, requests a scan of the store and returns `None`.
     pub(super) fn matching(
         &mut self,
         table: usize,

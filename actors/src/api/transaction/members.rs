@@ -134,7 +134,7 @@ pub(crate) fn malformed(pointer: impl Into<String>, detail: impl Into<String>) -
     }
 }
 
-/// A bug in the application's code. The pointer tells the client that the outcome is known.
+/// The failure for a bug in the application's code. Setting `pointer` tells the client that nothing was stored.
 pub(crate) fn internal(reason: impl AsRef<str>) -> Failure {
     let detail = format!("nothing was stored: {}", reason.as_ref());
     Failure {

@@ -123,7 +123,8 @@ pub(crate) fn has_cron(effects: &[StoredEffect]) -> bool {
         .any(|effect| matches!(&effect.action, Action::Deliver(it) if it.cron().is_some()))
 }
 
-/// Marks the cron timers among these effects as [continuing](Delivery::continues). Format 5.
+/// Marks the cron timers among these effects, so that each [keeps the due time](Delivery::continues) of a pending timer
+/// with the same name and schedule. The marker needs data format 5.
 pub(crate) fn mark_continuing(effects: &mut [StoredEffect]) {
     for effect in effects {
         if let Action::Deliver(delivery) = &mut effect.action

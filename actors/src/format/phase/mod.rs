@@ -1,5 +1,6 @@
-//! A shard's phase, which decides what its leader accepts, and *marks*: progress records that end a standby's copied
-//! batches. Each has one hidden stream per shard. Format 5.
+//! The stored forms of a shard's *phase*, which decides what its leader accepts, and of *marks*, which record a
+//! standby's progress after each copied batch. Every shard has one hidden stream for phases and one for marks. Both
+//! need data format 5.
 //!
 //! These types are stored as JSON and sent in bincode: never rename or reorder their fields or variants.
 
@@ -25,14 +26,14 @@ pub enum Phase {
     Standby(Origin),
     /// The shard accepts commands.
     Serving {
-        /// Seals up to this number are cancelled.
+        /// Requests to seal the shard are ignored if their number is at most this one, because they were cancelled.
         seal: u64,
         /// Set if the cluster began as a standby.
         promotion: Option<Promotion>,
     },
     /// The shard stores only changes of the membership, so that a standby can take over.
     Sealed {
-        /// The seal's number, from 1.
+        /// The number of the request that sealed the shard, from 1.
         seal: u64,
         /// Set if the cluster began as a standby.
         promotion: Option<Promotion>,
@@ -100,7 +101,7 @@ impl Phase {
 /// The cluster that a standby copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// The source's timeline.
+    /// The timeline of the source cluster: the position at which its current history began.
     pub source: u64,
     /// The source's shard count.
     pub source_shards: u32,
@@ -111,9 +112,9 @@ pub struct Origin {
 /// A sealed cluster whose entire history was copied here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
-    /// Its timeline.
+    /// The timeline of that cluster: the position at which its history began.
     pub timeline: u64,
-    /// The position of the seal in each of its shards.
+    /// For each shard of that cluster, the position of the record that sealed it.
     pub seals: Vec<u64>,
 }
 
@@ -126,7 +127,7 @@ pub struct Promotion {
     pub time_us: i64,
     /// Earlier clusters, oldest first, ending with the source. Empty if and only if the source was lost.
     pub predecessors: Vec<Predecessor>,
-    /// The position of each shard's final `Mark`.
+    /// For each shard, the position of its last record of copying progress (a `Mark`).
     pub ends: Vec<u64>,
     /// Descriptions of uncopied data, for the operator.
     pub left_out: Vec<String>,
@@ -137,27 +138,28 @@ pub struct Promotion {
 pub enum PhaseChange {
     /// Starts a standby's log.
     Found {
-        /// The standby's timeline, which is also the position of this change.
+        /// The position at which this change is stored. It begins the standby's history, and so names its timeline.
         timeline: u64,
         /// The cluster to copy.
         origin: Origin,
     },
     /// Lets a standby accept commands.
     Promote(Promotion),
-    /// Stops commands under this seal number.
+    /// Stops the shard from accepting commands, so that a standby can take over. An `Unseal` refers to this request by
+    /// its number.
     Seal(u64),
-    /// Cancels all seals up to this number.
+    /// Cancels every `Seal` up to this number. A shard that one of them has stopped accepts commands again.
     Unseal(u64),
 }
 
-/// The progress record that ends a standby's copied batch.
+/// The record that a standby writes after each batch of copied records, to note how far it has copied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Its sequence number.
     pub number: u64,
     /// Its position.
     pub position: u64,
-    /// A version byte, the copied position of each source shard, and then the follower's own state.
+    /// A version byte, the position up to which each source shard is copied, and then the copying task's own state.
     pub content: Vec<u8>,
 }
 
@@ -169,9 +171,9 @@ pub enum PhaseEvent {
         /// The phase.
         json: String,
     },
-    /// A batch was copied.
+    /// A standby has copied a batch of records from its source cluster.
     Marked {
-        /// The mark's content.
+        /// How far the standby has copied, in encoded form.
         content: Vec<u8>,
     },
 }
@@ -257,7 +259,7 @@ pub fn change_record(
     record(&stream, sequence, time_us, PhaseEvent::Changed { json })
 }
 
-/// A record at position 0.
+/// Builds a record that holds `event`. Its position is left at 0.
 pub(crate) fn record(
     stream: &StreamName,
     sequence: u64,

@@ -23,7 +23,10 @@ pub(crate) enum Mismatch {
     Required(String),
     #[error("{} may be stored with values that this build refuses", subject(.0))]
     Stricter(String),
-    #[error("it has changed, and holds a type whose `Deserialize` cannot be traced")]
+    #[error(
+        "the event's fields have changed, and cannot be checked because they hold a type whose `Deserialize` cannot be \
+         traced"
+    )]
     Untraceable,
 }
 

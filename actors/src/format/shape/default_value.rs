@@ -30,7 +30,8 @@ pub(crate) struct FieldDefault {
 }
 
 impl FieldDefault {
-    /// Whether this default is needed, because events may lack the field. `stored` lists the paths in their layout.
+    /// Whether stored events may lack the field, and so depend on this default. `stored` lists the field paths in the
+    /// layout of those events.
     pub(crate) fn is_needed(&self, stored: &BTreeSet<String>) -> bool {
         let has = |paths: &[String]| paths.iter().any(|path| stored.contains(path));
         has(&self.parents) && (self.is_omitted || !has(&self.paths))

@@ -249,7 +249,8 @@ impl Place {
         if let Some(value) = first {
             return Some((DefaultValue::Value(value), false));
         }
-        // The default is the candidate that leaves the sample unchanged.
+        // Serialization omits the field, so its default must be guessed. Set each candidate value explicitly: the one
+        // that produces the same sample is the default.
         let value = candidates(&field.shape, &sample.1).find_map(|value| {
             let mut json = sample.0.clone();
             self.locate(&mut json)?.insert(name.clone(), value.clone());

@@ -59,7 +59,7 @@ impl Outline {
         shared
     }
 
-    /// As [`super::compare::check`], with `self` as what is stored.
+    /// Like [`super::compare::check`], but for outlines. `self` describes the stored values.
     pub(crate) fn check(&self, declared: &Self) -> Result<Vec<String>, Mismatch> {
         let mut added = Vec::new();
         for (path, stored) in &self.0 {
@@ -76,7 +76,8 @@ impl Outline {
             if let Some(name) = place.required.difference(&stored.required).next() {
                 return Err(Mismatch::Required(join(path, name)));
             }
-            // Variants without fields are constants.
+            // A variant without fields appears in the schema as a string constant, so a new constant is an added
+            // variant.
             let constants = place.types.difference(&stored.types);
             added.extend(constants.filter_map(|text| serde_json::from_str::<String>(text).ok()));
         }
@@ -211,7 +212,7 @@ impl<'a> Walk<'a> {
             .flat_map(|k| items(&schema[k]))
         {
             let place = untagged.iter().position(|it| *it == alternative);
-            // The variants of an enum may have fields of the same name.
+            // Include the variant in the path, because several variants may have fields of the same name.
             let path = match (tag(alternative), place) {
                 (Some(tag), _) => join(path, tag),
                 (None, Some(place)) if untagged.len() > 1 => {

@@ -60,7 +60,8 @@ pub(super) enum Step {
     Element(usize),
     Field(&'static str),
     Variant(u32),
-    /// Into an adjacently tagged enum's content: its two field names, and the variant.
+    /// Steps into the content of an adjacently tagged enum. Holds the names of the tag and content fields, and the
+    /// variant's index.
     Content([&'static str; 2], u32),
 }
 
@@ -76,14 +77,15 @@ pub(super) enum Request {
     Enum(&'static [&'static str]),
 }
 
-/// What to find out at the end of the path, besides the request.
+/// What a probe should find out about the type at the end of its path, besides what that type asks the deserializer
+/// for.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Query {
     #[default]
     Nothing,
     /// Which field or variant has this name?
     Identify(&'static str),
-    /// Is a struct with only these fields complete?
+    /// Does the struct deserialize if it is given only these fields?
     Complete(Vec<&'static str>),
     /// Does the type accept the sample with this index?
     Accept(usize),
@@ -103,7 +105,8 @@ pub(super) struct Findings {
     pub(super) is_accepted: bool,
     /// Identifies a field or variant; equal for all its aliases.
     pub(super) identity: Option<u64>,
-    /// `Err` names the first field that is missing; `None` if a sample was refused.
+    /// The answer to `Query::Complete`. `Err` names the first missing field. `None` means that the type refused a
+    /// sample value.
     pub(super) completeness: Option<Result<(), &'static str>>,
 }
 
@@ -112,7 +115,7 @@ pub(super) struct Findings {
 pub(super) struct Prober {
     query: Query,
     findings: Findings,
-    /// Which candidate each Rust type gets as its sample.
+    /// For each Rust type, the index of the sample value that it is given.
     choices: HashMap<&'static str, usize>,
     has_new_choice: bool,
 }
@@ -196,7 +199,7 @@ impl Mode<'_> {
         depth: 0,
     };
 
-    /// The mode for a sample's children. [`Probe::element`] picks their candidates.
+    /// The mode for the values nested in a sample value. [`Probe::element`] picks which sample each of them gets.
     fn deeper(self) -> Result<Self, Stop> {
         match self {
             Self::Sample { depth, .. } if depth < MAX_SAMPLE_DEPTH => Ok(Self::Sample {
@@ -297,7 +300,8 @@ impl<'a> Probe<'a> {
         }
     }
 
-    /// Records which field or variant has this name. serde's identifiers are private enums.
+    /// Records which field or variant has this name. serde represents it as a private enum, so only a hash of the
+    /// discriminant is kept.
     fn identify<'de, S: DeserializeSeed<'de>>(self, seed: S, name: &str) -> Stop {
         let identifier: Result<_, Stop> = seed.deserialize(name.into_deserializer());
         self.prober.borrow_mut().findings.identity = identifier.ok().map(|identifier| {

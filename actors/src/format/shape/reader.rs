@@ -70,7 +70,8 @@ pub(super) fn take_variant<'a>(
     variant.ok_or_else(|| Error::custom("a variant is not in the recorded shape"))
 }
 
-/// Any alias works: a compatible type accepts all recorded names.
+/// Returns the first recorded name of a field or variant. Any alias would do, because a compatible type accepts all of
+/// them.
 fn name(member: &Member) -> StrDeserializer<'_, Error> {
     StrDeserializer::new(member.names.first().map_or("", String::as_str))
 }
@@ -238,7 +239,7 @@ impl<'a, 'de, D: Deserializer<'de, Error = Error>> EnumAccess<'de> for Variant<'
 impl<'de> VariantAccess<'de> for Reader<'_, 'de> {
     type Error = Error;
 
-    /// The compatibility check guarantees that there are no bytes.
+    /// Reads nothing: the compatibility check guarantees that the variant was stored without data.
     fn unit_variant(self) -> Result<(), Error> {
         Ok(())
     }

@@ -69,7 +69,7 @@ impl Tracer {
                 Restriction::of_list(Shape::List(self.below(Step::Inner).into()), rust_type)
             }
             Some(Request::Map) => match self.below(Step::Key) {
-                // A struct with a flattened field.
+                // A struct with a flattened field looks like a map whose keys have the shape `Any`.
                 Shape::Any => Shape::Any,
                 key => Shape::Map(key.into(), self.below(Step::Value).into()),
             },

@@ -61,6 +61,8 @@ impl<'de, K: IntoDeserializer<'de, Error>> EnumAccess<'de> for Probe<'_, K> {
         let mut hasher = DefaultHasher::new();
         std::mem::discriminant(&identifier).hash(&mut hasher);
         *self.1 = Some(hasher.finish());
-        Err(Error::custom("only the variant was wanted"))
+        Err(Error::custom(
+            "stopped on purpose after identifying the variant",
+        ))
     }
 }

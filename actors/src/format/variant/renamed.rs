@@ -42,7 +42,9 @@ fn find_renamed(declared: Option<&[&str]>, body: &[u8]) -> Option<String> {
 struct FieldsFinder<'a>(&'a str, &'a mut Option<&'static [&'static str]>);
 
 fn stop<T>() -> Result<T, Error> {
-    Err(Error::custom("only the names were wanted"))
+    Err(Error::custom(
+        "stopped on purpose after looking for the field names",
+    ))
 }
 
 impl<'de> Deserializer<'de> for FieldsFinder<'_> {

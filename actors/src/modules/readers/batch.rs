@@ -103,7 +103,7 @@ fn changes(replied: &Replied) -> Result<Vec<&str>, ScriptError> {
     }
 }
 
-/// One stored event after upcasting. Without parts, it is an erasure.
+/// One stored event after upcasting, which may split it into several `parts`. An erasure has no parts.
 #[derive(Debug)]
 pub(super) struct ViewEvent {
     view: Arc<ViewCode>,
@@ -191,7 +191,8 @@ impl ViewEvent {
             keys.extend_from_slice(&learned.guessed);
             addresses += keys.len();
             for (at, json) in keys.into_iter().enumerate() {
-                // A wrong guess must not exhaust the engine's heap.
+                // Limit the size of the rows that are sent on a guess, so that a wrong guess cannot exhaust the
+                // engine's heap.
                 if at >= first_guess && bytes >= max_bytes {
                     break;
                 }
@@ -302,7 +303,7 @@ impl Batcher for ViewEvent {
             failed,
         } = match replied.and_then(|(output, _)| read_reply(output)) {
             Ok(projected) => projected,
-            // Any of the events may have exceeded a limit.
+            // The failure does not say which event exceeded a limit, so run each event on its own.
             Err(ScriptError::Failed { .. }) if batch.len() > 1 => return run_alone(&batch),
             Err(error) => return halt(0, error.into()),
         };

@@ -8,10 +8,11 @@ use serde_json::Value as Json;
 use super::rows::split_address;
 
 const MAX_PATTERNS: usize = 3;
-/// The limit on separate reads in `runtime/rows.js`.
+/// Equals the limit in `runtime/rows.js` on a handler's separate row reads for one event.
 const MAX_LOOP_KEYS: usize = 250;
 
-/// What one handler has read for earlier events, by private table. A wrong prediction changes no result.
+/// Predicts the row keys that a handler will read, from those that it read for earlier events. There is one entry per
+/// table; `None` is the view's own. A wrong prediction changes no result.
 #[derive(Debug, Default)]
 pub(super) struct Prefetch(Mutex<BTreeMap<Option<String>, Learned>>);
 
@@ -73,7 +74,8 @@ pub(super) fn loop_addresses(data: &str, missed: &Json, earlier: &[Json]) -> Opt
     }
     let (text, mut fields) = (key_text(key)?, BTreeMap::new());
     collect_fields(&serde_json::from_str::<Json>(data).ok()?, "", &mut fields);
-    // A field with few values, such as a quantity, may match by chance.
+    // Try the fields with the most distinct values first. A field with few values, such as a quantity, may match the
+    // row key by chance.
     let mut fields: Vec<BTreeSet<String>> = fields.into_values().collect();
     fields.retain(|values| (3..=MAX_LOOP_KEYS).contains(&values.len()));
     fields.sort_by_key(BTreeSet::len);

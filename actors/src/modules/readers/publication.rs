@@ -86,7 +86,7 @@ impl PublicationCode {
         }
     }
 
-    /// An `event` of `None` means an erasure.
+    /// Runs the publication's mapping on an event, or on an erasure if `event` is `None`.
     fn map(
         &self,
         event: Option<EventRef<'_>>,
@@ -112,7 +112,7 @@ impl PublicationCode {
         self.schemas.check_json(&name, &data).map_err(|mismatch| {
             let (module, pointer, detail) = (&self.code.name, mismatch.pointer, mismatch.detail);
             ScriptError::failed(format!(
-                "{module}.js: the public event `{name}` at `{pointer}`: {detail}"
+                "{module}.js: the public event `{name}` violates its schema at `{pointer}`: {detail}"
             ))
         })?;
         Ok(Some(PublicEvent {
@@ -136,7 +136,7 @@ fn outcome(
         reason: mask_newer_build(&error.to_string()),
     };
     match mapped {
-        // The message is not at fault, so it must not be parked.
+        // The module cannot run now. That is not the event's fault, so fail without making it a dead letter.
         Err(error @ ScriptError::Unavailable(_)) => Err(error.into_load_error(|_| sequence_number)),
         mapped => Ok(mapped.map_err(unmapped).transpose()),
     }

@@ -171,7 +171,7 @@ impl ViewCode {
 /// The revision whose code a view's handlers use.
 #[derive(Debug)]
 pub(in crate::modules) enum CodeSource {
-    /// The current revision, so only a changed version or tables need a restart.
+    /// Uses whichever revision is installed, so a deployment restarts the view only if its version or tables change.
     Installed(Weak<Revisions>),
     Fixed(Arc<Revision>),
 }
@@ -194,7 +194,8 @@ struct ViewHandler {
 }
 
 impl ViewHandler {
-    /// `None` once a deployment has replaced the view.
+    /// Returns the aggregate types and the view's code in `revision`, or `None` if a deployment has replaced this
+    /// version of the view.
     fn current<'a>(&self, revision: &'a Revision) -> Option<(&'a TypeRegistry, &'a Arc<ViewCode>)> {
         let code = revision.views.get(self.view)?;
         (revision.projections.get(self.view)?.version == self.version)
@@ -236,8 +237,8 @@ impl ViewHandler {
             return Ok(());
         }
         let events = code.events(types, shard, record);
-        // Compare upcasts of older module events only: newer ones are not upcast, and Rust upcasters
-        // are shared.
+        // Check that the previous and the current code upcast the record alike. Only module events up to the previous
+        // revision can differ: newer ones are not upcast, and both revisions use the same Rust upcasters.
         if let Some((former, check)) = &cross_check
             && written_by.is_some_and(|it| it <= former.number)
             && contents(&check.view.events(&former.types, shard, record))? != contents(&events)?

@@ -60,7 +60,7 @@ impl World {
         assert!(!self.erased.contains(stream), "{stream} is erased");
     }
 
-    /// `None` if the aggregate has no events.
+    /// Erases an aggregate unless it refuses. Returns `None` if the aggregate has no events.
     #[track_caller]
     fn try_erase(
         &mut self,

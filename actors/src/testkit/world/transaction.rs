@@ -84,7 +84,7 @@ impl World {
         deliver(self, cause)
     }
 
-    /// `owner` is the aggregate whose timer sends the transaction, if any.
+    /// Returns the transaction's participants. `owner` is the aggregate whose timer sends the transaction, if any.
     #[track_caller]
     fn participants<T: Transaction>(
         &self,

@@ -87,8 +87,8 @@ impl Preview {
         self.digest.0
     }
 
-    /// Two digests of a Rust state view's stored states. The second ignores byte order, so it is stable even if a state
-    /// has a `HashMap`.
+    /// Returns two digests of the states that a view stores for a Rust aggregate type. The second sorts each state's
+    /// bytes first, so it is stable even if the state has a `HashMap`.
     #[must_use]
     pub fn state_digests(&self) -> [u64; 2] {
         let table = self
@@ -147,7 +147,8 @@ impl Preview {
 
     /// Adds the changes to the digest and the size.
     fn commit(&mut self) {
-        // Modules with `api: 2` preserve key order, but a Rust `HashMap`'s order differs between runs.
+        // Whether the order of JSON keys counts in the digest. Modules with `api: 2` preserve that order, but a Rust
+        // `HashMap`'s order differs between runs.
         let has_key_order =
             self.definition.has_zones() && self.definition.compiled_sources().0.is_empty();
         for change in self.workspace.changes() {

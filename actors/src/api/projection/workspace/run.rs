@@ -17,7 +17,8 @@ use crate::api::projection::state_rows::StateEvent;
 use crate::api::projection::{Handled, HandlerError, Stop};
 use crate::replay::fold::guarded;
 
-/// Caps the lookahead budget. One lookahead may use half: 1,024 events.
+/// Caps the budget for running events speculatively to find the rows that they read. One lookahead may use half of it:
+/// 1,024 events.
 pub(super) const MAX_CREDIT: usize = 2048;
 const CREDIT_PER_EVENT: usize = 8;
 /// Events in one call of a [`Batcher`].
