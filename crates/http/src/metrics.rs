@@ -24,8 +24,8 @@ pub const STREAMED: &str = "phalanx_event_stream_events_total";
 const LIVE_RUNS: &str = "phalanx_live_query_runs_total";
 /// Fresh reads. Labels: `aggregate_type`, `justification`.
 pub const FRESH_READS: &str = "phalanx_fresh_reads_total";
-/// Reads with `after=` more than `http.after_write_window_s` after the last write. If that is unset, 60 s
-/// applies and some reads go uncounted. Labels: `aggregate_type`.
+/// Counts reads that use `after=` when the aggregate's last write is older than `http.after_write_window_s`. If that
+/// setting is unset, 60 s applies and some reads go uncounted. Labels: `aggregate_type`.
 const LATE_READS: &str = "phalanx_late_reads_total";
 /// Refused requests: `unauthenticated`, `forbidden` or `rate_limited` (a rate or concurrency limit). Labels:
 /// `reason`.
@@ -73,9 +73,18 @@ impl HttpMetrics {
         describe_counter!(STREAMED, "Events sent on event streams");
         describe_counter!(LIVE_RUNS, "Runs of live queries");
         describe_counter!(FRESH_READS, "Reads of the command model");
-        describe_counter!(LATE_READS, "Reads with `after=` long after the last write");
-        describe_counter!(DENIALS, "Requests refused for their token, roles or rate");
-        describe_counter!(AUDIT_ENTRIES, "Operator actions, stored or only logged");
+        describe_counter!(
+            LATE_READS,
+            "Reads that used `after=` long after the aggregate's last write"
+        );
+        describe_counter!(
+            DENIALS,
+            "Requests refused because of an invalid token, a missing permission or a rate limit"
+        );
+        describe_counter!(
+            AUDIT_ENTRIES,
+            "Operator actions, by whether they were stored in the audit trail or only logged"
+        );
         for reason in ["unauthenticated", "forbidden", "rate_limited"] {
             denials(reason).increment(0);
         }

@@ -60,11 +60,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         "claims": {
             "type": "object",
             "additionalProperties": array(string()),
-            "description": "What `{claim:NAME}` stands for in the permissions.",
+            "description": "The values that replace `{claim:NAME}` in the caller's permissions.",
         },
         "unbound": unbound,
     });
-    let permissions = "Also list what the roles allow; `*` without `[auth]`.";
+    let permissions =
+        "Also list the permissions of the caller's roles. Without `[auth]`, the only entry is `*`.";
     vec![
         Endpoint::get("/v1/whoami", whoami)
             .access(Permission::Authenticated, NodeRole::Any)
@@ -116,7 +117,8 @@ pub(crate) async fn admit(
         (None, None) => Err(Denial::NoToken),
     };
     if inbox::checks_signature(app, rules, parts) {
-        // A valid signature suffices. An unusable token is ignored, since it may be meant for a proxy.
+        // A request with a valid webhook signature needs no token. A token that does not permit this inbox is
+        // ignored, since it may be meant for a proxy.
         let [name] = rules.parameters(parts.uri.path());
         let name = percent_decode_str(name).decode_utf8_lossy();
         if !(authenticated.as_ref()).is_ok_and(|caller| caller.may(Need::Inbox(&name))) {
@@ -239,7 +241,8 @@ pub(crate) fn authorize(
     check(app, caller, need)
 }
 
-/// Fails if a claim that the handler filters by has not been looked up. The response would silently omit data.
+/// Fails if the handler filters its response by one of the caller's claims, and that claim has not been looked up
+/// yet. Without this check, the response would silently omit data.
 fn require_handler_claims(
     app: &App,
     caller: &Caller,

@@ -23,11 +23,11 @@ fn entity_tags() -> Value {
 
 /// The conditional headers of a read.
 fn read_conditions() -> [Value; 2] {
-    let strong = "412 unless the response has this `ETag`; a weak tag never matches.";
+    let strong = "The request fails with 412 unless the current `ETag` is listed here. A weak tag never matches.";
     [
         header(
             "If-None-Match",
-            "304 if the response has this `ETag`.",
+            "The response is 304 if the current `ETag` is listed here.",
             entity_tags(),
         ),
         header("If-Match", strong, entity_tags()),
@@ -40,6 +40,6 @@ fn versioned(status: u16, description: &'static str) -> Response {
         .header("ETag", "The sequence number in quotes.")
         .header(
             "Phalanx-Position",
-            "The position, for `after=` of a later read.",
+            "The log position. Send it as `after=` in a later read.",
         )
 }

@@ -67,7 +67,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "A page of `application/x-ndjson`, possibly empty.",
             ).header(
                 "Phalanx-Omitted",
-                "`claims=N, timers=N, commands=N, erasures=N, inbox_keys=N`. Summed over all pages: the data that an export omits.",
+                "Counts the data that an export leaves out, as `claims=N, timers=N, commands=N, erasures=N, \
+                 inbox_keys=N`. Add up the counts of all pages to get the totals.",
             ))
             .problems(&[400, 409, 500, 503]),
     ]

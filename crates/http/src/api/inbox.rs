@@ -59,7 +59,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/inboxes", list)
             .access(Permission::Authenticated, NodeRole::Any)
             .describe("listInboxes", Tag::INBOXES, "List the inboxes")
-            .reply_schema(200, "Their events and JSON Schemas.", all)
+            .reply_schema(200, "The inboxes, with their events and JSON Schemas.", all)
             .problems(&[400]),
         Endpoint::post(PATH, receive)
             .access(Permission::Inbox, NodeRole::Gateway)
@@ -265,7 +265,8 @@ fn refuse_unchecked_signature(
     if access::caller(parts).is_some() || !webhook_signature::has_signature(&parts.headers) {
         return Ok(());
     }
-    // Release 0.4.0 treated Svix requests as unsigned, so a proxy may be verifying them.
+    // Let Svix webhooks pass. Release 0.4.0 treated them as unsigned, so an existing installation may rely on a proxy
+    // to verify them.
     if webhook_signature::is_svix(&parts.headers) {
         return Ok(());
     }

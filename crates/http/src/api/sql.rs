@@ -99,8 +99,9 @@ pub(crate) async fn run(
     Ok(serde_json::from_slice(&answer.body).map_err(internal)?)
 }
 
-/// Returns the views that a statement may read, which must all be in one store. When choosing that store, prefers a
-/// view that is named exactly to one whose name is only a prefix, as in the name of a private table.
+/// Returns the views that a statement may read, which must all be in one store. A view's name may also appear as a
+/// mere prefix, as in the name of a private table. The store is therefore taken from a view that the statement names
+/// exactly, if there is one.
 fn views_of(app: &App, query: &SqlQuery) -> Result<Vec<&'static str>, ViewError> {
     let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
     views.retain(|view| query.mentions(view));

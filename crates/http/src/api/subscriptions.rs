@@ -51,7 +51,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::SUBSCRIPTIONS, summary)
-        .reply_schema(200, "Its new state.", subscription())
+        .reply_schema(200, "The subscription's new state.", subscription())
     };
     let attempt = |path, skip, id, summary| {
         Endpoint::post(path, move |app, names, query| {
@@ -84,7 +84,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .reply_schema(
                 200,
-                "All of them.",
+                "All subscriptions.",
                 list_of("subscriptions", "Subscription"),
             ),
         Endpoint::get("/v1/subscriptions/{subscription}", show)
@@ -94,7 +94,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::SUBSCRIPTIONS,
                 "Show a subscription",
             )
-            .reply_schema(200, "Its state and lag.", subscription()),
+            .reply_schema(200, "The subscription's state and lag.", subscription()),
         Endpoint::put("/v1/subscriptions/{subscription}", create)
             .access(Permission::Operate, NodeRole::Any)
             .describe(
@@ -103,7 +103,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Create a subscription",
             )
             .body::<DefinitionBody>()
-            .reply_schema(200, "It exists already.", subscription())
+            .reply_schema(200, "The subscription already exists.", subscription())
             .reply_schema(201, "Created.", subscription()),
         Endpoint::delete("/v1/subscriptions/{subscription}", delete)
             .access(Permission::Operate, NodeRole::Any)
@@ -130,11 +130,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe(
                 "seekSubscription",
                 Tag::SUBSCRIPTIONS,
-                "Move the checkpoints",
+                "Move a subscription to other positions in the log",
             )
-            .details("Drops the dead letters of the shards whose checkpoints move.")
+            .details("Drops the subscription's dead letters in each shard whose position changes.")
             .body::<SeekBody>()
-            .reply_schema(200, "Its new state.", subscription()),
+            .reply_schema(200, "The subscription's new state.", subscription()),
         Endpoint::get(
             "/v1/subscriptions/{subscription}/dead-letters",
             dead_letters,
@@ -254,7 +254,7 @@ impl RequestBody for SeekBody {
 #[schemars(inline)]
 struct AckBody {
     ack_token: String,
-    /// The ids of events whose aggregates are to be parked.
+    /// The ids of the events that the consumer could not handle. Delivery for their aggregates is parked.
     #[serde(default)]
     refused: Vec<String>,
 }

@@ -59,7 +59,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "total": {"type": "integer", "description": "With `page[count]`: the number of rows across all pages."},
             "total_capped": {"type": "boolean", "description": "Whether there are more rows than `total`."},
             "groups": array(reference("Group")),
-            "truncated": {"type": "boolean", "description": "For a grouping or a walk: whether groups or rows were left out, including rows beyond the maximum depth of a walk."},
+            "truncated": {"type": "boolean", "description": "For a `group[...]` or `walk[...]` query: whether \
+                groups or rows were left out. Rows beyond a walk's maximum depth count as left out."},
         }),
     );
     let sort = "Comma-separated columns; `-` before a column sorts it in descending order. Groups are also \
@@ -126,7 +127,8 @@ fn report_parameters() -> [Value; 7] {
     let select = "`count` (the default), `sum:column`, `min:column`, `max:column`, `avg:column` or `distinct:column`.";
     let having = "Keeps the groups that meet a condition, such as `count:gte:22` or `sum:cents:lt:0`. The operators are \
         `eq`, `ne`, `gt`, `gte`, `lt` and `lte`. Repeat the parameter for each condition.";
-    let edge = "The two columns at which an edge begins and ends. The first is the key, or begins an index.";
+    let edge = "Treats each row as an edge of a graph, from the first of these two columns to the second. The \
+        first must be the view's key or the first column of an index.";
     let depth = json!({"type": "integer", "minimum": 1, "maximum": MAX_DEPTH});
     [
         list("group[by]", by, slot("dimension")),
@@ -140,7 +142,7 @@ fn report_parameters() -> [Value; 7] {
         list("walk[edge]", edge, string()),
         query(
             "walk[from]",
-            "The value at which the walk starts.",
+            "Start at the rows whose first `walk[edge]` column has this value.",
             string(),
         ),
         query(
@@ -153,8 +155,8 @@ fn report_parameters() -> [Value; 7] {
 
 fn freshness_parameters() -> [Value; 4] {
     let positions = json!({"type": "string", "pattern": "^[0-9]+:[0-9]+(,[0-9]+:[0-9]+)*$"});
-    let wait = "How long to wait for `after`, such as `2s`; then 504 `view-behind`. One second unless \
-        `Prefer` says otherwise.";
+    let wait = "How long to wait for the view to reach `after`, such as `2s`. If it takes longer, the response is \
+        504 `view-behind`. The default is one second, unless `Prefer` sets another.";
     [
         query(
             "after",

@@ -62,13 +62,13 @@ pub(super) fn cloud_event(event_type: &Value, data: &Value) -> Value {
             "type": event_type,
             "subject": text("The id of the aggregate."),
             "time": {"type": "string", "format": "date-time"},
-            "dataschema": text("The JSON Schema of `data`; it ends with the version."),
+            "dataschema": text("The URL of the JSON Schema of `data`. It ends with the schema's version."),
             "sequence": text("The sequence number in the aggregate, padded to 20 digits."),
-            "previoussequence": text("The `sequence` of the aggregate's previous public event, or \
-                zeros. Only in publications that opt in, and absent where it is unknown."),
+            "previoussequence": text("The `sequence` of the aggregate's previous public event, or all zeros if \
+                there is none. It is sent only if the publication enables it and the value is known."),
             "position": text("`shard:number`."),
             "causationid": text("What caused the command."),
-            "correlationid": text("The trace or process that it belongs to."),
+            "correlationid": text("The trace or process that the event belongs to."),
             "data": data,
         },
         "additionalProperties": true,

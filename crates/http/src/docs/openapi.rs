@@ -96,7 +96,8 @@ pub(crate) fn document(
                 "name": "id",
                 "in": "path",
                 "required": true,
-                "description": "The aggregate's id; neither `.` nor `..`. One `!` may end its partition.",
+                "description": "The aggregate's id, which cannot be `.` or `..`. It may contain one `!`, and the \
+                    text before that is its partition.",
                 "schema": {"type": "string", "pattern": "^[A-Za-z0-9._~:@+|=!-]{1,200}$"},
                 "example": "example-1",
             }},
@@ -170,7 +171,8 @@ fn add_type(
     }
     for (position, (command, body)) in description.commands.iter().zip(bodies).enumerate() {
         slots["command"] = body;
-        // Generators would give a command `Watch` and the route `watch` one function name.
+        // Avoid name clashes: client generators would give a command `Watch` and the route `watch` the same function
+        // name.
         let infix = if taken.contains(&folded(&command.name)) {
             "command."
         } else {

@@ -96,13 +96,14 @@ impl BrowserPolicy {
     /// Why the page that sent a request is not trusted; `None` if it is, or if no page sent it.
     fn refusal(&self, parts: &request::Parts) -> Option<&'static str> {
         let site = parts.headers.get(SEC_FETCH_SITE);
-        // `none`: the user, or an extension of theirs, made the request.
+        // The value `none` means that the user or a browser extension made the request.
         let same_origin = site.map(|site| site == "same-origin" || site == "none");
         let Some(origin) = parts.headers.get(ORIGIN) else {
             return (same_origin == Some(false)).then_some(CROSS_ORIGIN);
         };
         let Some(origin) = parse_origin(origin) else {
-            // `null`: a sandboxed frame, a local file, or a form under `Referrer-Policy: no-referrer`.
+            // The origin is `null` for a sandboxed frame, a local file, or a form under `Referrer-Policy:
+            // no-referrer`.
             let trusted = same_origin == Some(true) && self.has_known_host(parts);
             return (!trusted).then_some(CROSS_ORIGIN);
         };
@@ -177,7 +178,8 @@ pub(crate) enum Cors {
 
 impl Cors {
     pub(crate) fn apply(self, headers: &mut HeaderMap) {
-        // Set even if the request has no `Origin`, or a cache would serve this response to an allowed page.
+        // Set `Vary` even if the request has no `Origin`. Otherwise a cache could serve this response, which has no
+        // CORS headers, to a page of an allowed origin.
         headers.append(VARY, HeaderValue::from_static("Origin"));
         match self {
             Self::NotAllowed => {}

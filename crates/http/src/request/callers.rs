@@ -35,7 +35,7 @@ pub struct Callers {
 impl From<&HttpSettings> for Callers {
     fn from(settings: &HttpSettings) -> Self {
         Self {
-            // Loading the settings has validated the name.
+            // The header name was validated when the settings were loaded.
             header: principal_header(&settings.principal_header).unwrap_or_default(),
             required: settings.require_principal,
             browsers: BrowserPolicy::from(settings),

@@ -104,8 +104,8 @@ impl ConnectionState {
 /// See [`ConnectionState::answering`].
 #[derive(Debug)]
 pub(crate) struct Answering {
-    /// Marks the response as in progress until it is dropped. `pending_since` cannot serve this purpose, because the
-    /// HTTP/2 stream's task holds it for longer.
+    /// The response counts as in progress while this `Arc` exists. `pending_since` cannot serve this purpose, because
+    /// the HTTP/2 stream's task holds it for longer.
     alive: Arc<()>,
     pending_since: Arc<PendingSince>,
 }

@@ -74,9 +74,9 @@ impl HttpLimits {
         let idle_timeout = Duration::from_millis(self.idle_timeout_ms);
         FrameLimits {
             header_timeout: Duration::from_millis(self.header_timeout_ms),
-            // A backstop: the service enforces the timeout for the whole body.
+            // This is only a fallback, because the service enforces its own timeout for the whole body.
             frame_timeout: self.body_timeout() * 2,
-            // A client sends nothing while it waits for a slow response.
+            // Keep this above the request timeout, because a client that waits for a slow response looks idle.
             idle_timeout: idle_timeout.max(self.request_timeout() * 2),
         }
     }

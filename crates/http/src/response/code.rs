@@ -97,8 +97,8 @@ codes! {
     CrossPartition "cross-partition" BAD_REQUEST false NotApplied
         "The aggregates of the transaction have no common partition"
         "A transaction over several aggregates needs the same text before the `!` of all their ids, as in \
-         `acme!a-1` and `acme!a-2`. Any ids work in a one-shard cluster, or within a boundary, whose types \
-         cannot share a transaction with other types."
+         `acme!a-1` and `acme!a-2`. This rule does not apply in a one-shard cluster, or within a boundary (a group \
+         of types kept on one shard). A boundary's types cannot share a transaction with other types."
         "Put aggregates that change together in the same partition, or use a saga across partitions. Or run one shard: \
          set `cluster.shards = 1`, and move existing data there with `phalanx restore --shards 1`.";
     InvalidHeader "invalid-header" BAD_REQUEST false NotApplied
@@ -253,7 +253,8 @@ codes! {
         "Wait for it to finish. /v1/projections shows its progress.";
     SkipRefused "skip-refused" CONFLICT false NotApplied
         "The event cannot be skipped"
-        "The access policy reads a claim from this view, and the event may revoke a permission."
+        "The access policy takes callers' permissions from this view. Skipping the event could leave a revoked \
+         permission in force."
         "Fix the view's handler, and retry the dead letter.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
@@ -303,8 +304,9 @@ codes! {
         "Each entry of `reasons` has a `code`, and a `detail` that says what to change.";
     AggregateErased "aggregate-erased" GONE false NotApplied
         "The aggregate is erased"
-        "The aggregate was erased, so it has no state or history and takes no command. If a request was \
-         stored under the same idempotency key, `outcome` is `unknown`, and no retry changes that."
+        "The aggregate was erased, so it has no state or history and takes no command. If an earlier request with \
+         the same idempotency key was stored before the erasure, `outcome` is `unknown`, and a retry cannot reveal \
+         its result."
         "Delete your copies of its data. The id cannot be used again: create a new aggregate under another.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"
@@ -346,9 +348,9 @@ codes! {
          succeed after the state changes.";
     IdempotencyKeyReused "idempotency-key-reused" UNPROCESSABLE_ENTITY false NotApplied
         "The idempotency key belongs to another command"
-        "This Idempotency-Key was already used on this aggregate with another command or body or, under \
-         [auth], by another principal. A transaction's key belongs to the first aggregate that it names, and \
-         also rules out the same items in another order. Keys are kept for 24 hours by default."
+        "This Idempotency-Key was already used on this aggregate with another command or body or, under [auth], by \
+         another principal. A transaction's key is stored with the first aggregate that the transaction names, and \
+         the same items in another order count as a different request. Keys are kept for 24 hours by default."
         "Use a new key for each new command, and the same key only for retries.";
     WhatIfFailed "what-if-failed" UNPROCESSABLE_ENTITY false NotApplied
         "The inserted events cannot be applied"
@@ -386,9 +388,9 @@ codes! {
         "Report it, with the log lines from that time. Nothing was stored, unless `outcome` is `unknown`.";
     AggregateQuarantined "aggregate-quarantined" INTERNAL_SERVER_ERROR false NotApplied
         "The aggregate is quarantined"
-        "The aggregate type's code panicked for this aggregate, or a newer build stored an event that this \
-         build does not know; `detail` says which. The quarantine protects other aggregates, and this one's \
-         events are safe."
+        "The aggregate type's code panicked for this aggregate, or a newer build stored an event that this binary \
+         does not know; `detail` says which. The quarantine protects other aggregates, and this one's events are \
+         safe."
         "Report it, with the log lines about the aggregate. Fix the type's code, or upgrade the node.";
     StateTooLarge "state-too-large" INTERNAL_SERVER_ERROR false NotApplied
         "The state is too large to be read"
@@ -428,8 +430,8 @@ codes! {
          Idempotency-Key and positions.";
     Sealed "sealed" SERVICE_UNAVAILABLE true NotApplied
         "The cluster is sealed"
-        "It serves neither commands nor reads, because a standby is taking over or has done so."
-        "Send the request to the new cluster, with the same Idempotency-Key and positions. Until that has \
+        "The cluster serves neither commands nor reads, because a standby is taking over or has done so."
+        "Send the request to the new cluster, with the same Idempotency-Key and positions. Until that cluster has \
          taken over, an operator can cancel the switch with `phalanx cluster unseal`.";
     RetryableRejection "retryable-rejection" SERVICE_UNAVAILABLE true NotApplied
         "The event cannot be applied yet"

@@ -34,7 +34,7 @@ pub(crate) struct FrameTracker {
     payload_left: usize,
     /// A header block has begun and not ended.
     in_block: bool,
-    /// A header block has ended.
+    /// Whether at least one complete header block has arrived.
     seen_request: bool,
 }
 

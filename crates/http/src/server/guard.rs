@@ -188,7 +188,7 @@ impl<S: Socket> Guard<S> {
         let limit = match &self.phase {
             Phase::Head(_) if self.held.is_empty() && self.seen_head => self.limits.idle_timeout,
             Phase::Head(_) => self.limits.header_timeout,
-            // A backstop: the service enforces the timeout for the whole body.
+            // This is only a fallback, because the service enforces its own timeout for the whole body.
             Phase::Body(_) | Phase::Chunked(_) => self.limits.body_timeout * 2,
             Phase::Refused | Phase::Broken => return Poll::Pending,
         };

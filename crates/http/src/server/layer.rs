@@ -57,8 +57,8 @@ pub(super) enum Handled {
     Stream(Response),
 }
 
-/// Whether this is the guard's synthetic request for a refused head. A client that sends this method reaches no
-/// endpoint.
+/// Whether this is the placeholder request that the connection guard substitutes for an invalid request head. A
+/// client that sends the placeholder's method itself reaches no endpoint.
 pub(super) fn is_refused(parts: &Parts) -> bool {
     parts.method.as_str() == REFUSED
 }

@@ -1,4 +1,5 @@
-//! Identifies who reads a state, for `present`. Every read under the `read:` permission has an [`Audience`].
+//! Identifies who reads a state, so that the aggregate type's `present` function can decide what to show them. Every
+//! read under the `read:` permission has an [`Audience`].
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::response::answers::not_found;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// The `Cache-Control` of a state filtered by `present`.
+/// The `Cache-Control` of a state that the type's `present` function has filtered for one caller.
 pub(crate) const PRIVATE_NO_STORE: &str = "private, no-store";
 
 /// The audience of a non-streaming request.
@@ -76,7 +77,8 @@ pub(crate) async fn state_at(
         .ok_or_else(not_found)
 }
 
-/// Hides the replay error of a type with `present`, because the error may quote the state.
+/// Hides a replay error if the type filters its state with a `present` function, because the error may quote the
+/// unfiltered state.
 pub(crate) fn masked(audience: &Audience, problem: Problem) -> Problem {
     if audience.must_present && problem.code() == Code::AggregateQuarantined {
         let detail = "the aggregate's code has failed; the node's or the module's log says why";

@@ -63,7 +63,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "node": {"type": "integer", "description": "The member that received the request."},
             "method": string(),
             "path": string(),
-            "body": {"description": "The request's JSON, up to 4 KiB, unless it was refused."},
+            "body": {"description": "The request's JSON body. It is left out if it exceeds 4 KiB or the request \
+                was refused."},
             "status": {
                 "type": ["integer", "null"],
                 "description": "The response status; null if the client disconnected first.",

@@ -36,7 +36,8 @@ pub(crate) fn sources(app: &App) -> Vec<Arc<ClaimSource>> {
     authenticator.map_or_else(Vec::new, |it| it.claim_sources())
 }
 
-/// Fails with a problem that names one of `claims`, preferably a pending one. Passes if there is none.
+/// Returns an error that names one of `claims`, preferably one that still needs a lookup. Succeeds if `claims` is
+/// empty.
 fn fail_for<'a>(claims: impl Iterator<Item = &'a ViewClaim>) -> Result<(), Box<Problem>> {
     let Some(claim) = claims.min_by_key(|it| !it.is_pending()) else {
         return Ok(());
@@ -89,7 +90,7 @@ pub(super) fn require_all(caller: &Caller) -> Result<(), Box<Problem>> {
     )
 }
 
-/// Fails if a batch item is not allowed yet but a pending claim might allow it.
+/// Fails if the caller lacks the permission for a batch item, but a claim that still needs a lookup might grant it.
 pub(crate) fn require_decided(
     parts: &Parts,
     need: Need<'_>,
@@ -185,7 +186,8 @@ pub(super) async fn admit(
     while let Err(problem) = authorize(app, &caller, rules, parts) {
         let claim = pending(&caller, &problem).ok_or(problem)?;
         caller = match rules.is_stream {
-            // With cached claims, a stream would miss the first events that a new grant allows.
+            // Bypass the cache for a stream. With outdated claims, it would miss the first events that a newly
+            // granted permission covers.
             true => confirm(app, &caller, claim).await,
             false => advance(app, &caller, claim, &after(app, parts)).await,
         };

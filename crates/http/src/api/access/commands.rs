@@ -133,7 +133,8 @@ pub(crate) fn require_transaction(
     let need = Need::Transaction(name);
     let verdict = decide(app, parts, need, body);
     if matches!(verdict, Verdict::Allowed) {
-        // In any other layout, every transaction is already limited to one partition.
+        // Only a cluster with one shard or with boundaries lets a transaction span partitions, so other clusters need
+        // no check here.
         let layout = app.router.layout();
         if (layout.shards() == 1 || layout.has_boundaries()) && !may(app, parts, need) {
             return require_one_partition(app, parts, name, body);

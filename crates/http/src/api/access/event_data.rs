@@ -1,5 +1,5 @@
-//! Withholds event data from replies. If a type has `present`, its events reveal hidden state, so their data
-//! needs `history:`.
+//! Withholds event data from replies. If a type hides part of its state with a `present` function, its events could
+//! reveal that part. Seeing their data therefore needs the `history:` permission.
 //!
 //! The filter applies to replies, not requests, because a retry gets the stored reply, which may include data.
 

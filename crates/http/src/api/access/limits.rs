@@ -37,8 +37,8 @@ pub(crate) fn refund_replay(parts: &request::Parts, reply: &Reply) {
     }
 }
 
-/// Charges the rate limit for a transaction's items after the first, which admission charged. The items are
-/// atomic, so they may exceed the limit and delay later requests.
+/// Counts a transaction's items against the rate limit, except the first, which was counted when the request was
+/// admitted. A transaction cannot be split, so it may exceed the limit and delay later requests.
 pub(crate) fn count_items(parts: &request::Parts, items: usize) {
     if let Some(caller) = caller(parts) {
         caller.charge(items.saturating_sub(1));
@@ -112,7 +112,8 @@ pub(crate) struct BatchLimits<'a> {
     /// How many items may run at once.
     width: usize,
     _permits: Vec<Permit>,
-    /// Read-locked by each running item that may be refunded as an idempotent replay.
+    /// Each running item holds a read lock. An item over the rate limit takes the write lock to wait for them,
+    /// because those that turn out to be idempotent replays do not count against the limit.
     undecided: RwLock<()>,
     refunds: AtomicUsize,
 }
@@ -153,7 +154,7 @@ impl<'a> BatchLimits<'a> {
             return Ok(None);
         };
         let mut guard = self.undecided.read().await;
-        // Admission has charged the first item.
+        // The first item was already counted when the request was admitted.
         if index > 0
             && let Err(over) = caller.admit()
         {

@@ -45,7 +45,8 @@ pub(crate) async fn require(
             return Ok(Some(authority));
         }
     }
-    let detail = "the caller may send this, but not with `at` or `delay`: the policy has `schedule = false` for its role";
+    let detail = "the caller may send this request, but not with `at` or `delay`: the policy has `schedule = \
+        false` for its role";
     Err(refuse(app, parts, detail))
 }
 

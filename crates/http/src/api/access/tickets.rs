@@ -42,8 +42,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Get a ticket for a stream",
             )
             .details(
-                "For `expires_in` seconds, `?ticket=` opens streams in place of the caller's token, on \
-                 any member. An open stream outlasts its ticket, but not the token.",
+                "Send the ticket as `?ticket=` to open a stream without a token. Every member accepts it for \
+                 `expires_in` seconds. A stream stays open when its ticket expires, but ends when the caller's \
+                 token does.",
             )
             .reply_schema(200, "The ticket.", object(&["ticket", "expires_in"], fields))
             .problems(&[400]),
@@ -99,8 +100,8 @@ async fn issue(State(app): AppState, _: NoQuery, parts: request::Parts) -> Answe
     Ok(reply)
 }
 
-/// Removes the tickets from a stream's query, and returns the last. Any other value of `ticket` stays,
-/// because a view may have a column of that name.
+/// Removes the tickets from a stream's query string, and returns the last one. A `ticket` parameter whose value does
+/// not look like a ticket stays, because it may filter a view's column of that name.
 pub(super) fn take(rules: &Rules, parts: &mut request::Parts) -> Option<String> {
     let query = parts.uri.query().filter(|_| rules.is_stream)?;
     let ticket = query.rsplit('&').find_map(ticket_in)?.to_owned();

@@ -33,9 +33,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Create a named restore point",
             )
-            .details("`phalanx restore --point` restores it. No point is created while the backup is failing.")
+            .details("`phalanx restore --point` restores a cluster to this point. No point is created while the \
+                backup is failing.")
             .body::<NewPoint>()
-            .reply::<Point>(201, "Everything acknowledged earlier is in the store.")
+            .reply::<Point>(201, "The restore point exists, and the backup holds every command acknowledged before \
+                it.")
             .problems(&[409, 503, 504]),
     ]
 }

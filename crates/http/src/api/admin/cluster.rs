@@ -36,12 +36,16 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/cluster", members)
             .access(Permission::Operate, NodeRole::Any)
             .describe("readCluster", Tag::OPERATION, "List the members")
-            .reply::<ClusterStatus>(200, "As this node sees them.")
+            .reply::<ClusterStatus>(200, "The members, as this node sees them.")
             .problems(&[400]),
         Endpoint::get("/v1/shards", shards)
             .access(Permission::Operate, NodeRole::Any)
             .describe("listShards", Tag::OPERATION, "List the shards")
-            .reply_schema(200, "Each with its voters, leader and lag.", any_object())
+            .reply_schema(
+                200,
+                "The shards, each with its voters, leader and lag.",
+                any_object(),
+            )
             .problems(&[400]),
         Endpoint::post("/v1/shards/{shard}/transfer", transfer)
             .access(Permission::Operate, NodeRole::Any)
@@ -62,7 +66,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  `GET /v1/cluster` shows how many are left. Idempotent.",
             )
             .body::<NodeBody>()
-            .reply::<MemberChange>(200, "It is a member and has its replicas.")
+            .reply::<MemberChange>(200, "The node is a member and has its replicas.")
             .reply::<MemberChange>(202, MOVING)
             .problems(&[409, 500, 503, 504, 507]),
         Endpoint::delete("/v1/nodes/{node}", remove_node)
@@ -75,7 +79,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details(
                 "`GET /v1/cluster` lists it until its replicas are rebuilt elsewhere. Idempotent.",
             )
-            .reply::<MemberChange>(200, "It has left.")
+            .reply::<MemberChange>(200, "The member has left the cluster.")
             .reply::<MemberChange>(202, MOVING)
             .problems(&[400, 404, 409, 500, 503, 504, 507]),
         Endpoint::post("/v1/nodes/{node}/drain", drain)
@@ -90,7 +94,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::delete("/v1/nodes/{node}/drain", undrain)
             .access(Permission::Operate, NodeRole::Any)
             .describe("undrainNode", Tag::OPERATION, "Cancel a drain")
-            .details("The balancer then moves leaders back. Idempotent.")
+            .details("The balancer then moves shard leaders back to the member. Idempotent.")
             .reply::<Undrained>(200, "The member may lead again.")
             .problems(&[400, 404, 409, 503, 504]),
     ]

@@ -97,7 +97,7 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
         timeout(within, Box::pin(of_topology(app))),
     );
     findings.extend([health, effects, values, backlog].concat());
-    // Check again: the search may just have discovered damage.
+    // Check for damaged storage again, because the search for erasure leftovers may just have found some.
     let damage = health::of_damage(app, doctor).into_iter();
     findings.extend(damage.map(|it| it.at(app.node_id)));
     if is_drill(app) {
@@ -108,7 +108,10 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     }
     match &search {
         Ok(Some(leftovers)) => findings.extend(of_erasures(leftovers)),
-        Ok(None) => findings.push(unchecked("the erasures", "the search has not finished")),
+        Ok(None) => findings.push(unchecked(
+            "the erasures",
+            "the search for data that they left behind has not finished",
+        )),
         Err(failure)
             if failure.kind == FailureKind::Internal && !app.router.accepts_format(4).await =>
         {

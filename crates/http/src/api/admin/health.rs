@@ -33,7 +33,7 @@ pub(crate) const RESTART_PROBES: [&str; 2] = [LIVEZ, STARTUPZ];
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let values = json!({"type": "string", "enum": ["", "true", "false"]});
-    let mut verbose = query("verbose", "List the checks.", values);
+    let mut verbose = query("verbose", "Include each check in the response.", values);
     verbose["allowEmptyValue"] = true.into();
     vec![
         Endpoint::get(LIVEZ, live)
@@ -57,7 +57,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/metrics", metrics)
             .access(Permission::Metrics, NodeRole::Any)
             .describe("metrics", Tag::OPERATION, "Prometheus metrics")
-            .response(Response::text("text/plain", "The text format.")),
+            .response(Response::text(
+                "text/plain",
+                "The metrics in Prometheus' text format.",
+            )),
     ]
 }
 

@@ -57,7 +57,7 @@ async fn logs(
     let name = decode(&name).ok_or_else(unknown)?;
     let logs = Box::pin(find(&app)?.logs(&name, &after, limit)).await;
     let mut reply = rendered(&logs.map_err(Problem::from)?.ok_or_else(unknown)?)?;
-    // A purge cannot clear HTTP caches.
+    // Forbid caching, because a purge cannot remove erased data from HTTP caches.
     (reply.headers_mut()).insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(reply)
 }

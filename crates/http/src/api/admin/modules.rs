@@ -38,7 +38,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parameters of a deployment.
 const OPTIONS: [(&str, &str); 4] = [
-    ("dry_run", "Only checks, and answers with the plan."),
+    (
+        "dry_run",
+        "Runs the checks and reports what the deployment would change, without activating it.",
+    ),
     (
         "accept_loss",
         "Allows removing a field that is present in stored events or pending commands, or that another module reads.",
@@ -49,7 +52,8 @@ const OPTIONS: [(&str, &str); 4] = [
     ),
     (
         "refold",
-        "Accepts that stored events replay to different states within one `stateVersion`.",
+        "Allows the new code to compute different states from the stored events, although `stateVersion` is \
+         unchanged.",
     ),
 ];
 
@@ -66,16 +70,17 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post("/v1/modules", deploy_all)
             .access(Permission::SomeDeploy, NodeRole::Any)
             .describe("deployModules", Tag::MODULES, "Deploy several modules in one step")
-            .details("All become active, or none. Types, views and publications may move between them.")
+            .details("Either all of the modules become active, or none does. Types, views and publications may \
+                move between them.")
             .parameters(options())
             .body::<Sources>()
-            .reply::<AllDeployed>(201, "They are active, and at least one is new.")
+            .reply::<AllDeployed>(201, "The modules are active, and at least one is new.")
             .reply::<AllDeployed>(200, "The sources were already stored and are now active, or this was a dry run.")
             .problems(&refusals),
         Endpoint::get("/v1/modules/{module}", show)
             .access(Permission::Deploy, NodeRole::Any)
             .describe("readModule", Tag::MODULES, "Show a module")
-            .reply::<ActiveModule>(200, "Its active version.")
+            .reply::<ActiveModule>(200, "The module's active version.")
             .problems(&[400, 404, 503]),
         Endpoint::put("/v1/modules/{module}", deploy)
             .access(Permission::Deploy, NodeRole::Any)
@@ -113,7 +118,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::MODULES,
                 "Get the source of a version",
             )
-            .response(Response::text(JAVASCRIPT, "As it was deployed."))
+            .response(Response::text(JAVASCRIPT, "The source code, as it was deployed."))
             .problems(&[400, 404, 500, 503]),
     ]
 }

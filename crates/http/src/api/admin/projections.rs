@@ -41,8 +41,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Projections)
             .describe(id, Tag::OPERATION, summary)
             .details(
-                "Applies to one node with SQLite, and to all nodes that share a PostgreSQL database. \
-                 The response names the node.",
+                "With SQLite, the action applies to one node. With PostgreSQL, it applies to all nodes that share \
+                 the database. The response names the node that handled it.",
             )
             .parameters([node()])
             .reply_schema(200, "The projection's new status.", reference("Projection"))
@@ -69,7 +69,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Projections)
             .describe(id, Tag::OPERATION, summary)
             .details(
-                "Attempts each once, the oldest first. After 10 seconds it answers with a `next_cursor`.",
+                "Attempts each dead letter once, oldest first. If that takes over 10 seconds, the response has a \
+                 `next_cursor` from which to continue.",
             )
             .forward_timeout(RETRY_TIMEOUT)
             .parameters([node(), limit, cursor()])
@@ -81,13 +82,17 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Projections)
             .describe("listProjections", Tag::OPERATION, "List the projections")
             .parameters([node()])
-            .reply_schema(200, "Their status on one node.", list::schema())
+            .reply_schema(200, "The projections' status on one node.", list::schema())
             .problems(&[400, 404, 503]),
         Endpoint::get("/v1/projections/{projection}", one)
             .access(Permission::Operate, NodeRole::Projections)
             .describe("readProjection", Tag::OPERATION, "Show one projection")
             .parameters([node()])
-            .reply_schema(200, "Its status on one node.", reference("Projection"))
+            .reply_schema(
+                200,
+                "The projection's status on one node.",
+                reference("Projection"),
+            )
             .problems(&[400, 404, 503]),
         action(
             "/v1/projections/{projection}/pause",
@@ -113,7 +118,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters([
                 node(),
                 limit(100),
-                query("after", "Only larger ids.", after),
+                query("after", "Only dead letters with a larger id.", after),
             ])
             .reply_schema(
                 200,
@@ -246,7 +251,8 @@ async fn retry_all(
     }))
 }
 
-/// Refuses to skip in a view that supplies a claim: a skipped removal would grant access permanently.
+/// Refuses to skip an event in a view from which the access policy reads a claim. If the event revokes access,
+/// skipping it would leave that access in place permanently.
 fn check_skip(app: &App, name: &str, skip: bool) -> Result<(), Box<Problem>> {
     let (view, sources) = (decoded(name)?, claims::sources(app));
     let Some(claim) = sources.iter().find(|it| skip && it.view == view) else {
@@ -294,7 +300,8 @@ impl Status {
         let whole = views.coverage(status.name) == Some(Coverage::Whole);
         let kept_rows = views.has_kept_rows(status.name);
         let (name, mut status) = (status.name, json!(status));
-        // Added to the JSON, because the released `ShardStatus` cannot gain a field.
+        // Add each shard's `node` directly to the JSON, because a new field in the public `ShardStatus` would be a
+        // breaking change.
         for (shard, fields) in (0..).zip(status["shards"].as_array_mut().into_iter().flatten()) {
             if let Some(node) = views
                 .holder(name, shard)

@@ -28,14 +28,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .problems(&[400, 503]),
         Endpoint::post("/v1/standby/promote", promote)
             .access(Permission::Operate, NodeRole::Any)
-            .describe("promoteStandby", Tag::OPERATION, "Make this standby serve")
+            .describe("promoteStandby", Tag::OPERATION, "Promote this standby to an active cluster")
             .details(
                 "Give exactly one of `seal`, `source_lost` and `dry_run`. A dry run checks that the standby is \
-                 ready, and waits until it has the source's `positions`. A promotion may continue after a 503, so \
-                 repeat the request.",
+                 ready, and waits until it has the source's `positions`. If the response is 503, the promotion may \
+                 still be in progress, so repeat the request.",
             )
             .body::<PromoteRequest>()
-            .reply::<SwitchStatus>(200, "It is promoted, or the dry run has passed.")
+            .reply::<SwitchStatus>(200, "The standby is promoted, or the dry run has passed.")
             .problems(&[409, 503, 504]),
         Endpoint::post("/v1/cluster/seal", seal)
             .access(Permission::Operate, NodeRole::Any)
@@ -45,8 +45,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Stop serving, so that a standby can take over",
             )
             .details(
-                "`standby` is the standby's timeline. The cluster then answers clients with 503 `sealed`, even \
-                 after a restart. Some shards may be sealed after a 503, so repeat the request, or unseal.",
+                "Set `standby` to the timeline of the standby that will take over. Once sealed, the cluster \
+                 answers clients with 503 `sealed`, even after a restart. If this request itself fails with 503, \
+                 some shards may already be sealed, so repeat it or unseal the cluster.",
             )
             .body::<SealRequest>()
             .reply::<Seal>(200, "Every shard is sealed, or the dry run has passed.")
@@ -127,7 +128,7 @@ fn validate(request: &PromoteRequest) -> Result<(), Problem> {
             "specify exactly one of `seal`, `source_lost` and `dry_run`",
         )
     } else if request.seal == Some(0) {
-        ("/seal", "seals are numbered from 1")
+        ("/seal", "`seal` must be at least 1")
     } else {
         return Ok(());
     };

@@ -119,7 +119,8 @@ impl AfterWrite {
     }
 
     fn slot(&self, position: Position) -> Option<&Slot> {
-        // Consecutive positions of one shard fill consecutive slots, from a scattered start.
+        // Consecutive positions of a shard use consecutive cache slots. The first slot is a hash of the shard's
+        // number.
         let start = u64::from(position.shard).wrapping_mul(0x9e37_79b9);
         let index = start.wrapping_add(position.number) % SLOTS;
         self.slots.get(usize::try_from(index).ok()?)

@@ -56,7 +56,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .content(JSON, slot("reply"))
     };
-    // A schema here would change the type of every command's reply in generated clients.
+    // The 202 declares no schema, because that would change the return type of every command in generated clients.
     let scheduled = Response::new(
         202,
         "Scheduled. The body is JSON with `schedule_id` and `due`. If the schedule for this idempotency key was \
@@ -109,7 +109,8 @@ pub(super) fn parameters() -> Vec<Value> {
         ),
         header(
             "Prefer",
-            "`return=representation`: include each event's data. For a type with `present`, that needs `history:`.",
+            "`return=representation` adds each event's data to the reply. If the type filters its state with a \
+             `present` function, the caller needs the `history:` permission to see that data.",
             string(),
         ),
         header(
@@ -119,14 +120,14 @@ pub(super) fn parameters() -> Vec<Value> {
         ),
         header(
             "Phalanx-Occurred-At",
-            "The business time: RFC 3339, from 1900 to 2199. Events show it as `occurredat`; their \
-             `time` is still that of the decision.",
+            "When the reported fact happened in the real world, as an RFC 3339 time from 1900 to 2199. Events show \
+             it as `occurredat`. Their `time` remains the time at which the command was decided.",
             string(),
         ),
         query(
             "wait",
-            "Wait up to this long, such as `2s`, for the command's effects to finish. `settled` in the \
-             reply says whether they did, and `outcome` how.",
+            "Wait up to this long, such as `2s`, for the command's effects to finish. `settled` in the reply says \
+             whether they did, and `outcome` gives their result.",
             string(),
         ),
         query(

@@ -54,7 +54,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/aggregates/{type}/{id}/diff", diff)
             .access(Permission::History, NodeRole::Gateway)
             .describe("compareStates", Tag::AGGREGATES, "Compare two past states")
-            .details("Replayed from the journal, so it needs no justification.")
+            .details("Both states are replayed from the journal, so the request needs no justification.")
             .specialized_as("diff")
             .parameters([
                 required("from", "The state after this many events."),
@@ -62,7 +62,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             ])
             .parameters(read_conditions())
             .response(versioned(200, "Both states and their difference.").content(JSON, diff_schema()))
-            .response(versioned(304, "Still at this sequence number."))
+            .response(versioned(304, "The `ETag` matches `If-None-Match`."))
             .problems(&[400, 404, 410, 412, 500, 503]),
         Endpoint::post("/v1/aggregates/{type}/{id}/what-if", what_if)
             .access(Permission::History, NodeRole::Gateway)
@@ -75,8 +75,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .read_only()
             .specialized_as("whatIf")
             .parameters([
-                header("If-Match", "412 unless at this sequence number.", entity_tags()),
-                header("If-None-Match", "412 if at this sequence number.", entity_tags()),
+                header("If-Match", "Fails with 412 unless the aggregate is at this sequence number.", entity_tags()),
+                header("If-None-Match", "Fails with 412 if the aggregate is at this sequence number.", entity_tags()),
             ])
             .body_schema(question)
             .response(versioned(200, "The actual and the hypothetical state.").content(JSON, states))
@@ -91,7 +91,7 @@ fn diff_schema() -> Value {
     let event = json!({"type": string(), "sequence_number": integer()});
     let mut events = array(object(&["type", "sequence_number"], event));
     events["description"] = json!(format!(
-        "The events between the two: at most {MAX_EVENTS_BETWEEN}, plus the remaining parts of a split \
+        "The events between the two states: at most {MAX_EVENTS_BETWEEN}, plus the remaining parts of a split \
          event. `Link` with `rel=\"next\"` leads to the rest."
     ));
     object(

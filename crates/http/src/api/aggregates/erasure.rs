@@ -64,8 +64,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     });
     let erased = object(&["aggregate_type", "aggregate_id", "position"], erased);
     let erased = Response::new(200, "The aggregate is erased.")
-        .header("Phalanx-Position", "For `after=` of a later read.")
-        .header("Idempotent-Replay", "`true` if it was erased before.")
+        .header(
+            "Phalanx-Position",
+            "The erasure's log position. Send it as `after=` in a later read.",
+        )
+        .header(
+            "Idempotent-Replay",
+            "`true` if the aggregate was erased before.",
+        )
         .content(JSON, erased);
     let scheduled = Response::new(
         202,
@@ -74,7 +80,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     );
     let mut waiting_for = array(string());
     waiting_for["description"] =
-        "`purge`, `effects`, `node-N`, `backup`, `timeline-T` or `standby-T`.".into();
+        "What the removal of the data is still waiting for: `purge`, `effects`, `node-N`, `backup`, `timeline-T` \
+         or `standby-T`.".into();
     let state = json!({"type": "string", "enum": ["erased", "purged"]});
     let status = json!({"state": state, "waiting_for": waiting_for});
     let count = |description: &str| json!({"type": "integer", "description": description});
@@ -115,21 +122,21 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Erase, NodeRole::Gateway)
             .describe("readErasure", Tag::AGGREGATES, "Show whether an erased aggregate is purged")
             .details("`purged` means that no file of any member or of the backup holds its data.")
-            .reply_schema(200, "It is erased.", object(&["state", "waiting_for"], status))
+            .reply_schema(200, "The aggregate is erased.", object(&["state", "waiting_for"], status))
             .problems(&[400, 404, 500, 503]),
         Endpoint::get("/v1/erasures", show_progress)
             .access(Permission::Operate, NodeRole::Any)
             .describe("readPurge", Tag::OPERATION, "Show the progress of the purge")
-            .details("Every purge that is due has finished once `waiting_for` is empty.")
+            .details("When `waiting_for` is empty, all purges that are due have finished.")
             .reply_schema(200, "Counts for the whole cluster.", object(&required, progress))
             .problems(&[400, 500, 503]),
         Endpoint::post("/v1/erasures/purge", purge)
             .access(Permission::Operate, NodeRole::Any)
             .describe("startPurge", Tag::OPERATION, "Purge the erased aggregates now")
-            .details("After the purge, their erasure cannot be undone.")
+            .details("Once an aggregate is purged, its erasure cannot be undone.")
             .reply_schema(
                 202,
-                "The purge is due.",
+                "The purge was requested, and runs in the background.",
                 object(
                     &["aggregates"],
                     json!({"aggregates": count("Erased aggregates that will be purged.")}),
@@ -143,8 +150,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 fn release_endpoint() -> Endpoint {
     let counts = |description: &str| json!({"type": "object", "additionalProperties": integer(), "description": description});
     let batch = json!({
-        "released": counts("The number of released claims, by their holder's `type/id`."),
-        "blocked": counts("The number of claims that are kept because their holder has pending effects."),
+        "released": counts("The number of unique values that were released, by the `type/id` of the aggregate that \
+            held them."),
+        "blocked": counts("The number of unique values that stay taken because the aggregate that holds them has \
+            pending effects."),
         "next_cursor": nullable_string(),
     });
     let batch = object(&["released", "blocked", "next_cursor"], batch);
@@ -153,9 +162,9 @@ fn release_endpoint() -> Endpoint {
         .describe(
             "releaseErasedClaims",
             Tag::OPERATION,
-            "Release the claims of erased aggregates",
+            "Release the unique values that erased aggregates still hold",
         )
-        .details("Repeat it with `cursor` until `next_cursor` is null. A retry is safe.")
+        .details("Repeat the request with `cursor` until `next_cursor` is null. A retry is safe.")
         .parameters([
             operation::query("cursor", "The last reply's `next_cursor`.", string()),
             operation::query("dry_run", "Release nothing.", json!({"type": "boolean"})),

@@ -74,8 +74,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Read the current or a past state",
             )
             .details(
-                "A fresh read needs `after` or a justification; `at_sequence` and `as_of` do not. If the type \
-                 has `present`, a fresh read returns its output. A past state is always the full state, with the \
+                "Reading the current state needs `after` or a justification. Reading a past state, with \
+                 `at_sequence` or `as_of`, needs neither. If the type defines a `present` function, the current \
+                 state is returned as that function renders it. A past state is always the full state, with the \
                  same schema as in `diff`.",
             )
             .specialized_as("read")
@@ -95,7 +96,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             ])
             .parameters(read_conditions())
             .response(versioned(200, "The state.").content(JSON, view))
-            .response(versioned(304, "Still at this sequence number."))
+            .response(versioned(304, "The `ETag` matches `If-None-Match`."))
             .problems(&[400, 403, 404, 409, 410, 412, 428, 429, 500, 503]),
     ]
 }
@@ -255,7 +256,8 @@ fn timestamp(text: &str) -> Result<jiff::Timestamp, Problem> {
     })
 }
 
-/// Returns the in-memory state and its node. Without an `audience`, `present` is not applied.
+/// Returns the in-memory state and the id of the node that served it. Without an `audience`, the state is not
+/// filtered by the type's `present` function.
 pub(crate) async fn fresh(
     app: &App,
     stream: &StreamName,

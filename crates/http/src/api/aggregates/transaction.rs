@@ -61,9 +61,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "Run a list of commands and conditions, all or nothing",
         )
         .details(
-            "The items run in order, and later ones see the events of earlier ones. All ids need the \
-             same partition, as in `acme!a-1`. The problem of an item has its `index`. Unique values are \
-             judged by the resulting states, and `value-taken` names the function in `unique`.",
+            "The items run in order, and later ones see the events of earlier ones. All ids need the same \
+             partition, as in `acme!a-1`. If an item fails, the error response gives its `index`. Unique values \
+             are checked against the resulting states. If one is taken, the rejection is `value-taken`, and its \
+             `unique` field names the function that computes the value.",
         )
         .body_schema(reference("TransactionList"));
     let named = Endpoint::post(NAMED_PATH, run_named)
@@ -98,7 +99,7 @@ fn with_replies(endpoint: Endpoint, refused: Value) -> Endpoint {
     let accepted = Response::new(200, "All events are stored, or none were needed.")
         .header(
             "Phalanx-Position",
-            "Covers every result, for `after=` of a later read.",
+            "A log position that covers the whole transaction. Send it as `after=` in a later read.",
         )
         .header(
             "Idempotent-Replay",
@@ -155,8 +156,10 @@ fn refuse_conditions(headers: &HeaderMap) -> Result<(), Problem> {
     let mut names = ["If-Match", "If-None-Match"].into_iter();
     match names.find(|name| headers.contains_key(*name)) {
         Some(name) => {
-            let detail =
-                format!("a transaction takes no {name}; the items of a list take `if_match`");
+            let detail = format!(
+                "a transaction takes no {name} header; in a list of commands, set `if_match` on each item \
+                    instead"
+            );
             Err(Problem::header(name, detail))
         }
         None => Ok(()),

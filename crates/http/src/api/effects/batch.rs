@@ -52,7 +52,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         "keys": {
             "type": "string",
             "enum": ["lasting"],
-            "description": "The idempotency keys never expire, and also replay rejections.",
+            "description": "With `lasting`, the commands' idempotency keys never expire, and a retry of a rejected \
+                command returns the same rejection.",
         },
     });
     let mut batch = object(&["commands"], fields);
@@ -62,8 +63,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::PerCommand, NodeRole::Gateway)
             .describe("sendBatch", Tag::AGGREGATES, "Send a batch of commands")
             .details(
-                "Not atomic. The commands of one aggregate run in order; after one that fails, its \
-                 later ones are 424 `skipped`.",
+                "A batch is not atomic. The commands of one aggregate run in order. If one fails, that aggregate's \
+                 later commands get 424 `skipped`.",
             )
             .body_schema(batch)
             .reply_schema(200, "A result for each command.", reference("BatchResults"))
@@ -191,7 +192,8 @@ fn refuse_item_headers(headers: &HeaderMap) -> Result<(), Problem> {
         .find(|(name, _)| headers.contains_key(*name))
     {
         Some((name, field)) => {
-            let detail = format!("a batch takes no {name}; give each command `{field}`");
+            let detail =
+                format!("a batch takes no {name} header; set `{field}` on each command instead");
             Err(Problem::header(name, detail))
         }
         None => Ok(()),
@@ -301,7 +303,8 @@ impl Run<'_> {
         let principal = origin.and_then(|origin| origin.principal.clone());
         let own = CommandHeaders::read(&item.headers()?, principal)?;
         if self.is_lasting && !own.condition.others.is_empty() {
-            // Tags are tried in turn, but the first mismatch would be stored as the key's permanent outcome.
+            // Several entity tags would be tried one after another, but the first mismatch would already be stored as
+            // the idempotency key's permanent outcome.
             let detail = "`if_match` takes one entity tag if `keys` is `lasting`";
             return Err(Problem::header("If-Match", detail).into());
         }

@@ -66,7 +66,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters(paging.clone())
             .reply_schema(
                 200,
-                "Commands and timers without an outcome.",
+                "The commands and timers that have not finished.",
                 reference("EffectPage"),
             )
             .problems(&[400, 404, 503]),
@@ -81,7 +81,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters(paging)
             .reply_schema(
                 200,
-                "Commands and timers without an outcome.",
+                "The commands and timers that have not finished.",
                 reference("EffectPage"),
             )
             .problems(&[400, 503]),
@@ -125,8 +125,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Any)
             .describe("rejectEffect", Tag::OPERATION, "Reject a parked effect")
             .details(
-                "The effect is rejected as `given-up`, so that its source can compensate. If the target has \
-                 already handled the command, the source receives that outcome instead.",
+                "The effect is rejected as `given-up`, so that the aggregate that sent it can compensate. If the \
+                 target has already handled the command, the sender receives that outcome instead.",
             )
             .reply_schema(200, "Its outcome.", reference("EffectOutcome"))
             .problems(&[400, 404, 409, 503, 504, 507]),

@@ -82,7 +82,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters([query("from_sequence", from, at_least(1))])
             .reply_schema(
                 200,
-                "Its status and steps.",
+                "The saga's status and steps.",
                 object(&["status", "complete", "steps"], saga),
             )
             .problems(&[400, 404, 410, 503, 504]),

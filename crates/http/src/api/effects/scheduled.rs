@@ -56,7 +56,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("readSchedule", Tag::AGGREGATES, "Show a scheduled command")
             .reply_schema(
                 200,
-                "Its status, and its reply if it has run.",
+                "The command's status, and its reply if it has run.",
                 reference("Schedule"),
             )
             .problems(&[400, 404, 410, 503]),
@@ -67,7 +67,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::AGGREGATES,
                 "Cancel a pending scheduled command",
             )
-            .reply_schema(200, "It is cancelled.", reference("Schedule"))
+            .reply_schema(200, "The command is cancelled.", reference("Schedule"))
             .problems(&[400, 404, 409, 410, 503, 504, 507]),
     ]
 }
@@ -186,8 +186,8 @@ async fn show(
     let (stream, mut state) = permitted(&app, &parts, &id).await?;
     let delivery = delivery(&app, &stream, &state).await?;
     if !state.has_ended() && delivery == Delivery::None {
-        // No effect is pending. If a second read shows the same state, the effect was discarded, which counts as
-        // cancelled.
+        // The schedule has not ended, yet it has no pending effect. Read it again in case it has just advanced. If it
+        // is unchanged, its effect was discarded, so report it as cancelled.
         let later = read(&app, &stream).await?;
         state = ScheduleState {
             is_cancelled: later.is_cancelled || later == state,

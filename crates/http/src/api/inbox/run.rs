@@ -36,7 +36,8 @@ use crate::response::problem::Problem;
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "InboxCommandResult")]
 pub(super) struct CommandResult {
-    /// For a transaction, its first participant's type; `_transaction` if it was skipped after a conflict.
+    /// The target's type. For a transaction, this is the type of its first aggregate, or `_transaction` if the
+    /// transaction was skipped after a conflict.
     aggregate_type: String,
     aggregate_id: String,
     /// The name of the command, or `transaction:NAME`.
@@ -108,9 +109,9 @@ impl<'a> Run<'a> {
         done.map_err(|_| timed_out(false, self.app.limits.request_timeout()))?
     }
 
-    /// Binds signed bytes to an event's attributes, which may come from unsigned headers. Otherwise anyone who
-    /// saw the request could replay it under another id. Returns `false` if the bytes are bound to other
-    /// attributes.
+    /// Records which event attributes these signed bytes arrived with, and returns `false` if they arrived with other
+    /// attributes before. The attributes may come from unsigned headers, so without this record anyone who saw the
+    /// request could replay it under another event id.
     pub(super) async fn claim_signature(
         &self,
         signed: &[u8],
@@ -134,8 +135,8 @@ impl<'a> Run<'a> {
         event: &Event,
         commands: &[(usize, InboxCommand)],
     ) -> Result<Vec<CommandResult>, Box<Problem>> {
-        // Include the command names: a provider may send one body under two topics, named only in a header. The
-        // claim is stored, so never change this encoding.
+        // Include the command names in the replay check, because a provider may send the same body under two topics
+        // that only a header tells apart. Stored records depend on this encoding, so never change it.
         let kinds = commands
             .iter()
             .map(|(_, it)| format!("{}/{} ", it.target.aggregate_type(), it.command.name));
@@ -186,8 +187,8 @@ impl<'a> Run<'a> {
     /// Runs commands one after another, and stops at the first that gets no outcome.
     pub(super) async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
         let mut finished = Vec::with_capacity(steps.len());
-        // After a conflict, skip the event's remaining commands. A deployment may have shifted them to unused
-        // idempotency keys, so they could apply twice.
+        // After a conflict, skip the event's remaining commands. A deployment may have changed the mapping, so that
+        // commands which already ran now get new idempotency keys and would be applied twice.
         let mut in_conflict: Option<&Event> = None;
         for (index, event, command) in steps {
             let result = match in_conflict.is_some_and(|it| std::ptr::eq(it, event)) {
@@ -264,7 +265,8 @@ impl<'a> Run<'a> {
             let envelope = envelope.with_retryable(sent.retryable.clone());
             return self.send(&sent.target, envelope).await;
         }
-        // A 0.3.0 leader would store a retryable rejection, so try a dry run first.
+        // A leader on release 0.3.0 would store even a retryable rejection as the final outcome. Detect such a
+        // rejection with a dry run first.
         let mut dry_run = envelope.clone();
         dry_run.request.dry_run = true;
         let answer = self.send(&sent.target, dry_run).await?;

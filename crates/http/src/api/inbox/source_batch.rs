@@ -21,8 +21,8 @@ use crate::api::app::{App, unknown_names};
 use crate::api::effects::batch::CONCURRENT_AGGREGATES;
 use crate::metrics::{describe_inbox, inbox_events};
 
-/// A batch maps messages for this long, and then starts commands for this long. The rest is left to the next batch,
-/// so that the offset keeps moving and a pause takes effect soon.
+/// The time limit for each of a batch's two phases: mapping messages, and starting their commands. Remaining messages
+/// go to the next batch, so that the source's offset keeps advancing and a pause takes effect soon.
 const TIME_SLICE: Duration = Duration::from_millis(500);
 /// For this long after a node has installed a deployment, a shard's leader may still run the previous code.
 const DEPLOYMENT_SPREAD: Duration = Duration::from_secs(3);
@@ -123,7 +123,8 @@ async fn map_all(
                 source_message::mapping_failure(&problem),
             ),
         };
-        // The aggregates of such a message are unknown, so every later message must wait for it.
+        // If a message cannot be mapped for now, it is unknown which aggregates it affects. End the batch there, so
+        // that no later message overtakes it.
         let is_unavailable = matches!(outcome, MessageOutcome::Unavailable(_));
         commands += mapped.commands.len();
         all.push(mapped);
@@ -204,7 +205,8 @@ impl Batch<'_> {
         positions
     }
 
-    /// Whether a command may have been decided by other code than the code that mapped it.
+    /// Whether this node may have mapped a message with one module version, while the shard's leader decided its
+    /// commands with another.
     async fn may_have_mixed_code(&self) -> bool {
         let router = &self.app.router;
         let since = match router.has_peers() && router.revisions().number() > 0 {

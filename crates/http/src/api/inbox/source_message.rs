@@ -104,7 +104,7 @@ pub(super) fn command_failure(problem: &Problem) -> MessageOutcome {
         | Code::TransactionTooLarge
         | Code::ModuleFailed => true,
         Code::AggregateQuarantined => !needs_newer_build(&detail),
-        // An internal error has a pointer only if the application's code caused it.
+        // An internal error has a `pointer` field only if the application's code caused it.
         Code::Internal => problem.member("pointer").is_some(),
         _ => false,
     };

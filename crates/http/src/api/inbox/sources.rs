@@ -24,34 +24,35 @@ const PROBLEMS: &[u16] = &[400, 404, 409, 500, 503, 504];
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let resolved = || object(&["id"], json!({"id": string()}));
-    let accept_gap = "Continues at the broker's first offset if the stored one no longer exists.";
+    let accept_gap = "If the broker has deleted unread messages, skips them and continues at its first available \
+        offset.";
     let all = [
         Endpoint::get("/v1/sources", list)
             .access(Permission::Operate, NodeRole::Any)
             .describe("listSources", Tag::INBOXES, "List the sources")
-            .reply::<SourceList>(200, "All of them."),
+            .reply::<SourceList>(200, "All sources."),
         Endpoint::get("/v1/sources/{source}", show)
             .access(Permission::Operate, NodeRole::Any)
             .describe("readSource", Tag::INBOXES, "Show a source")
-            .reply::<SourceStatus>(200, "Its state and lag."),
+            .reply::<SourceStatus>(200, "The source's state and lag."),
         Endpoint::post("/v1/sources/{source}/pause", pause)
             .access(Permission::Operate, NodeRole::Any)
             .describe("pauseSource", Tag::INBOXES, "Pause a source")
-            .reply::<SourceStatus>(200, "Its new state."),
+            .reply::<SourceStatus>(200, "The source's new state."),
         Endpoint::post("/v1/sources/{source}/resume", resume)
             .access(Permission::Operate, NodeRole::Any)
             .describe("resumeSource", Tag::INBOXES, "Resume a source")
             .parameters([query("accept_gap", accept_gap, json!({"type": "boolean"}))])
-            .reply::<SourceStatus>(200, "Its new state."),
+            .reply::<SourceStatus>(200, "The source's new state."),
         Endpoint::get("/v1/sources/{source}/parked", parked)
             .access(Permission::Operate, NodeRole::Any)
             .describe("listSourceMessages", Tag::INBOXES, "List the parked messages")
-            .reply::<ParkedMessageList>(200, "All of them, by partition and offset."),
+            .reply::<ParkedMessageList>(200, "All parked messages, by partition and offset."),
         Endpoint::post("/v1/sources/{source}/parked/{message}/retry", retry)
             .access(Permission::Operate, NodeRole::Any)
             .describe("retrySourceMessage", Tag::INBOXES, "Retry a parked message")
             .details("Reads the message from the broker again. If it still fails, the 409 has the full error.")
-            .reply_schema(200, "The inbox has taken the message.", resolved()),
+            .reply_schema(200, "The inbox has handled the message.", resolved()),
         Endpoint::post("/v1/sources/{source}/parked/{message}/skip", skip)
             .access(Permission::Operate, NodeRole::Any)
             .describe("skipSourceMessage", Tag::INBOXES, "Skip a parked message")

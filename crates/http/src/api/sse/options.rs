@@ -26,9 +26,10 @@ pub(crate) fn is_polyfill_parameter(name: &str) -> bool {
 pub(crate) fn resume_parameters() -> [Value; 3] {
     let last = "The last `id` received. The stream resumes after it, whatever `after` says.";
     let fallback = "`Last-Event-ID` for clients that cannot set headers. The header wins.";
-    let checkpoints = "When the `id` advances without an event, send it in a `checkpoint` message with data, for \
-        clients that ignore a bare `id`. On a watch, ids then carry a checksum, so that an id from another \
-        history is refused.";
+    let checkpoints = "If the stream's `id` advances without an event, send the new id in a `checkpoint` message, \
+        because some clients ignore an `id` that comes without data. When watching an aggregate, this also adds a \
+        checksum to each id, so that the node can refuse an id that comes from another cluster or was lost in a \
+        restore.";
     [
         header("Last-Event-ID", last, string()),
         query(ID_PARAMETER, fallback, string()),

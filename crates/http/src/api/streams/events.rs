@@ -57,10 +57,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Events, NodeRole::Events)
             .describe("followEvents", Tag::EVENTS, "Stream the committed events of all shards")
             .details(
-                "An endless stream. Its `id` lines resume it without a gap or a repeat. A keepalive comment is \
-                 sent every 15 seconds. A caller whose permissions cover only some ids gets only their events. \
-                 Consumers can divide the stream with `shards`. An id can resume any of the shards that it was \
-                 issued for. Join ids with commas to resume all of their shards.",
+                "An endless stream. A client that reconnects with the last `id` neither misses nor repeats an \
+                 event. A keepalive comment is sent every 15 seconds. A caller whose permissions cover only some \
+                 ids gets only their events. Consumers can divide the stream with `shards`. An id can resume any \
+                 of the shards that it was issued for. Join ids with commas to resume all of their shards.",
             )
             .parameters([
                 query("after", after, string()),
@@ -147,7 +147,7 @@ fn check_shards(list: &str, shards: u32) -> Result<(), Problem> {
     }
 }
 
-/// Checks that the positions belong to this history, and adds the checksums that are missing.
+/// Checks that the positions match this cluster's log, and adds the checksums that are missing.
 async fn verify(app: &App, selection: &Selection, start: &mut [Seen]) -> Result<(), Problem> {
     let deadline = Instant::now() + app.limits.answer_within();
     let mut checksums = Checksums::new(app);
@@ -241,7 +241,8 @@ fn seen(
 ) -> Result<Vec<Seen>, IdError> {
     match from {
         "start" => Ok(event_id::by_shard(selection, |_| Seen::default())),
-        // This node may have acknowledged commands that the feed does not show yet.
+        // Take the later of the two positions, because this node may have acknowledged commands that the event feed
+        // does not show yet.
         "now" => Ok(event_id::by_shard(selection, |shard| {
             let committed = feed.committed_position(shard);
             Seen::all(committed.max(app.router.released_position(shard)))
@@ -453,7 +454,8 @@ impl Reader {
         is_readable.then(|| self.heartbeat())
     }
 
-    /// Includes the id, so that a reconnecting client need not rescan filtered-out events.
+    /// Renders a heartbeat with the stream's current id, so that a reconnecting client need not rescan events that
+    /// were filtered out.
     fn heartbeat(&self) -> Bytes {
         let mut id = BytesMut::new();
         self.put_id(&mut id);

@@ -46,7 +46,7 @@ pub(crate) type Wanted<'a> = &'a (dyn Fn(ShardId, &Record) -> bool + Sync);
 pub(crate) fn parameters() -> [Value; 5] {
     let moment = || json!({"type": "string", "format": "date-time"});
     [
-        operation::query("aggregate_type", "Only this type.", string()),
+        operation::query("aggregate_type", "Only this aggregate type.", string()),
         operation::query("since", "Only from this time on.", moment()),
         operation::query("until", "Only before this time.", moment()),
         operation::limit(DEFAULT_LIMIT),
@@ -141,7 +141,8 @@ pub(crate) struct Scan<'a> {
     tails: Vec<Tail>,
     stop_at: Instant,
     deadline: Instant,
-    /// Whether the cursor has advanced. Until then, `stop_at` is ignored.
+    /// Whether the scan has made any progress. Until it has, `stop_at` is ignored, so that every page advances the
+    /// cursor.
     has_moved: bool,
 }
 
@@ -320,7 +321,8 @@ impl Tail {
                 if record.first_position > end {
                     break;
                 }
-                // A record may start before the window, especially the gap record of a restore.
+                // A record may start before the range being read. In particular, one record spans all positions that
+                // a restore skipped.
                 self.unread = self.unread.min(record.first_position.saturating_sub(1));
                 if !is_hidden(&record) {
                     oldest_us = oldest_us.or(Some(record.time_us));

@@ -45,15 +45,15 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .parameters([
                 selection::parameter(),
-                query("event_type", "Only this event.", string()),
+                query("event_type", "Only events of this type.", string()),
                 query(
                     "correlation_id",
-                    "Only with this `correlationid`.",
+                    "Only events with this `correlationid`.",
                     string(),
                 ),
                 query(
                     "near",
-                    "Only within 1,000 positions of this one, in its shard.",
+                    "Search only the shard of this position, up to 1,000 positions on either side of it.",
                     string(),
                 ),
             ])

@@ -188,7 +188,7 @@ async fn begin(
         }
         let missed = |limit| read(app, stream, audience, known.saturating_add(1), limit);
         if audience.must_present && missed(1).await?.events.is_empty() {
-            // Resend the state: `present` may now run with different roles or code.
+            // Resend the state, because the type's `present` function or the caller's roles may have changed.
             sequence = known;
         } else if may_see_past || missed(MAX_EVENTS).await?.next_sequence.is_none() {
             // A client that catches up receives the state after each page of events. Catching up on more than one
@@ -221,7 +221,8 @@ async fn resume(
         {
             return Ok((known, None));
         }
-        // The history omits events that upcasters drop; the state's sequence number includes them.
+        // Check the state too. The history omits events that upcasters drop, but the state's sequence number counts
+        // them.
         let current = state_at(app, stream, audience, u64::MAX)
             .await?
             .sequence_number;

@@ -30,7 +30,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::SUBSCRIPTIONS,
                 "List the publications",
             )
-            .reply_schema(200, "Their events and JSON Schemas.", all)
+            .reply_schema(200, "The publications, with their events and JSON Schemas.", all)
             .problems(PROBLEMS),
         Endpoint::get(
             "/v1/publications/{publication}/events/{event_type}/{version}",
@@ -43,7 +43,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "Get a public event's schema",
         )
         .details(
-            "For an earlier version it is the current schema without `required`, because versions only add fields.",
+            "For an earlier version of the event, this returns the current schema with every field optional. That \
+             schema still fits, because new versions only add fields.",
         )
         .response(Response::new(200, "A JSON Schema.").content(SCHEMA_JSON, any_object()))
         .problems(PROBLEMS),

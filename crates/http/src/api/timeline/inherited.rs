@@ -13,8 +13,9 @@ use super::undecided;
 use crate::api::app::App;
 use crate::response::problem::Problem;
 
-/// For this long after a switch, every `after` also waits for all events copied from the old cluster. Clients keep
-/// only one position per shard, so their first write here overwrites the position that covered their earlier writes.
+/// For this long after a switch to a standby, every read with `after` also waits for all events copied from the old
+/// cluster. Clients keep only one position per shard, so their first write to the new cluster overwrites the position
+/// that covered their earlier writes.
 const OVERLAP_US: i64 = 60_000_000;
 
 /// Translates `after` into positions of this cluster's log.
@@ -45,7 +46,8 @@ pub(crate) fn for_fresh_read(
         let role = app.timeline.role();
         require_decided(&role, start, &[after])?;
         match &role.promotion {
-            // Nothing to wait for: a shard serves only after copying all events.
+            // The position comes from the old cluster. The read need not wait, because a shard serves only after it
+            // has copied all of that cluster's events.
             Some(promotion) if is_inherited(promotion, after) => {
                 return Ok(Some(Position { shard, number: 0 }));
             }
@@ -58,7 +60,7 @@ pub(crate) fn for_fresh_read(
     Ok((after.shard == shard).then_some(after))
 }
 
-/// Uses one snapshot of the cluster's role, since a promotion may change it at any time.
+/// Translates positions using one snapshot of the cluster's role, since a promotion may change the role at any time.
 fn translate_as(
     role: &ClusterRole,
     start: u64,
@@ -93,7 +95,8 @@ fn require_decided(role: &ClusterRole, start: u64, after: &[Position]) -> Result
     Ok(())
 }
 
-/// Whether the position predates this timeline. `start - 1` does not: it is the head of a new log.
+/// Whether the position predates the timeline that begins at `start`. `start - 1` does not count, because it is the
+/// head position of the timeline's log while that has no new events.
 fn is_before(start: u64, position: Position) -> bool {
     (1..start.saturating_sub(1)).contains(&position.number)
 }

@@ -47,10 +47,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details(
                 "An endless stream. The message `change` names the rows that one event has changed or removed, \
                  once they are stored; query them with its `position` as `after`. The message `reset` means that \
-                 all rows must be read again: at the beginning, after a rebuild, when the changes are no longer \
-                 known, and for an id of another history. A filter on the view's key column limits the stream to \
-                 those rows. A caller whose permissions cover only some rows is notified only of those, and a \
-                 row that is no longer covered is reported as removed.",
+                 all rows must be read again. It is sent at the beginning, after a rebuild of the view, when the \
+                 missed changes are no longer known, and when the client's last id comes from another cluster or \
+                 was lost in a restore. A filter on the view's key column limits the stream to those rows. A \
+                 caller whose permissions cover only some rows is notified only of those, and a row that is no \
+                 longer covered is reported as removed.",
             )
             .specialized_as("changes")
             .parameters([slot("key_filters")])
@@ -185,8 +186,8 @@ fn follow(
     let from = from.map(|id| parse_id(app, id)).transpose()?;
     loop {
         let followed = known.follow_within(&view, &pairs, from.clone(), row_filter(parts).cloned());
-        // Drop a parameter of an `EventSource` polyfill only if the view refuses it: the key column may have that
-        // name.
+        // `EventSource` polyfills add query parameters of their own. Drop one only if the view refuses it, because it
+        // could also be a filter on a key column of the same name.
         let added = match &followed {
             Err(ViewError::Query { parameter, .. }) if sse::is_polyfill_parameter(parameter) => {
                 pairs.iter().rposition(|(name, _)| name == parameter)
@@ -204,12 +205,13 @@ fn follow(
 struct Source {
     subscription: ChangeSubscription,
     checksums: Checksums,
-    /// Whether the client's id came from another log. If so, the next `reset` message says so.
+    /// Whether the client tried to resume from an id that does not match this cluster's log. If so, the next `reset`
+    /// message says so.
     id_was_unknown: bool,
 }
 
 impl Source {
-    /// Resumes at the client's id, or sends a `reset` if the id is from another log.
+    /// Resumes at the client's last event id, or sends a `reset` if that id does not match this cluster's log.
     async fn open(
         app: &App,
         parts: &request::Parts,
@@ -230,8 +232,8 @@ impl Source {
         };
         if id_was_unknown {
             followed = follow(app, parts, options, view, None)?;
-            // The rows in an external database may come from another log too. A reset would then hand the client
-            // another unknown id, and repeat forever.
+            // An external database may hold rows that do not match this cluster's log either. A `reset` would then
+            // give the client another unknown id, and the resets would never end.
             if let Ok(subscription) = &followed
                 && !id::is_known(app, &subscription.id(), &mut checksums, deadline).await?
             {
@@ -322,7 +324,8 @@ impl sse::Reader for Reader {
 }
 
 impl Reader {
-    /// Includes the current id, so that an idle client's id does not become too old to resume.
+    /// Renders a heartbeat with the stream's current id, so that an idle client's id does not become too old to
+    /// resume from.
     async fn heartbeat(&mut self) -> Bytes {
         let id = self
             .source

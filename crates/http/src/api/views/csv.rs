@@ -277,7 +277,12 @@ impl<'a> Page<'a> {
             let members: Object<'a> = serde_json::from_str(item.get(outer).copied()?.get()).ok()?;
             members.get(inner).copied()
         };
-        let changed = || Problem::new(Code::NotReady, "the view's columns have changed");
+        let changed = || {
+            Problem::new(
+                Code::NotReady,
+                "the view's columns have changed during the download",
+            )
+        };
         let mut lines = String::new();
         for item in self.rows.iter().chain(&self.groups) {
             let mut line = String::new();

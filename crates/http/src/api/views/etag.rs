@@ -40,7 +40,8 @@ pub(super) fn find_lag(body: &[u8]) -> Option<Range<usize>> {
 }
 
 pub(super) fn hash(body: &[u8]) -> u128 {
-    // Hash the closing brace of `lag` too, so that ETags match those of earlier releases.
+    // Leave the `lag` object out of the hash. Its closing brace stays in, so that ETags match those of earlier
+    // releases.
     let skipped = find_lag(body).map_or(0..0, |lag| lag.start..lag.end - 1);
     let mut hasher = Xxh3Default::new();
     hasher.update(&body[..skipped.start]);

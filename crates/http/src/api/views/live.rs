@@ -60,7 +60,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .read_only()
             .parameters([header(max_lag::HEADER, max_lag, string())])
             .body_schema(LiveRequest::schema())
-            .response(Response::text("text/event-stream", "Messages that each name a query."))
+            .response(Response::text("text/event-stream", "A stream of messages, each with the name of its query."))
             .problems(&[404, 503]),
     ]
 }

@@ -1,8 +1,8 @@
 //! Chooses the node that serves a view query. It prefers a view that has caught up (`Coverage::Whole`), first
 //! locally, then at another member.
 //!
-//! Without such a member, the request is routed as usual. A partial view then refuses, and a stale one answers
-//! but never reports a row as missing.
+//! Without such a member, the request is routed as usual. A view that is only partly built then refuses the query. A
+//! stale view answers it, but never reports a row as missing.
 
 use std::borrow::Cow;
 
@@ -36,7 +36,7 @@ pub(crate) enum Source {
     },
 }
 
-/// The relevant part of a member's response.
+/// The `lag` field of a member's response to a view query.
 #[derive(Debug, Default, Deserialize)]
 struct Summary {
     lag: Option<Lag>,

@@ -33,7 +33,7 @@ fn time() -> Value {
 
 fn add_projections(components: &mut Components) {
     let (number, count) = (json!({"type": "number"}), at_least(0));
-    let node = described(integer(), "The node that reports it.");
+    let node = described(integer(), "The node that produced this response.");
     components.add("NullFilter", one_of(&["null", "notnull"]));
     let numbers = json!({"type": "object", "additionalProperties": {"type": ["number", "null"]}});
     let group = json!({
@@ -68,10 +68,12 @@ fn add_projections(components: &mut Components) {
         "version": count,
         "build": count,
         "state": one_of(&["running", "paused", "failing", "outdated", "checking", "repairing"]),
-        "store": {"type": "string", "description": "The store that answers: `default`, or a named one."},
-        "moving_to": {"type": "string", "description": "The store that will answer once it has caught up."},
+        "store": {"type": "string", "description": "The store that serves the view's queries: `default`, or a named store."},
+        "moving_to": {"type": "string", "description": "The store that the view is being moved to. It takes over \
+            the queries once it has caught up."},
         "whole": {"type": "boolean", "description": "Whether the view has caught up on this node."},
-        "kept_rows": {"type": "boolean", "description": "Present while it has rows that a deployment with `keep_rows` did not rebuild."},
+        "kept_rows": {"type": "boolean", "description": "Present while the view has rows that a deployment with \
+            `keep_rows` did not rebuild."},
         "aggregate_types": array(string()),
         "lag": reference("Lag"),
         "events_handled": count,
@@ -129,7 +131,8 @@ fn add_projections(components: &mut Components) {
     components.add("DeadLetter", described(letter, waits));
     let cluster_wide = json!({
         "type": "boolean",
-        "description": "Whether the result applies to all nodes and to later rebuilds. True once all nodes run 0.4.0 or later.",
+        "description": "Whether the result of the retry or skip applies to all nodes and to later rebuilds. True \
+            once all nodes run 0.4.0 or later.",
     });
     let retried = json!({
         "cluster_wide": cluster_wide,
@@ -179,14 +182,15 @@ fn add_effects(components: &mut Components) {
     components.add("SchedulePage", object(&["schedules", "next_cursor"], page));
     let outcome = json!({
         "id": string(),
-        "state": described(one_of(&["rejected", "done"]), "`done` if its target had accepted it."),
-        "rejection": described(nullable_string(), "`given-up`, or its target's earlier rejection."),
+        "state": described(one_of(&["rejected", "done"]), "`done` if the target had already accepted the command."),
+        "rejection": described(nullable_string(), "The rejection code: `given-up`, or the target's own code if it \
+            had already rejected the command."),
     });
     components.add("EffectOutcome", object(&["id", "state"], outcome));
     let effect = json!({
         "id": string(),
         "state": one_of(&["pending", "parked"]),
-        "source": described(string(), "The aggregate that caused it, as `type/id`."),
+        "source": described(string(), "The aggregate that caused the effect, as `type/id`."),
         "sequence_number": integer(),
         "target": string(),
         "command": string(),
@@ -197,7 +201,7 @@ fn add_effects(components: &mut Components) {
         "zone": described(string(), "The time zone of `cron`."),
         "time": string(),
         "correlationid": string(),
-        "reason": described(nullable_string(), "Why it is parked."),
+        "reason": described(nullable_string(), "Why the effect is parked."),
     });
     components.add(
         "Effect",
@@ -237,9 +241,11 @@ fn add_transactions(components: &mut Components) {
     let item = json!({
         "aggregate_type": string(),
         "aggregate_id": string(),
-        "command": described(string(), "Without it, the item is only a condition and needs `if_match`."),
+        "command": described(string(), "The command's name. An item without a command only checks a condition, and \
+            must have `if_match`."),
         "body": any_object(),
-        "if_match": described(at_least(0), "The sequence number after the earlier items; 0 if it must not exist."),
+        "if_match": described(at_least(0), "The sequence number that the aggregate must have after the earlier \
+            items; 0 if the aggregate must not exist."),
     });
     let mut item = object(&["aggregate_type", "aggregate_id"], item);
     item["additionalProperties"] = false.into();
@@ -250,8 +256,8 @@ fn add_transactions(components: &mut Components) {
     list["additionalProperties"] = false.into();
     components.add("TransactionList", list);
     let reply = json!({
-        "position": described(string(), "Covers every result; treat it as opaque."),
-        "results": described(array(reference("CommandReply")), "One for each item or command, in order."),
+        "position": described(string(), "A log position that covers the whole transaction; treat it as opaque."),
+        "results": described(array(reference("CommandReply")), "One reply for each item or command, in order."),
         "settled": described(json!({"type": "boolean"}), "With `wait`: whether all effects have finished."),
     });
     components.add("TransactionReply", object(&["position", "results"], reply));

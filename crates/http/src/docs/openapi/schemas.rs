@@ -122,7 +122,7 @@ pub(crate) fn command_reply(event: &Value) -> Value {
             "position": {"type": "string", "description": "`shard:number`; treat it as opaque."},
             "events": {
                 "type": "array",
-                "description": "Each has `data` only with `Prefer: return=representation`.",
+                "description": "The command's events. They include `data` only with `Prefer: return=representation`.",
                 "items": event,
             },
             "settled": {"type": "boolean", "description": "With `wait`: whether the command's effects have finished."},
@@ -142,22 +142,23 @@ fn saga_outcome() -> Value {
     let text = json!({"type": "string"});
     json!({
         "type": "object",
-        "description": "The outcome of the command's effects, once they have finished. Absent for a dry run, or \
-            if a step's shard leader runs an older release.",
+        "description": "The outcome of the command's effects, once they have finished. Absent for a dry run, or if \
+            a shard leader involved in the effects runs an older release.",
         "required": ["sequence_number", "events", "rejections", "after"],
         "properties": {
             "sequence_number": {"type": "integer", "description": "The aggregate's sequence number after the last of `events`."},
             "events": {
                 "type": "array",
-                "description": "What the effects have stored in this aggregate.",
+                "description": "The events that the command's effects added to this aggregate.",
                 "items": {"type": "object", "required": ["type"], "properties": {"type": text}},
             },
             "rejections": {
                 "type": "array",
-                "description": "The distinct rejection codes of all steps.",
+                "description": "The rejection codes of all commands that the effects sent, without duplicates.",
                 "items": text,
             },
-            "after": {"type": "string", "description": "For a view's `after`: positions that cover every step."},
+            "after": {"type": "string", "description": "Log positions that cover all of the effects. Send them as \
+                `after` when querying a view."},
         },
     })
 }
@@ -229,11 +230,13 @@ pub(crate) fn cloud_event() -> Value {
             "position": text,
             "part": {"type": "string", "description": "If an upcaster splits a stored event, the number of this \
                 part. Absent for the first part. All parts share the event's sequence number and position."},
-            "command": {"type": "string", "description": "The name of the command that caused it."},
-            "causationid": {"type": "string", "description": "The id of the event whose effect sent that command, or else its idempotency key."},
+            "command": {"type": "string", "description": "The name of the command that caused the event."},
+            "causationid": {"type": "string", "description": "If an effect sent the command, the id of the event \
+                that caused the effect. Otherwise, the command's idempotency key."},
             "correlationid": text,
             "traceparent": text,
-            "authtype": {"const": "unknown", "description": "Present with `authid`."},
+            "authtype": {"const": "unknown", "description": "The kind of principal, which is not recorded. Present \
+                whenever `authid` is."},
             "authid": {"type": "string", "description": "The principal who sent the command."},
             "occurredat": {"type": "string", "format": "date-time", "description": "The business \
                 time, from the header Phalanx-Occurred-At."},

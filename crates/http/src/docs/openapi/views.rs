@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::docs::schema::{Components, folded};
 use crate::routes::operation::{any_object, query, reference, string};
 
-/// The parameters of every list whose names resemble `LINK.COLUMN`.
+/// Parameters that every view accepts. In a generated client, their names could clash with a `LINK.COLUMN` filter.
 const COMMON_PARAMETERS: [&str; 9] = [
     "page[offset]",
     "page[count]",
@@ -85,8 +85,8 @@ fn parameter_name(parameter: &Value) -> &str {
     parameter["name"].as_str().unwrap_or_default()
 }
 
-/// Removes the linked columns and quarters that would get the same identifier as another item in a generated client, as
-/// `customer.id` and `customer_id` would. A generator may silently replace one with the other.
+/// Removes each `link.column` or `column:quarter` item that would get the same identifier as another item in a
+/// generated client, as `customer.id` and `customer_id` would. A generator may silently replace one with the other.
 fn drop_clashes<T>(items: &mut Vec<T>, name_of: fn(&T) -> &str, reserved: &[&str]) {
     let may_drop = |name: &str| name.contains('.') || name.ends_with(":quarter");
     let kept = items.iter().map(name_of).filter(|name| !may_drop(name));
@@ -165,7 +165,11 @@ fn filters(table: &Table, column: &Column) -> Vec<Value> {
         ));
     }
     if column.nullable {
-        filters.push(operator("is", "Null or not.", &reference("NullFilter")));
+        filters.push(operator(
+            "is",
+            "Whether the column is null.",
+            &reference("NullFilter"),
+        ));
     }
     filters
 }
@@ -232,10 +236,9 @@ fn row_schema(definition: &ProjectionDefinition, table: &Table) -> Value {
         properties.insert(link.name.to_owned(), schema);
     }
     let mut lag = reference("Lag");
-    lag["description"] = "Only when a single row is read.".into();
+    lag["description"] = "The view's lag. Present only when a single row is read.".into();
     properties.insert("lag".to_owned(), lag);
-    let depth =
-        json!({"type": "integer", "description": "Only in a walk: the hop count, starting at 1."});
+    let depth = json!({"type": "integer", "description": "In a `walk[...]` query, the number of hops to this row, starting at 1."});
     properties.insert("_depth".to_owned(), depth);
     json!({
         "type": "object",

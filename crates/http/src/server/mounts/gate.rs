@@ -43,7 +43,7 @@ pub(super) struct Gate {
     pub(super) prefix: &'static str,
     pub(super) monitor: Monitor,
     permission: Permission,
-    /// The label of requests that match no pattern, such as those of a fallback.
+    /// The metrics label of requests that match no path pattern, such as those that a fallback handler serves.
     unmatched: String,
     /// Filled lazily, because axum does not list a router's patterns.
     patterns: RwLock<HashMap<&'static str, Arc<Pattern>>>,
@@ -106,8 +106,8 @@ async fn complete(
     let mut response = route
         .respond(connection, parts, answer, body, started)
         .await;
-    // Restore the header unless the reply was replaced by a problem, for example because the buffer limit was
-    // reached.
+    // Restore the handler's `Cache-Control` unless the reply was replaced by a problem, for example because the
+    // buffer limit was reached.
     if let Some((_, value)) = chosen.filter(|(status, _)| *status == response.status()) {
         response.headers_mut().insert(CACHE_CONTROL, value);
     }

@@ -171,7 +171,8 @@ async fn serve(
                 if app.denial_log.should_log(&format!("claim {claim}")) {
                     phalanx_base::warn!(claim, cause, "failed to read a claim from its view");
                 }
-                // Fail the queued waiters too, or each later batch would wait out another timeout.
+                // Fail the queued lookups too. Otherwise each later batch of them would have to wait for its own
+                // timeout.
                 batch.extend(std::iter::from_fn(|| queue.try_recv().ok()));
                 for waiter in batch.drain(..) {
                     let _gone = waiter.reply.send(ClaimState::Unavailable(cause.into()));
@@ -205,7 +206,7 @@ async fn look_up(
     };
     let deadline = heads.as_of + MAX_AGE;
     let found = timeout_at(deadline, read_anywhere(app, &lookup, deadline)).await;
-    let late = |_| not_ready("its store did not answer within two seconds");
+    let late = |_| not_ready("the view's store did not answer within two seconds");
     Ok((heads, found.map_err(late)??))
 }
 

@@ -87,7 +87,8 @@ pub(super) const NO_MEMBER_TLS: Kind = Kind(
 );
 pub(super) const NO_ALLOWED_HOSTS: Kind = Kind(
     "no-allowed-hosts",
-    "List the names that clients use in `http.allowed_hosts`, or just `localhost` if they use addresses.",
+    "Set `http.allowed_hosts` to the host names that clients use. If they use only IP addresses, list just \
+     `localhost`.",
 );
 pub(super) const AUTH_DIFFERS: Kind = Kind(
     "auth-differs",
@@ -125,13 +126,15 @@ pub(super) const VIEW_KEEPS_ERASED_ROWS: Kind = Kind(
 );
 pub(super) const ERASURE_REFUSED: Kind = Kind(
     "erasure-refused",
-    "`phalanx erase TYPE/ID --dry-run` gives the reason. Remove the cause, and erase it. If there is none, \
-     the caller who scheduled the erasure may have lost the permission: check first that it is still wanted.",
+    "Run `phalanx erase TYPE/ID --dry-run` to see why the aggregate refuses, remove the cause, and erase it again. \
+     If the dry run passes, the caller who scheduled the erasure may have lost the permission, so check first that \
+     the erasure is still wanted.",
 );
 pub(super) const CLAIM_OF_ERASED: Kind = Kind(
     "claim-of-erased",
-    "Free them with `phalanx claims release --erased`, and release claims in the type's `erase` for later \
-     erasures. If the values are meant to stay taken, use `--ignore claim-of-erased`.",
+    "Free the values with `phalanx claims release --erased`. To prevent this in later erasures, make the type's \
+     `erase` function release its unique values. If the values are meant to stay taken, use `--ignore \
+     claim-of-erased`.",
 );
 pub(super) const UNIQUE_DUPLICATES: Kind = Kind(
     "unique-duplicates",
@@ -144,8 +147,8 @@ pub(super) const UNIQUE_UNREADABLE: Kind = Kind(
 );
 pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
     "unique-unfinished",
-    "Wait while the number of checked aggregates grows. Otherwise, check that every shard has a leader, \
-     and that all members run the same build.",
+    "Wait while the number of checked aggregates grows. Otherwise, check that every shard has a leader, and that \
+     all members run the same binary.",
 );
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
@@ -153,19 +156,19 @@ pub(super) const STORE_NOT_KEPT: Kind = Kind(
 );
 pub(super) const VIEW_STOPPED: Kind = Kind(
     "view-stopped",
-    "Resume it, or remove the failure that `GET /v1/projections` shows.",
+    "Resume the view, or remove the failure that `GET /v1/projections` shows.",
 );
 pub(super) const VIEW_DEAD_LETTERS: Kind = Kind(
     "view-dead-letters",
-    "Correct the handler, then retry or skip them with `phalanx projections`.",
+    "Correct the handler, then retry or skip the dead letters with `phalanx projections`.",
 );
 pub(super) const SUBSCRIPTION_DEAD_LETTERS: Kind = Kind(
     "subscription-dead-letters",
-    "Correct the receiver or the mapping, then retry or skip them with `phalanx subscriptions`.",
+    "Correct the receiver or the mapping, then retry or skip the dead letters with `phalanx subscriptions`.",
 );
 pub(super) const SUBSCRIPTION_PAUSED: Kind = Kind(
     "subscription-paused",
-    "Resume or delete it with `phalanx subscriptions`.",
+    "Resume or delete the subscription with `phalanx subscriptions`.",
 );
 pub(super) const SOURCE_FAILING: Kind = Kind(
     "source-failing",
@@ -187,17 +190,17 @@ pub(super) const SOURCE_BEHIND: Kind = Kind(
 );
 pub(super) const SOURCE_PARKED: Kind = Kind(
     "source-parked",
-    "Remove the cause, then retry or skip them with `phalanx sources`. A retry works only while the broker \
-     retains the message.",
+    "Remove the cause, then retry or skip the parked messages with `phalanx sources`. A retry works only while the \
+     broker retains the message.",
 );
 pub(super) const ENDPOINT_MISSING: Kind = Kind(
     "endpoint-missing",
-    "Add the section to the member's settings, and restart it.",
+    "Add the missing `[endpoints.NAME]` section to the member's settings, and restart the member.",
 );
 pub(super) const EFFECTS_PAUSED: Kind = Kind("effects-paused", "Run `phalanx effects resume`.");
 pub(super) const EFFECTS_PARKED: Kind = Kind(
     "effects-parked",
-    "Remove the cause, then retry, reject or discard them with `phalanx effects`.",
+    "Remove the cause, then retry, reject or discard the parked effects with `phalanx effects`.",
 );
 pub(super) const ZONE_HOLDS_QUORUM: Kind = Kind(
     "zone-holds-quorum",
@@ -219,7 +222,7 @@ pub(super) const QUORUM_LOST: Kind = Kind(
 );
 pub(super) const MEMBER_DOWN: Kind = Kind(
     "member-down",
-    "Start it, or repair the network. If it is gone for good, join a new node, and run `phalanx cluster \
+    "Start the member, or repair the network. If it is gone for good, join a new node, and run `phalanx cluster \
      leave`.",
 );
 pub(super) const UNDER_REPLICATED: Kind = Kind(
@@ -237,7 +240,7 @@ pub(super) const DISK_FULL: Kind = Kind(
 );
 pub(super) const DISK_NEARLY_FULL: Kind = Kind(
     "disk-nearly-full",
-    "Grow the file system or add members, before views and then commands stop.",
+    "Grow the file system or add members. If the disk fills up, views stop first, and then commands.",
 );
 pub(super) const CLOCK_SKEW: Kind = Kind(
     "clock-skew",
@@ -245,7 +248,7 @@ pub(super) const CLOCK_SKEW: Kind = Kind(
 );
 pub(super) const CERTIFICATE_EXPIRING: Kind = Kind(
     "certificate-expiring",
-    "Renew it, and overwrite its files. No restart is needed.",
+    "Renew the certificate, and overwrite its files. No restart is needed.",
 );
 pub(super) const SINK_FAILING: Kind = Kind(
     "sink-failing",
@@ -275,12 +278,12 @@ pub(super) const STANDBY_FAILING: Kind = Kind(
 );
 pub(super) const STANDBY_BEHIND: Kind = Kind(
     "standby-behind",
-    "Wait if it is making its first copy. Otherwise run `phalanx backup status` at the source, and check the \
-     standby's load and the clocks of both.",
+    "Wait if the standby is still making its initial copy. Otherwise run `phalanx backup status` on the source \
+     cluster, and check the standby's load and the clocks of both clusters.",
 );
 pub(super) const STANDBY_SILENT: Kind = Kind(
     "standby-silent",
-    "Start it, or restore its access to the backup's store. If it is gone for good, run `phalanx standby \
+    "Start the standby, or restore its access to the backup's store. If it is gone for good, run `phalanx standby \
      forget NAME`: purges wait for it until then.",
 );
 pub(super) const CLUSTER_SEALED: Kind = Kind(
@@ -290,6 +293,6 @@ pub(super) const CLUSTER_SEALED: Kind = Kind(
 );
 pub(super) const SUCCESSOR_EXISTS: Kind = Kind(
     "successor-exists",
-    "Move all clients to the successor, and stop this cluster: what it still accepts never reaches the \
-     successor.",
+    "Move all clients to the cluster that has taken over, and stop this one. Commands that this cluster still \
+     accepts never reach its successor.",
 );

@@ -29,7 +29,7 @@ fn of_status(status: &SwitchStatus) -> Vec<Finding> {
     let own = of_progress("this standby", status.state, cause, status.lag_seconds);
     let mut findings = Vec::from_iter(own);
     findings.extend(of_switch(status));
-    // A promoted standby no longer reports.
+    // Skip the standby that has taken over, because it stops reporting once it is promoted.
     let standbys = status.standbys.iter();
     for standby in standbys.filter(|it| Some(it.timeline) != status.successor) {
         let what = format!("the standby `{}`", standby.name);
@@ -75,8 +75,10 @@ fn of_switch(status: &SwitchStatus) -> Option<Finding> {
         (None, Some(_)) => (finding::SUCCESSOR_EXISTS, "still serves"),
     };
     Some(kind.found(match status.successor {
-        Some(timeline) => format!("this cluster {state}, and timeline {timeline} has taken over"),
-        None => format!("this cluster {state}, and knows of no successor"),
+        Some(timeline) => {
+            format!("this cluster {state}, and the standby with timeline {timeline} has taken over")
+        }
+        None => format!("this cluster {state}, and knows of no standby that has taken over"),
     }))
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn listing(app: &App) -> Value {
     for (store, views) in &directory.stores {
         views.look();
         for status in views.statuses() {
-            // A view that is being moved is in two stores; list it once.
+            // A view that is being moved from one store to another exists in both. List it only once.
             if directory
                 .routes
                 .get(status.name)

@@ -34,8 +34,8 @@ pub(super) async fn schedule_id(
         None => uuid::Uuid::new_v4().simple().to_string(),
     };
     if target.partition().is_some() {
-        // Partitioned ids need data format 3. The schedule's own id has no partition, so its shard leader would not
-        // check this.
+        // Partitioned ids need data format 3. Check that here, because the schedule's own id has no partition and so
+        // would not trigger the check at its shard's leader.
         app.router.require_format(3, "this").await?;
     }
     let is_format_3 = app.router.accepts_format_3().await;
@@ -51,8 +51,9 @@ pub(super) async fn schedule_id(
         true => schedule_id::beside(target, &format_2_id),
         false => format_2_id,
     };
-    // Reserve even without an idempotency key if the schedule is in another shard. A target that has no events can be
-    // erased only if its own shard holds a record of it.
+    // If the schedule is in another shard than its target, store a reservation at the target even if the request has
+    // no idempotency key. Otherwise a target without events could not be erased, because an erasure needs a record in
+    // the target's own shard.
     if key.is_some() || schedule_id::separate_shard(target, app.router.layout()).is_some() {
         return reserve(app, target, request, id, is_format_3).await;
     }

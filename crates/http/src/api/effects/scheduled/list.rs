@@ -26,13 +26,14 @@ pub(super) fn endpoint() -> Endpoint {
         .access(Permission::OperateOrOwn, NodeRole::Any)
         .describe("listSchedules", Tag::AGGREGATES, "List pending scheduled commands")
         .details(
-            "Those being sent come first, then the others by due time, then the parked ones. A caller \
-             without `operate` sees only its own. Only a null `next_cursor` ends the list.",
+            "Commands that are being sent come first, then waiting ones by due time, then parked ones. A caller \
+             without the `operate` permission sees only the commands that it scheduled. The list ends only when \
+             `next_cursor` is null.",
         )
         .parameters([
-            query("aggregate_type", "Only those for this type.", string()),
-            query("aggregate_id", "Only those for this id.", string()),
-            query("principal", "Only those of this principal.", string()),
+            query("aggregate_type", "Only commands to this aggregate type.", string()),
+            query("aggregate_id", "Only commands to this aggregate id.", string()),
+            query("principal", "Only commands scheduled by this principal.", string()),
         ])
         .parameters(paging::parameters())
         .reply_schema(200, "A page of schedules.", reference("SchedulePage"))

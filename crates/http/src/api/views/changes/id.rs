@@ -31,7 +31,7 @@ pub(crate) async fn with_checksum(
     }
 }
 
-/// Whether a well-formed id belongs to this history.
+/// Whether a well-formed id matches this cluster's log.
 ///
 /// # Errors
 /// 503 if that cannot be determined yet.

@@ -27,7 +27,7 @@ impl Form {
         }
     }
 
-    /// The client libraries compare this text, to notice an older node that ignores `form`.
+    /// The response's `Content-Type`. Client libraries check it to detect an older node that ignores `form`.
     pub(super) fn media_type(self) -> &'static str {
         match self {
             Self::Default => "text/csv; charset=utf-8",
@@ -53,8 +53,8 @@ impl Form {
         if text.starts_with(TAB_OR_LINE_BREAK) || trimmed.starts_with(|it| self.is_sign(it)) {
             text.insert(0, '\'');
         }
-        // If split at semicolons, the line `-5,1+A1` is one formula with a decimal comma. Quoting this field
-        // prevents that.
+        // Quote the field if the line starts with a negative number. A spreadsheet that splits at semicolons would
+        // read the line `-5,1+A1` as one formula with a decimal comma.
         let follows_sign = line.starts_with('-');
         push_field(line, &text, follows_sign);
     }
@@ -105,7 +105,7 @@ fn is_blank(character: char) -> bool {
 }
 
 fn push_field(line: &mut String, text: &str, must_quote: bool) {
-    // Some spreadsheets split at commas, semicolons and tabs at once.
+    // Semicolons and tabs need quotes too, because some spreadsheets also treat them as separators.
     if must_quote || text.is_empty() || text.contains(['"', ',', ';', '\t', '\r', '\n']) {
         write!(line, "\"{}\"", text.replace('"', "\"\"")).ok();
     } else {

@@ -44,7 +44,8 @@ impl LiveRequest {
         let by_name = |description: &str| json!({"type": "object", "additionalProperties": string(), "description": description});
         let properties = json!({
             "queries": by_name("Up to 100 paths of views or rows, with their query strings, each under a name of your choice."),
-            "cursors": by_name("The last `cursor` of each query. No result will be older."),
+            "cursors": by_name("To resume a stream, send the last `cursor` received for each query. No result will \
+                be older than its query's cursor."),
         });
         let mut schema = object(&["queries"], properties);
         schema["examples"] = json!([{"queries": {"first": "/v1/views/accounts?limit=5"}}]);
@@ -107,7 +108,7 @@ impl LiveRequest {
     }
 }
 
-/// The upper bound of a cursor.
+/// Parses a live query's cursor, written as `lower/upper` or just `upper`, and returns the positions in `upper`.
 fn parse_cursor(text: &str) -> Result<Vec<Position>, Problem> {
     let upper = text.split_once('/').map_or(text, |(_, upper)| upper);
     positions(upper)
@@ -202,8 +203,8 @@ impl Target {
             .filter(|(name, _)| followed.contains(name.as_str()));
         let mut views = vec![self.view.clone()];
         views.extend(links.map(|(_, view)| view.clone()));
-        // Even without a policy, the query may read only the views that are watched for changes. During a rebuild, a
-        // link of the old rows may lead to another view.
+        // Even without an access policy, limit the query's links to the views that are watched for changes. While a
+        // view is rebuilt, its old rows may still link to a view that is not among them.
         let grants = link_grants(&parts).cloned().unwrap_or_else(|| {
             let watched = views.iter().skip(1).map(|view| (view.clone(), None));
             LinkGrants::Only(watched.collect())

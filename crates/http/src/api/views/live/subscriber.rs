@@ -50,7 +50,7 @@ pub(super) struct Subscriber {
 }
 
 impl Subscriber {
-    /// Reports an unknown view until [`Self::subscribe`] is called.
+    /// Creates a subscriber. It reports its view as unknown until [`Self::subscribe`] is called.
     pub(super) fn new(name: &str, target: Target, max_lag: Option<MaxLag>) -> Self {
         Self {
             name: json!(name).to_string(),
@@ -103,7 +103,7 @@ impl Subscriber {
             true => None,
             false => self.waiting_since.or_else(|| Some(Instant::now())),
         };
-        // The flag describes the client's result, which may predate a view rebuild.
+        // `is_outdated` must describe the result that the client has, which may be from before the view was rebuilt.
         health.is_outdated =
             (answer.as_ref()).map_or(self.sent_health.is_outdated, |it| it.is_outdated);
         match answer {
@@ -157,7 +157,8 @@ impl Subscriber {
         LiveCursor { lower, upper }
     }
 
-    /// A `status` message, if anything changed. The client's result is valid up to `cursor`.
+    /// Returns a `status` message if the cursor or the view's health has changed. The client's result is valid up to
+    /// `cursor`.
     fn status(&mut self, cursor: Option<LiveCursor>, health: Health) -> Option<Bytes> {
         let following = !health.is_paused
             && !health.is_stale

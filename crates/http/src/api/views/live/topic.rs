@@ -26,10 +26,10 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// The least time between runs of a query that has no key or equality filter, or reads several views.
 const BROAD_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The most forwarded queries in flight per topic.
+/// The most queries that one `Topic` may have in flight at other members.
 const MAX_FORWARDED: usize = 8;
 
-/// A node's topics, by the views that their queries read.
+/// A node's open topics, keyed by view names. A topic serves all live queries that read the same views.
 #[derive(Debug)]
 pub(crate) struct Topics {
     open: Mutex<HashMap<Vec<String>, Weak<OpenTopic>>>,
@@ -89,7 +89,7 @@ struct SharedQuery {
     interest: Interest,
     /// When `answer` was first invalidated.
     outdated_at: Option<Instant>,
-    /// When the result was first invalidated after the last run began.
+    /// When the query became due to run again, which is the first invalidation since its last run began.
     due_at: Option<Instant>,
     due: Arc<Notify>,
     subscriptions: HashMap<u64, Arc<Notify>>,
@@ -245,7 +245,8 @@ impl State {
         due: &Arc<Notify>,
         run: Result<(Answer, Interest), Box<Problem>>,
     ) {
-        // Ignore a stale task: it runs until its next `await` after an abort, and the key may have been reused.
+        // Ignore the result of an aborted task. Such a task runs until its next `await`, and by then a new query may
+        // be registered under the same key.
         let Some(query) = self
             .queries
             .get_mut(key)
@@ -258,7 +259,8 @@ impl State {
             Err(problem) => (Err(problem), Interest::default()),
         };
         query.outdated_at = query.due_at;
-        // Changes during the run were matched against the old `interest`, so some may have been missed.
+        // `interest` describes which row changes affect the query. Changes during this run were checked against its
+        // old value, so some may have been missed.
         let may_have_missed = interest != query.interest && !query.interest.is_broad();
         if may_have_missed
             || answer
@@ -320,7 +322,8 @@ pub(super) struct Snapshot {
 }
 
 impl Subscription {
-    /// Subscribes, and raises `floor` to the view's offsets, so that a shared result is as fresh as a GET.
+    /// Subscribes to a query. Raises `floor`, the offsets that a result must reflect, to the view's current offsets,
+    /// so that a result shared with earlier subscribers is as fresh as a GET.
     pub(super) fn new(
         app: &Arc<App>,
         query: LiveQuery,

@@ -89,7 +89,8 @@ class Chain {
   /** Adds the other events of the chain's transactions, and returns their links. */
   async readTransactions() {
     const known = new Map(this.events);
-    // Events do not record whether they belong to a transaction. Search for each, unless a saga step shows that a single command stored it.
+    // Events do not record whether they belong to a transaction. So search for other events stored with each one,
+    // unless a saga step shows that a single command stored it.
     const ofCommands = [...this.steps.values()].flatMap((step) => [replyOf(step), isTransaction(step) ? "" : eventOf(step)]);
     const skipped = new Set(ofCommands.map((id) => known.get(id)?.time));
     for (const event of known.values()) {

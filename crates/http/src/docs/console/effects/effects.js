@@ -26,7 +26,7 @@ function buttons({ id, command, target }) {
   const compensates = `${target} will reject ${command} as given-up, and any saga waiting for it will start its compensation.`;
   const reject = async () => {
     const { rejection } = await post(path`/v1/effects/${id}/reject`);
-    return rejection ? `${command} is rejected as ${rejection}.` : `${command} is done: ${target} had accepted it already.`;
+    return rejection ? `${command} is rejected as ${rejection}.` : `${command} was not rejected, because ${target} had already accepted it.`;
   };
   return h("div", { class: "actions end" },
     action("Retry", () => post(path`/v1/effects/${id}/retry`).then(() => `${command} is attempted again.`)),

@@ -35,7 +35,7 @@ async function list() {
     stateBadge(one), lagText(one), alarm(one.parked)]));
 }
 
-/** Accepting a gap ends any stop, unless too many messages are parked. @param {Pick<SourceProgress, "state" | "reason">} progress */
+/** Whether `accept_gap` can restart a stopped source. It can, unless too many messages are parked. @param {Pick<SourceProgress, "state" | "reason">} progress */
 function hasGap({ state, reason }) {
   return state === "stopped" && !reason?.includes("parked already");
 }

@@ -57,7 +57,7 @@ function choicesOf(view) {
   const itemsOf = (/** @type {string} */ name) => parameters.find((one) => one.name === name)?.schema?.items?.enum ?? [];
   const [keys, measures] = [itemsOf("group[by]"), itemsOf("group[select]")];
   return {
-    // Offer times only in buckets, and only the measures that are numbers, which a chart can show.
+    // Offer time columns only by bucket, such as by day. Offer only numeric measures, since a chart must show them.
     keys: keys.filter((key) => !keys.includes(`${key}:day`)),
     measures: measures.filter((measure) => measures.includes(measure.replace(/^(min|max):/, "sum:"))),
   };
@@ -79,7 +79,7 @@ function groupForm(view, query) {
     go(withQuery({
       "group[by]": by,
       "group[select]": measure.value,
-      // The address may hold several conditions. They stay until the field is edited.
+      // The URL may hold several `group[having]` conditions. Keep them all unless the user has edited the field.
       ...(having.value !== condition && { "group[having]": having.value.trim() }),
       "group[zone]": by.includes(":") ? zone.value.trim() : null,
       sort: order.value && `-${measure.value}`,

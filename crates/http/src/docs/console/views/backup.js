@@ -42,7 +42,7 @@ async function drawStandby() {
       stats([["State", stateOf(status)], ["Lag", lagOf(status)], ["Source's timeline", status.source_timeline ?? "unknown"]]),
       cause && notice("bad", cause),
       state === "following" && status.blockers.map((blocker) => notice("warn", `Not ready for a switch: ${blocker}`)),
-      status.source_lost && notice("info", "It was promoted after the loss of its source."),
+      status.source_lost && notice("info", "This cluster was promoted after its source cluster was lost."),
       status.left_out.map((text) => notice("warn", text)),
     ],
     successor !== null && notice("warn", `Timeline ${successor} has taken over.`),

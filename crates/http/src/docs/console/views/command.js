@@ -38,7 +38,7 @@ async function submit(target, body) {
     setTimeout(forget, REPEAT_MS);
     return { reply, isReplay: response.headers.has("Idempotent-Replay") };
   } catch (error) {
-    // A refused retry does not prove that an earlier attempt failed.
+    // Keep the idempotency key if this was a retry, because an earlier attempt may have been stored.
     if (!isRepeat && wasRefused(error)) forget();
     throw error;
   }

@@ -118,7 +118,7 @@ function tailCard({ query, signal }) {
         if (kept.length > MAX_KEPT) kept.shift();
       },
       onStatus: (cause) => {
-        // After a restore, positions just before the end may belong to another history.
+        // After a restore, the node may refuse the positions just before the log's end. Start from "now" instead.
         if (cause instanceof ApiError && cause.status === 409 && after !== "now" && !received) {
           after = "now";
           position.id = "";

@@ -105,7 +105,7 @@ function uniqueCard({ aggregate_type: type, takes_values: takesValues, unfinishe
     !takesValues && notice("warn", "Commands that set a new unique value get 503 until all aggregates are checked."),
     stats([["Aggregates checked", checked], ["Findings", alarm(rows.length)]]),
     rows.length > 0 && table(["Aggregates", "Finding"], rows),
-    hasMore && notice("warn", "More appear as these are fixed."));
+    hasMore && notice("warn", "There are more findings. They will appear as you fix these."));
 }
 
 /** All entries are read each time, so that a purge also empties the page. @param {string} name */
@@ -133,7 +133,7 @@ function planText({ states, views, modules, pending }) {
   return [
     ...states.map(stateChanges),
     ...views.map(({ name, events, estimated, stops_at: stops }) => {
-      const meanwhile = stops.length ? ` Meanwhile, its old rows stop updating at the next ${stops.join(" or ")}.` : "";
+      const meanwhile = stops.length ? ` Meanwhile, its old rows stop updating at the next ${stops.join(" or ")} event.` : "";
       return `The view ${name} will be rebuilt from ${estimated ? "about " : ""}${count(events, "event")}.${meanwhile}`;
     }),
     ...modules.map(({ name, detail }) => `The module ${name} ${detail}.`),

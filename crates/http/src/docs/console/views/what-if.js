@@ -82,7 +82,7 @@ export function whatIfTab({ type, target, query, signal }) {
     const events = await call(`${target}/events?from_sequence=${from}&limit=${CONTEXT_EVENTS}`).catch(() => []);
     const event = events.find((one) => Number(one.sequence) === sequence);
     replace(neighbour, sequence === 0 ? "Before all events." : event ? `Event ${sequence} is ${event.type}.` : "There is no such event.");
-    patch(history, events.length > 0 && card("Recorded events", "choose one to insert after it", recorded(events, sequence, (chosen) => {
+    patch(history, events.length > 0 && card("Recorded events", "choose the event after which to insert", recorded(events, sequence, (chosen) => {
       after.valueAsNumber = chosen;
       showNeighbour();
     })));
