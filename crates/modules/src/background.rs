@@ -46,7 +46,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// This node's state of the background checks.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
-    /// By shard; the key `None` holds the total.
+    /// The check's progress by shard. The key `None` holds the total over all shards.
     progress: Mutex<BTreeMap<Option<ShardId>, Progress>>,
     /// Checks one shard at a time, so that throttling applies node-wide.
     turn: tokio::sync::Mutex<()>,
@@ -180,15 +180,16 @@ impl Modules {
                 keeps_rows,
             });
         }
-        // A difference from an earlier baseline may be caused by this deployment, so `keeps_rows` applies
-        // to all of them.
+        // A difference from any earlier revision may be caused by this deployment. So if this deployment keeps the
+        // views' rows, none of the pending comparisons may trigger a rebuild.
         baselines
             .iter_mut()
             .for_each(|it| it.keeps_rows |= keeps_rows);
         Ok((baselines, unchecked))
     }
 
-    /// `None` if the baseline's code is lost, or incompatible with this binary.
+    /// Prepares the comparison with an earlier revision. Returns `None` if that revision's code is lost, or
+    /// incompatible with this binary.
     async fn compare_with(
         &self,
         baseline: &Baseline,
@@ -272,7 +273,9 @@ impl Modules {
         log::write_texts(&self.router, &texts).await?;
         let is_current = active.index.deployed() == progress.revision;
         if !is_current || !log::write_head(&self.router, sequence, index.revision, &hash).await? {
-            return Err(not_ready("superseded by a concurrent deployment"));
+            return Err(not_ready(
+                "the background check was superseded by a concurrent deployment",
+            ));
         }
         self.propagate(index.revision).await.map(drop)
     }

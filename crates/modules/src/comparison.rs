@@ -39,7 +39,7 @@ const MAX_PREVIEW_BYTES: usize = 32 << 20;
 /// What may differ between two revisions.
 #[derive(Debug)]
 pub(super) struct Comparison {
-    /// The earlier one first.
+    /// The two revisions to compare, the earlier one first.
     pub(super) revisions: [Arc<Revision>; 2],
     types: Vec<ChangedType>,
     /// Views whose code changed and that were not rebuilt in between.

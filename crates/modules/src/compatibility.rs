@@ -69,7 +69,7 @@ pub(super) fn exposed_states(active: &Installed, next: &Installed) -> Vec<String
         let (_, new) = next.aggregate(&old.name)?;
         (old.presented.is_some() && new.presented.is_none()).then(|| {
             format!(
-                "`{}` loses its `present`, so callers with `read:` permission will see its whole state",
+                "`{}` loses its `present` function, so callers with `read:` permission will see its whole state",
                 old.name
             )
         })
@@ -88,7 +88,8 @@ pub(super) fn removed_unique(active: &Installed, next: &Installed) -> Vec<String
         for name in old.unique.iter().map(|it| &it.name) {
             if new.unique.iter().all(|it| it.name != *name) {
                 warnings.push(format!(
-                    "`{kind}` loses `unique.{name}`, so its values are no longer kept unique"
+                    "`{kind}` loses `unique.{name}`, so the values that this function returned are no longer kept \
+                     unique"
                 ));
             }
         }
@@ -135,7 +136,8 @@ pub(super) fn check_events(
         };
         let Some((module, after)) = next.aggregate(kind) else {
             let detail = format!(
-                "the type `{kind}` is missing, and its events must stay readable; to move it, deploy both modules in one command"
+                "the type `{kind}` is missing, but its stored events must stay readable; to move the type to another \
+                 module, deploy both modules in one command"
             );
             refuse_if_stored(Wanted::Any, ReasonCode::EventUnreadable.because(detail));
             continue;
@@ -252,8 +254,8 @@ pub(super) fn check_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reaso
             if current > known && is_concerned {
                 reasons.push(ReasonCode::InUse.because(format!(
                     "the module `{name}` handles version {known} of the event `{event}` of `{kind}`, and would get \
-                     version {current}; first deploy it with handlers for both, and with \
-                     `accepts: {{{kind}: {{{event}: {current}}}}}`"
+                     version {current}; first deploy that module with handlers for both versions, and with `accepts: \
+                     {{{kind}: {{{event}: {current}}}}}`"
                 )));
             }
         }
@@ -510,7 +512,8 @@ fn edited_events<'a>(
     })
 }
 
-/// The events whose schemas are narrowed, by type and name.
+/// Returns the aggregate type and name of each event whose schema changes within one version, unless the change only
+/// widens the schema.
 pub(super) fn narrowed(active: &Installed, next: &Installed) -> Vec<(String, String)> {
     let narrowed = edited_events(active, next)
         .filter(|(_, old, new)| !schemas::widens(&old.schema, &new.schema));

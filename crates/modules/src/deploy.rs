@@ -36,7 +36,8 @@ const MAX_ATTEMPTS: usize = 10;
 /// How long a failed deployment waits to learn whether another superseded it.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-const CHECK_BACKLOG: &str = "too many earlier deployments still await their background check, so their views are rebuilt instead";
+const CHECK_BACKLOG: &str = "too many earlier deployments still await their background check, so their views are rebuilt instead of being \
+ checked";
 
 #[derive(Debug)]
 pub enum Candidate {
@@ -82,7 +83,7 @@ struct Proposal {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deployed {
     name: String,
-    /// On a dry run, the number that would be assigned.
+    /// The module's version number. On a dry run, this is the number that would be assigned.
     version: u64,
     /// The source's hash.
     sha256: String,
@@ -97,7 +98,8 @@ pub struct Deployed {
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     rebuilds: Vec<String>,
     warnings: Vec<String>,
-    /// Absent if the version was active already. Modules that are deployed together share one plan.
+    /// What the deployment changes. Absent if the version was already active. Modules that are deployed together share
+    /// one plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Box<DeploymentPlan>>,
     /// Whether this request stored the version.
@@ -106,7 +108,7 @@ pub struct Deployed {
 }
 
 impl Modules {
-    /// Continues if the future is dropped, so that no activation stops halfway.
+    /// Runs a deployment. It continues even if the future is dropped, so that no activation stops halfway.
     pub async fn deploy(
         self: Arc<Self>,
         deployment: Deployment,
@@ -120,7 +122,8 @@ impl Modules {
                 match Box::pin(self.attempt(&deployment, arrival, outbox.as_deref())).await {
                     Ok(None) => {}
                     Ok(Some(deployed)) => return Ok(deployed),
-                    // Clients retry these errors, and a retry would bypass `refuse_if_overtaken`.
+                    // Clients retry after these errors, and the retry would count as a new request that may undo a
+                    // concurrent deployment. So check for such a deployment now.
                     Err(error @ (DeployError::Failed(_) | DeployError::Unfinished(_))) => {
                         if let Ok(newest) = self.newest(OVERTAKEN_TIMEOUT).await {
                             refuse_if_overtaken(&deployment, arrival, &newest)?;
@@ -136,7 +139,7 @@ impl Modules {
         deployed.map_err(|error| DeployError::Unfinished(internal(error)))?
     }
 
-    /// `None` if another deployment came first.
+    /// Makes one attempt to deploy. Returns `None` if a concurrent deployment was stored first.
     async fn attempt(
         &self,
         deployment: &Deployment,
@@ -152,7 +155,7 @@ impl Modules {
             return Ok(None);
         }
         refuse_if_overtaken(deployment, arrival, &before)?;
-        // A shard's revision can exceed the head's only after a recovery.
+        // After a recovery, a shard may know a higher revision than the modules' head stream does.
         let newest = self.model.revisions().newest_known().max(head.revision);
         let (mut answers, mut versions) = (Vec::new(), Vec::new());
         for (name, candidate) in &deployment.candidates {
@@ -234,7 +237,8 @@ impl Modules {
         };
         let mut warnings = Vec::new();
         match &new.known {
-            // A stored version keeps its manifest, from which nodes may have built their types.
+            // Reuse the stored manifest of an existing version, because nodes may have built their aggregate types from
+            // it.
             Some(version) => new.manifest = self.text(before, &version.manifest).await?,
             None => warnings = self.pin(before, &mut new).await?,
         }
@@ -281,7 +285,7 @@ impl Modules {
                 return Ok(None);
             };
             page = match log::read_text(&self.router, hash).await {
-                // The earlier versions were lost in a recovery.
+                // The archive page that lists the earlier versions was lost in a recovery.
                 Err(LoadError::Missing(_)) => return Ok(None),
                 text => serde_json::from_str(&text?)?,
             };
@@ -355,7 +359,8 @@ impl Modules {
         let review = reviewer.review(*found.survey.unwrap_or_default(), &mut index);
         let reasons = [found.reasons, review.reasons].concat();
         if !reasons.is_empty() {
-            // Prefer reporting an unreadable event stored since the last search.
+            // An event that the new code cannot read may have been stored since the last search. If so, report that
+            // event instead of these reasons.
             let hits = unreadable.search.run().await?;
             refuse(unreadable.reasons(&hits))?;
         }

@@ -25,7 +25,8 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// `None` if an active text is missing or damaged.
+    /// Collects the texts of the revision that `head` names. Returns `None` if its index, or an active source or
+    /// manifest, is missing or damaged.
     pub(super) fn gather(
         head: Content,
         mut text: impl FnMut(&str) -> Option<String>,

@@ -150,7 +150,8 @@ impl Modules {
     }
 
     async fn read_marker(&self, term: Leadership) {
-        // The previous leader may have finished the background check, which replaced only its own snapshots.
+        // This node may still have snapshots from earlier module code. If the previous leader finished the background
+        // check, it replaced such snapshots only on its own node.
         self.installed().ignore_earlier_snapshots();
         if term.phase().is_standby() || term.phase().promotion().is_some() {
             // A standby may copy the modules' head stream later than the shards' markers, and that starts a new term.
@@ -173,7 +174,7 @@ impl Modules {
             match read().await {
                 Ok(revision) => return term.require_revision(revision),
                 Err(failure) => {
-                    phalanx_base::debug!(%failure, "failed to read a shard's module marker")
+                    phalanx_base::debug!(%failure, "failed to read the minimum module revision that a shard requires")
                 }
             }
             tokio::time::sleep(backoff.next()).await;
@@ -261,8 +262,8 @@ impl Modules {
         Ok(started?)
     }
 
-    /// A finished background check promises that all states follow the new code, but it does not wait until followers
-    /// have replaced their snapshots.
+    /// Stops using snapshots from earlier code once the background check has finished. From then on all states must
+    /// follow the new code, but the check does not wait for followers to replace their snapshots.
     async fn ignore_earlier_snapshots_if_checked(
         &self,
         modules: &Installed,
@@ -389,7 +390,10 @@ impl Modules {
 }
 
 fn install(revisions: &Revisions, revision: Revision) {
-    describe_gauge!(REVISION, "The set of modules that this node serves.");
+    describe_gauge!(
+        REVISION,
+        "The revision number of the modules that this node serves."
+    );
     gauge!(REVISION).set(revision.number as f64);
     revisions.install(revision);
 }

@@ -17,7 +17,8 @@ use super::index::{Former, Index};
 use super::loader::{Installed, Loader};
 use super::log::{self, REQUEST_TIMEOUT};
 
-/// Rows older than this many view-changing revisions stop updating.
+/// The most earlier revisions whose code is kept for updating the view rows that it built. Rows from still older
+/// revisions stop updating.
 const MAX_FORMERS: usize = 10;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
@@ -42,7 +43,7 @@ impl Loader {
 }
 
 impl Modules {
-    /// Records in a candidate's index which rows the active code built.
+    /// Records in the proposed `index` which views have rows that the currently active code built.
     pub(super) async fn record_formers(
         &self,
         index: &mut Index,
@@ -118,7 +119,8 @@ impl Modules {
         differing: BTreeSet<String>,
     ) -> Result<bool, Failure> {
         if self.has_checked(active).await? {
-            // A check that finds a difference writes a revision before it ends.
+            // If the background check found a difference, it wrote a new revision before it ended. So an unchanged
+            // revision confirms the rows.
             let (_, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
             return Ok(head.revision == active.index.revision);
         }

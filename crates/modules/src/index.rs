@@ -211,7 +211,7 @@ impl Index {
             .collect()
     }
 
-    /// The newest revision that has activated code. A later one only rebuilds views.
+    /// The newest revision that activated a module version. Any revisions after it changed no code.
     pub(super) fn deployed(&self) -> u64 {
         self.modules
             .values()
@@ -332,7 +332,7 @@ fn shape(view: &ViewManifest) -> String {
         view.indexes,
         sources
     ]);
-    // Unscoped views keep the hash that earlier releases gave them.
+    // Hash these fields only for scoped views, so that other views keep their hash from earlier releases.
     if view.is_scoped {
         shape = serde_json::json!([shape, view.is_on_demand, view.is_of_state, view.has_row]);
     }

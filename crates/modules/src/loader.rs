@@ -191,7 +191,8 @@ impl Loader {
         }
     }
 
-    /// A quiet loader whose modules also read the events of later revisions.
+    /// Returns a loader for code that has been replaced. Its modules log nothing, and can also read the events that
+    /// later revisions wrote.
     pub(super) fn for_former_code(&self) -> Self {
         Self {
             is_former: true,
@@ -199,7 +200,7 @@ impl Loader {
         }
     }
 
-    /// A quiet loader whose modules can be interrupted by `deadline`.
+    /// Returns a loader whose modules log nothing and can be interrupted by `deadline`.
     pub(super) fn with_deadline(&self, deadline: &Arc<Deadline>) -> Self {
         Self {
             deadline: Some(Arc::clone(deadline)),
@@ -245,7 +246,8 @@ impl Loader {
         let mut index = before
             .index
             .activating(revision, &modules, self.is_development);
-        // A type that moves between modules keeps its last refold.
+        // If an aggregate type moves to another module, carry over the last revision that deliberately changed its
+        // states.
         for module in &modules {
             let owners = module
                 .manifest

@@ -41,14 +41,14 @@ pub struct StateFieldChange {
     /// A JSON pointer, with `*` for any index of an array or key of a map.
     pub path: String,
     pub change: StateChangeKind,
-    /// How many aggregates it concerns.
+    /// The number of aggregates whose state shows this change.
     pub aggregates: u64,
-    /// Included only in the response to a deployment request.
+    /// An example of the change. It is included only in the response to a deployment request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub example: Option<StateChangeExample>,
 }
 
-/// A field counts as `added` only if no former state is known to have it.
+/// How a field of a state changes. A field counts as `added` only if no former state is known to have it.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -68,9 +68,10 @@ pub struct StateChangeExample {
     pub aggregate_id: String,
     /// The event after which the states were compared.
     pub sequence_number: u64,
-    /// JSON text, shortened if it is long. Null where the field is absent.
+    /// The field's value under the active code, as JSON text that is shortened if it is long. Null if the field is
+    /// absent.
     pub before: Option<String>,
-    /// Like `before`.
+    /// The field's value under the new code, in the same form as `before`.
     pub after: Option<String>,
 }
 
@@ -80,7 +81,7 @@ pub struct StateChangeExample {
 pub struct PlannedRebuild {
     pub name: String,
     pub module: String,
-    /// Stored events of the types that it reads.
+    /// The number of stored events of the aggregate types that the view reads.
     pub events: u64,
     /// Whether `events` is an estimate.
     pub estimated: bool,
@@ -102,11 +103,11 @@ pub struct AffectedModule {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct PendingCommands {
-    /// Null for a call or a transaction.
+    /// The aggregate type that receives the command. Null for a call or a transaction.
     pub aggregate_type: Option<String>,
     pub name: String,
     pub count: u64,
-    /// How many have a field that the new schema lacks.
+    /// The number of these pending commands or calls that have a field which the new schema lacks.
     pub losing: u64,
 }
 

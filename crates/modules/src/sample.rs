@@ -82,7 +82,7 @@ impl Modules {
     ) -> Result<Findings, Failure> {
         let before = self.wait_for_revision(trial.base, INSTALL_TIMEOUT).await?;
         if before.index.revision != trial.base {
-            // The deployment will lose its compare-and-set, and try again.
+            // Another revision has become active, so the deployment will fail its compare-and-set and start again.
             return Ok(Findings::default());
         }
         let began = Instant::now();

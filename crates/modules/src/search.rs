@@ -120,7 +120,7 @@ pub(super) struct Step {
     since: u64,
     /// The position up to which the shard has been read.
     after: u64,
-    /// If set, the id of a fence that blocks new matching events before the search.
+    /// If set, the leader blocks new matching events before it searches. The value identifies that block.
     fence: Option<String>,
 }
 
@@ -189,13 +189,13 @@ impl Search {
         }
     }
 
-    /// Sets the fences and finishes the search. Leaders refuse matching events until the fences expire.
+    /// Makes every leader temporarily refuse to store matching events, and then searches the rest of the log.
     pub(super) async fn seal(&mut self, id: &str) -> Result<Vec<Hit>, Failure> {
         self.step.fence = Some(id.to_owned());
         self.run().await
     }
 
-    /// Lifts the fences. Any that are missed will expire.
+    /// Lets the leaders store matching events again. If a leader misses this request, its block expires by itself.
     pub(super) async fn unseal(&mut self) {
         self.step.queries.clear();
         join_all(self.calls()).await;
@@ -267,7 +267,8 @@ impl Modules {
         })
     }
 
-    /// The position of the shard's last marker before a revision. A rollback searches only from there.
+    /// Returns the position at which the shard last recorded a module revision older than `revision`. The search for a
+    /// rollback starts there.
     async fn position_before(&self, shard: ShardId, revision: u64) -> Result<u64, Failure> {
         let stream = modules::marker_stream(shard, self.router.shards()).map_err(internal)?;
         let (mut position, mut next) = (0, 1);

@@ -69,7 +69,7 @@ impl Modules {
             }
             Answer::Failed(failure) => Err(failure),
             _ => Err(internal(
-                "the shard refused to store the module revision marker",
+                "the shard refused to store its new minimum module revision",
             )),
         }
     }

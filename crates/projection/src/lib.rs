@@ -152,7 +152,7 @@ pub struct ProjectionOptions {
     pub check_interval: Duration,
 }
 
-/// Further options, because adding a field to [`ProjectionOptions`] would break its users.
+/// Options that are kept apart from [`ProjectionOptions`], because adding a field there would break its users.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// The name of the store.

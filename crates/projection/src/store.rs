@@ -481,7 +481,10 @@ impl Store {
         }
         Err(StoreError::Build {
             build,
-            reason: format!("it has {offsets} offsets for {} shards", self.shards),
+            reason: format!(
+                "the build has {offsets} stored offsets, but there are {} shards",
+                self.shards
+            ),
         })
     }
 

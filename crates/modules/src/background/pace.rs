@@ -14,7 +14,8 @@ const PAUSE_FACTOR: u32 = 9;
 /// Caps the pause: a very long slice was probably blocked, not working.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// `work` calls its argument between steps. That call may pause, and returns `false` once cancelled.
+/// Runs blocking `work` with throttling. Between steps, `work` must call the function that it is given. That function
+/// may pause, and returns `false` once the work is cancelled.
 pub(super) async fn paced<T: Send + 'static>(
     model: &CommandModel,
     work: impl FnOnce(&mut dyn FnMut() -> bool) -> T + Send + 'static,

@@ -15,7 +15,7 @@ const MAX_FINDINGS: usize = 20;
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct CheckStatus {
     state: CheckState,
-    /// An estimate.
+    /// An estimate of how much of the check is done, in percent.
     percent: u64,
     #[serde(flatten)]
     report: Report,
@@ -31,7 +31,7 @@ impl CheckStatus {
     }
 }
 
-/// `unknown` while the coordinating leader is unreachable.
+/// The state of the background check. It is `unknown` while the leader that coordinates the check is unreachable.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum CheckState {
@@ -40,7 +40,7 @@ pub(super) enum CheckState {
     Unknown,
 }
 
-// Reports are stored and never purged, so they must not quote events.
+// The findings of a background check. They are stored and never purged, so they must not quote events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Report {
     /// Aggregates replayed so far.
@@ -67,7 +67,8 @@ impl Report {
         }
     }
 
-    /// Merges a report on the same aggregates against another baseline.
+    /// Merges in a report that compared the same aggregates with a different earlier revision. Takes the larger of each
+    /// count, so that no aggregate is counted twice.
     pub(super) fn overlay(&mut self, other: &Self) {
         self.aggregates = self.aggregates.max(other.aggregates);
         if other.differing >= self.differing {

@@ -27,7 +27,8 @@ const SAMPLE_TIME: Duration = Duration::from_secs(4);
 const CONCURRENT_TRIALS: u32 = 2;
 /// The maximum reasons or warnings per response.
 pub(super) const MAX_LISTED: usize = 20;
-const PARTIAL_PLAN: &str = "the plan omits shards whose leader runs an earlier release; their pending commands may lose fields";
+const PARTIAL_PLAN: &str = "the plan omits shards whose leader runs an earlier release, so it does not show whether pending commands in those \
+ shards would lose fields";
 
 /// The ongoing search for stored events that a candidate could not read.
 #[derive(Debug)]

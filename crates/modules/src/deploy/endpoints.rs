@@ -12,7 +12,8 @@ use crate::service::{Argument, Request};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Modules {
-    /// Only warns, because calls wait for their endpoint, and one member's settings must not block a rollback.
+    /// Warns of members that lack an endpoint which a module calls. This is not an error, because calls wait until
+    /// their endpoint is configured, and one member's settings must not block a rollback.
     pub(super) async fn endpoint_warnings(&self, next: &Installed) -> Vec<String> {
         let calls = next.manifests().flat_map(|(_, it)| &it.calls);
         let needed = BTreeSet::from_iter(calls.map(|it| it.endpoint.clone()));

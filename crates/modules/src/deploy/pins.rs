@@ -18,7 +18,7 @@ use crate::error::{DeployError, LoadError, not_ready};
 use crate::loader::{Installed, NewVersion};
 use crate::search::{Query, Search, Wanted};
 
-/// Versions by event.
+/// Maps an event's name to a version of that event.
 type Versions = BTreeMap<String, u16>;
 
 /// An event that is retired both in the active version and in a candidate.
@@ -28,9 +28,9 @@ struct Retired<'a> {
     kind: &'a str,
     name: &'a str,
     has_same_text: bool,
-    /// The active pins.
+    /// The event versions that the active manifest records for the output of this event's `replace` function.
     pinned: Versions,
-    /// The pins that apply if `replace` is unchanged.
+    /// The event versions that the `replace` function returns, assuming that its behaviour has not changed.
     unchanged: Versions,
 }
 
@@ -74,7 +74,8 @@ fn retired<'a>(before: &'a Installed, candidate: &'a Manifest) -> Vec<Retired<'a
     all
 }
 
-/// A candidate's pins by aggregate type, inferred only from each `replace`'s source.
+/// Infers which event versions each `replace` function in `candidate` returns, by comparing source texts instead of
+/// running the code. The result is keyed by aggregate type.
 pub(crate) fn assumed(before: &Installed, candidate: &Manifest) -> BTreeMap<String, Pins> {
     let mut pins = BTreeMap::<String, Pins>::new();
     for mut event in retired(before, candidate) {
@@ -88,7 +89,7 @@ pub(crate) fn assumed(before: &Installed, candidate: &Manifest) -> BTreeMap<Stri
     pins
 }
 
-/// A manifest's JSON with these pins.
+/// Adds `pins`, the event versions that `replace` functions return, to a manifest's JSON.
 pub(crate) fn add(manifest: &str, pins: BTreeMap<String, Pins>) -> serde_json::Result<Arc<str>> {
     if pins.values().flat_map(Pins::values).all(Versions::is_empty) {
         return Ok(manifest.into());
@@ -106,7 +107,7 @@ pub(crate) fn add(manifest: &str, pins: BTreeMap<String, Pins>) -> serde_json::R
 }
 
 impl Modules {
-    /// Adds the pins to a new version's manifest. Returns warnings.
+    /// Records in the new manifest which event versions its `replace` functions return. Returns warnings.
     pub(super) async fn pin(
         &self,
         before: &Installed,
@@ -140,12 +141,13 @@ impl Modules {
                     pins.insert(target.clone(), *version);
                     warnings.push(format!(
                         "{subject} still returns version {version} of `{target}`, so its result is upcast; return \
-                         `version: {version}` beside its `type` so that the test kit upcasts it too"
+                         `version: {version}` beside the event's `type`, so that the test kit also upcasts the \
+                         result"
                     ));
                 } else if event.pinned.contains_key(target) {
                     return Err(DeployError::Incompatible(vec![ReasonCode::SchemaChanged.because(format!(
-                        "{subject} returned version {version} of `{target}`, and has changed; declare which version \
-                         it returns now, with `version` beside its `type`"
+                        "{subject} returned version {version} of `{target}`, but its output has changed; declare \
+                         which version it returns now by adding `version` beside the returned event's `type`"
                     ))], None));
                 } else {
                     pins.remove(target);

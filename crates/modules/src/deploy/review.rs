@@ -19,7 +19,7 @@ pub(super) struct Reviewer<'a> {
     pub(super) before: &'a Installed,
     pub(super) next: &'a Installed,
     pub(super) accepts_loss: bool,
-    /// Whether every member supports refolds.
+    /// Whether every member supports a refold, which recomputes states from their events under the new code.
     pub(super) can_refold: bool,
 }
 

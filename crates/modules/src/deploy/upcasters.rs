@@ -114,7 +114,8 @@ impl Converted<'_> {
         let mut lost = Vec::<String>::new();
         for (path, others) in &example.variations {
             let (pointer, mut without) = (path.replace('*', "0"), example.data.clone());
-            // A field that no code names any more is dropped on purpose.
+            // If no module mentions the field any more, assume that it was dropped on purpose, unless it may have been
+            // renamed.
             let is_wanted = may_be_renamed || self.words.has_field(path);
             let is_covered =
                 path.ends_with('*') || lost.iter().any(|it| path.starts_with(&format!("{it}/")));

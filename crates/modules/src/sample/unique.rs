@@ -25,7 +25,8 @@ struct SampledValue {
 }
 
 impl SampledValues {
-    /// Notes the distinct values of one state, given its type's active and new manifest.
+    /// Records the values that new or changed `unique` functions return for one aggregate. `old` and `new` are the
+    /// active and the new manifest of its type.
     pub(super) fn record(
         &mut self,
         (old, new): (&AggregateManifest, &AggregateManifest),
@@ -66,8 +67,9 @@ impl SampledValues {
             }
             for (function, [first, second]) in self.duplicates(kind) {
                 warnings.push(format!(
-                    "{kind}/{first} and {kind}/{second} already share a value of `unique.{function}`, and keep \
-                     it; once all aggregates are checked, `phalanx modules show {module}` names the duplicates"
+                    "{kind}/{first} and {kind}/{second} already share a value of `unique.{function}`, and both will \
+                     keep that value; once all aggregates are checked, `phalanx modules show {module}` names the \
+                     duplicates"
                 ));
             }
         }

@@ -48,7 +48,8 @@ impl Borrower {
     pub(super) async fn offer(&mut self, shared: &Shared, node: &str) {
         let is_informed =
             shared.missing.load(Ordering::Relaxed) == 0 && shared.feed.isolated_for().is_zero();
-        // A writer running release 0.3.0 would neither recall loans nor collect reports.
+        // Do not offer help to a writer that runs release 0.3.0. It would neither take delegated shards back nor
+        // publish their commits.
         if Instant::now() < self.next_offer || !is_informed || !self.journal.accepts_format_4() {
             return;
         }
@@ -68,7 +69,7 @@ impl Borrower {
         }
     }
 
-    /// Starts and stops projectors to match the loans.
+    /// Starts and stops projectors to match the shards that the writing node currently delegates to this node.
     pub(super) async fn follow(&mut self, shared: &Shared, seen: &PolledMetadata) {
         // Do not wait for a deployment: that would delay the next poll, which queries await.
         let Ok(_alone) = shared.planning.try_lock() else {
@@ -106,7 +107,8 @@ impl Borrower {
         }
     }
 
-    /// The builds with shards lent to this session, if this node has matching view code.
+    /// Returns the view builds in which the writing node has delegated shards to this node's session. Omits those for
+    /// which this node has different view code.
     fn lent(
         &self,
         shared: &Shared,

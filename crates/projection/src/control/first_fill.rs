@@ -31,7 +31,8 @@ impl Shared {
     pub(super) fn needs_bulk_fill(&self, entry: &Entry) -> bool {
         let live = entry.live();
         let first_code = live.notes.lock().as_ref().map(|it| it.first_code);
-        // A rebuild would discard rows from earlier code, which a deployment may have asked to keep.
+        // Only rebuild rows that the current code created. A deployment may have asked to keep rows from earlier code,
+        // and a rebuild would discard them.
         first_code == Some(entry.definition().code())
             && entry.coverage() == Coverage::Partial
             && entry.builds().len() == 1

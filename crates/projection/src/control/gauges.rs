@@ -45,7 +45,7 @@ pub(crate) async fn run(views: Views, store: String, upkeep_due: Arc<Notify>) {
                 handled.saturating_sub(before.insert(entry.name, handled).unwrap_or(handled));
             #[expect(
                 clippy::cast_precision_loss,
-                reason = "a rate needs no more than a float holds"
+                reason = "a float is precise enough for a rate"
             )]
             let rate = since as f64 / seconds;
             entry.rate.store(rate.to_bits(), Ordering::Relaxed);
@@ -70,7 +70,7 @@ pub(crate) fn show_all(views: &Views, store: &str) {
 
 #[expect(
     clippy::cast_precision_loss,
-    reason = "a gauge is a float, and nobody minds the last digits"
+    reason = "gauges are floats, and need not be exact"
 )]
 fn show(status: &ProjectionStatus) {
     let set = |gauge: &'static str, value: f64| {

@@ -22,9 +22,10 @@ const RECHECK_DELAY: Duration = Duration::from_secs(3);
 pub(super) struct HistoryCheck {
     /// The shards whose rows may be served.
     confirmed: BTreeSet<ShardId>,
-    /// The sources to recheck, and when.
+    /// The stored log positions and fingerprints to compare with this node's log next, and when to do so.
     pending: Option<(Sources, Instant)>,
-    /// The last sources that were fully confirmed. While they are unchanged, the log need not be read again.
+    /// The last stored positions and fingerprints that all matched this node's log. While they are unchanged, the log
+    /// need not be read again.
     rechecked: Sources,
 }
 
@@ -49,7 +50,7 @@ impl HistoryCheck {
         checked
     }
 
-    /// Accepts rows that this node writes itself.
+    /// Marks the shards in `sources` as matching this node's log, because this node writes their rows itself.
     pub(super) fn trust(&mut self, sources: &Sources) {
         self.confirmed.extend(sources.keys());
         self.pending = None;

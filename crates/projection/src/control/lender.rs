@@ -24,9 +24,9 @@ use crate::state::entry::Entry;
 use crate::state::loan::{Holder, Loan, Offer, SessionId, ViewCode};
 use crate::state::store_status::StoreRole;
 
-/// How often the current loans are reconciled with the nodes' offers.
+/// How often the writer reconsiders which nodes should project which shards.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// How often reports are collected while a lent shard is behind and no query waits.
+/// How often the writer polls for other nodes' commits while a shard delegated to them is behind and no query waits.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(25);
 
 /// If a borrowed shard stalls for this many rounds, its node is temporarily barred from projecting the view. If all
@@ -70,7 +70,8 @@ impl Lender {
         if !shared.standing.is(StoreRole::Writing) || shared.offer(&self.node).views.is_empty() {
             return;
         }
-        // A dead-letter retry can commit without moving an offset, so `collect` would miss its report.
+        // Poll for other nodes' commits here too. `collect` looks for shards that are behind, so it would miss a
+        // dead-letter retry that commits without moving an offset.
         shared
             .writer
             .loans(|reply| LoanWork::Collect { reply })
@@ -136,7 +137,7 @@ impl Lender {
         }
     }
 
-    /// The loan that a build should have.
+    /// Decides which shards of `build` other nodes should project. Returns `None` if this node should keep them all.
     fn wanted(
         &self,
         entry: &Entry,
@@ -148,13 +149,14 @@ impl Lender {
         if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
             return None;
         }
-        // Holders of a loan support neither bulk loads nor suspension.
+        // Keep the build on this node if it needs a bulk load or is suspended. Only the writing node supports those.
         if (build.is_rebuild() && self.shared.is_far_behind(build, 0))
             || build.is_suspended.load(Ordering::Relaxed)
         {
             return None;
         }
-        // Loan holders run the current code, so lend only rows known to come from it.
+        // Other nodes would run the view's current code, so delegate only if that code is known to have written the
+        // existing rows.
         let has_notes = build.notes.lock().is_some();
         if !has_notes || build.awaits_comparison(self.shared.program) || build.is_outdated() {
             return None;
@@ -202,7 +204,7 @@ fn assign(shards: u32, replicas: &[&BTreeSet<ShardId>]) -> Vec<BTreeSet<ShardId>
     shares
 }
 
-/// Makes the writer collect reports whenever some are expected.
+/// Makes the writer poll for the commits of other nodes whenever their delegated shards are expected to advance.
 async fn collect(shared: &Shared, interval: Duration) {
     let lent = || {
         let builds = shared
@@ -257,8 +259,8 @@ impl Shared {
         }
     }
 
-    /// Recalls a build's current loan, then grants `loan` unless this node needs the projectors. The caller holds
-    /// `planning`.
+    /// Takes back the shards of `build` that other nodes project. Then delegates the shards in `loan`, unless this node
+    /// needs their projectors. The caller must hold the `planning` lock.
     pub(super) async fn lend(&self, build: BuildId, loan: Option<Loan>) {
         let (reply, done) = tokio::sync::oneshot::channel();
         // If the supervisor has stopped, the reply channel is dropped.

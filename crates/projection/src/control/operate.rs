@@ -65,7 +65,7 @@ impl Views {
         stored.map_err(|error| self.operation_error(error))?;
         entry.paused.send_replace(paused);
         if paused && entry.live().sharing.loan().is_some() {
-            // Recall the loan: its holders would notice the pause only at their next poll.
+            // Take back the shards delegated to other nodes, which would notice the pause only at their next poll.
             let _alone = self.0.planning.lock().await;
             self.0.lend(entry.live().id, None).await;
         }
@@ -102,7 +102,7 @@ impl Views {
         let original = Some(entry.live())
             .filter(|live| is_copy && !live.is_outdated() && live.tables == definition.tables);
         if let Some(original) = &original {
-            // Recall any loan, so that the rows do not change during the copy.
+            // Take back any shards delegated to other nodes, so that the rows do not change during the copy.
             self.0.lend(original.id, None).await;
         }
         let made = self.0.writer.ask(|reply| Control::Create {
@@ -136,7 +136,8 @@ impl Views {
         // No reader connects before the server is known to be usable: see `Connector::connect`.
         let StoreStatus { state, reason, .. } = self.standing();
         if matches!(state, StoreRole::Starting | StoreRole::Away) {
-            let reason = reason.unwrap_or_else(|| "this node has not connected yet".to_owned());
+            let reason = reason
+                .unwrap_or_else(|| "this node has not connected to the database yet".to_owned());
             return Err(OperationError::Away { reason });
         }
         Ok(())
@@ -153,7 +154,8 @@ impl Views {
     }
 }
 
-/// Waits until a rebuild that may run during a pause reaches the paused build's offsets.
+/// Waits until the view is paused, its rebuild `build` is allowed to run anyway, and that rebuild has reached the live
+/// build's offsets.
 async fn reach_paused_rows(entry: &Entry, build: &Build) {
     while !(entry.is_paused()
         && build.paused_limits().is_some()
@@ -166,7 +168,7 @@ async fn reach_paused_rows(entry: &Entry, build: &Build) {
 /// Returns when the ends of all shards are known, and a build has reached them. After a restart, this node's own
 /// commit positions may be far lower.
 async fn reach_ends(build: &Build, ends: &mut watch::Receiver<Option<Vec<u64>>>) {
-    // Without a sender, the node is stopping.
+    // Waiting fails only if the sender was dropped, which means that the node is stopping.
     let _is_known = ends.wait_for(Option::is_some).await.is_ok();
     let ends = ends.borrow().clone().unwrap_or_default();
     for (progress, end) in build.shards.iter().zip(ends) {

@@ -216,7 +216,7 @@ impl Purger {
         Ok(())
     }
 
-    /// Whether a round may begin.
+    /// Whether purging may begin, or should still wait for the purge records of other shards.
     fn has_gathered(&mut self, shared: &Shared, noted: &Positions) -> bool {
         let now = Instant::now();
         let end = |shard: ShardId| (shard, shared.feed.committed_position(shard));
@@ -460,7 +460,8 @@ impl Views {
                 .definition
                 .as_deref()
                 .filter(|_| live.version == version);
-            // A build without a projector has not loaded its purge horizon.
+            // A build without a projector has not loaded which purges it reflects. It reflects at least those that the
+            // store has completed.
             let mut horizon = live.horizon();
             horizon.merge(&purges.done);
             if purges.concern(&horizon, definition) && !has_scoped_rows(&live.tables, definition) {
@@ -470,7 +471,7 @@ impl Views {
         names
     }
 
-    /// Empty if the store is unavailable.
+    /// Returns the purges that the store knows of, or none if the store is unavailable.
     async fn known_purges(&self) -> Purges {
         Box::pin(self.read_purges()).await.unwrap_or_else(|error| {
             phalanx_base::debug!(%error, "failed to read which purges the read models have completed");

@@ -73,7 +73,8 @@ impl Shared {
             Instant::now(),
             build.notes.lock().clone().unwrap_or_default(),
         );
-        // Changes to a module's code are checked at deployment instead.
+        // Compare only with a sample from another binary. If a module's code has changed, skip the comparison, because
+        // the deployment checks that change.
         let former = notes.sample.as_deref().filter(|it| {
             it.program != self.program
                 && (!definition.is_of_module() || it.code == definition.code())
@@ -247,7 +248,8 @@ impl Sampler<'_> {
             .collect()
     }
 
-    /// The records of all probes in time order. Empty for scoped views, whose aggregates share no rows.
+    /// Sorts the sampled records by time and removes duplicates. Returns no records for a scoped view, whose aggregates
+    /// share no rows.
     fn joined(&self, mut all: Records) -> Records {
         // The definition may have gained its scope after the build was sampled.
         if self.build.tables.first().is_some_and(|it| it.is_scoped()) {

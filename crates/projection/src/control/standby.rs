@@ -155,7 +155,8 @@ impl PolledMetadata {
             state: stored.state,
             tables: stored.tables.clone(),
         };
-        // The retry count can be 0: only the writing node serves change streams.
+        // Pass 0 as the number of dead-letter retries. Only change streams need it, and only the writing node serves
+        // those.
         Build::stored(copy, definition, self.offsets_of(stored.id), 0)
     }
 

@@ -189,7 +189,7 @@ impl Views {
 
     #[expect(
         clippy::cast_precision_loss,
-        reason = "percentages and rates need no more than a float holds"
+        reason = "a float is precise enough for percentages and rates"
     )]
     fn rebuild_status(&self, rebuild: &Rebuild) -> RebuildStatus {
         let build = &rebuild.build;

@@ -104,8 +104,8 @@ impl Shared {
         })
     }
 
-    /// A standby's source cluster ships its shards independently, so their events may have reached this cluster out of
-    /// time order.
+    /// Whether this cluster is a promoted standby whose source had several shards. Those shards were shipped
+    /// independently, so their events may have arrived out of time order.
     fn is_promoted_from_several_shards(&self) -> bool {
         let role = self.timeline.role();
         let promotion = role.promotion.as_ref();

@@ -12,11 +12,11 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_base::timeline::{STANDBY_GAP, record_at};
 
-/// Kept short, because a projector handles no messages while it waits.
+/// The longest wait for all shards to catch up. It is short, because a projector handles no messages meanwhile.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waits until every shard has committed the newest copy round that any shard has now. Returns `false` on a timeout, or
-/// if a shard is unreadable or has been promoted.
+/// Waits until every shard of this standby has copied as much of the source's history as the most advanced shard has
+/// now. Returns `false` on a timeout, or if a shard is unreadable or has been promoted.
 pub(super) async fn wait_until_complete(feed: &dyn Feed, shards: Range<ShardId>) -> bool {
     let waiting = async {
         let newest = all_reach(feed, shards.clone(), 0).await?;
@@ -46,7 +46,7 @@ async fn reach(feed: &dyn Feed, shard: ShardId, wanted: u64) -> Option<u64> {
     }
 }
 
-/// The copy progress of a log that ends at `position`.
+/// Returns how much of the source cluster's history the shard had copied when its log ended at `position`.
 async fn progress_at(feed: &dyn Feed, shard: ShardId, mut position: u64) -> Option<u64> {
     while position >= STANDBY_GAP {
         feed.wait_committed(shard, position - 1).await;

@@ -49,7 +49,7 @@ pub(super) struct Inputs {
     outages: Vec<Outage>,
     stored: Vec<u64>,
     was_left_out: Vec<bool>,
-    /// When the current turn began; `None` between turns.
+    /// When the current turn began; `None` between turns. A turn merges the events that were committed at its start.
     turn: Option<Instant>,
     ends: Ends,
     awaits_replicas: bool,
@@ -60,7 +60,8 @@ pub(super) struct Inputs {
     has_merged_on_standby: bool,
     /// Metadata changes to store with the next offsets.
     notes: Vec<Note>,
-    /// Purge records read under a loan, to store with the next offsets.
+    /// The purge records read from a shard that the writing node has delegated to this node. They are stored with the
+    /// next offsets.
     pub(super) purges: Purges,
 }
 
@@ -69,9 +70,9 @@ pub(super) struct Inputs {
 enum Ends {
     /// The node may have just started, with replicas that are behind.
     Unknown,
-    /// Taken from the local replicas.
+    /// The last positions were taken from the local replicas, without asking other members.
     Assumed,
-    /// The other members were asked in this turn.
+    /// The other members were asked for the last positions during the current turn of the merge.
     Confirmed,
 }
 
@@ -87,7 +88,7 @@ struct Outage {
 }
 
 impl Inputs {
-    /// Reads `shards`; `offsets` covers all shards.
+    /// Creates the inputs for `shards`. `offsets` has an entry for every shard of the cluster, not only for those.
     pub(super) fn new(
         context: ProjectorContext,
         build: Arc<Build>,
@@ -189,7 +190,7 @@ impl Inputs {
         *self.turn.get_or_insert_with(Instant::now)
     }
 
-    /// Ends the turn if all its records are consumed.
+    /// Ends the current turn of the merge if no shard has records left for it. Returns whether the turn has ended.
     pub(super) fn end_turn(&mut self) -> bool {
         if self.inputs.iter().any(Input::is_due) {
             return false;
@@ -291,7 +292,7 @@ impl Inputs {
                 .await
             {
                 Ok(records) if records.is_empty() => {
-                    // The uncommitted end of a log may have been replaced.
+                    // Lower the goal if the log has shrunk, which can happen when its uncommitted entries are replaced.
                     input.goal = input.goal.min(context.feed.logged_position(shard));
                     outage.since.get_or_insert_with(Instant::now);
                     outage.retry_at = None;

@@ -15,7 +15,8 @@ pub(super) const CHUNK_EVENTS: usize = 256;
 const SLICE: Duration = Duration::from_micros(1);
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// The times at which a paced batch must stop pausing. The last fifth of the commit interval is left for catching up.
+/// The times at which the projector and the writer stop throttling a batch. The last fifth of the commit interval is
+/// left for finishing at full speed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Deadlines {
     pub(super) projector: Instant,

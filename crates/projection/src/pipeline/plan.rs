@@ -51,7 +51,8 @@ pub(crate) async fn plan_some(
         .iter()
         .filter(|it| !served.iter().any(|name| name == it.name))
     {
-        // A removed view's rows are frozen, and cannot be continued in another version.
+        // A view that was removed earlier may have left rows behind. Drop them if the view returns with another
+        // version, which cannot update them.
         let is_own = |build: &StoredBuild| build.name == definition.name;
         if !stored
             .iter()
@@ -92,7 +93,8 @@ async fn plan_builds<'d>(
         };
         // Create the SQL view, which the last writer may have deferred or removed.
         store.ensure_shown(&live).await?;
-        // A build that only lacks a search, search variants, a link or a scope keeps advancing during the rebuild.
+        // Rebuild also if the tables merely lack a search, its spelling variants, a link or a scope. In that case the
+        // live build keeps advancing during the rebuild.
         let outdated = live.is_outdated() || live.tables != definition.tables;
         let (mut next, mut was_rebuilding) = (None, false);
         for build in own {
@@ -104,8 +106,8 @@ async fn plan_builds<'d>(
                     .eq(&definition.tables);
             let is_rebuild = build.state == BuildState::Building && fits;
             was_rebuilding |= is_rebuild;
-            // Release 0.4.0 rebuilds without search variants, and meanwhile lets the live build's variants go
-            // stale.
+            // Redo a rebuild that release 0.4.0 began. That release stores no alternative spellings for search, so
+            // those in the live build have gone stale too.
             was_rebuilding |= build.state == BuildState::Building && lacks_variants(&build.tables);
             if is_rebuild && next.is_none() && can_resume(store, &build, definition).await? {
                 next = Some(store.load(build, definition).await?);

@@ -96,7 +96,7 @@ pub(crate) enum ProjectorError {
     /// The events after a dead letter could not be read. `handled` is the number of events applied before that.
     #[error("{reason}; nothing more was changed")]
     Unreachable { reason: String, handled: u64 },
-    #[error("failed to record the retry cluster-wide: {0}")]
+    #[error("failed to record the retry of the dead letter in the cluster's log: {0}")]
     Unrecorded(Failure),
     #[error("its projector is not running; `phalanx projections list` says why")]
     NotRunning,
@@ -464,7 +464,7 @@ impl ProjectorState {
         if build.is_outdated() {
             // Store the frozen state, so that other nodes sharing the store see it.
             self.store_notes(vec![Note::Frozen]).await?;
-            phalanx_base::info!(projection = build.name, %position, reason, "an outdated view is frozen");
+            phalanx_base::info!(projection = build.name, %position, reason, "an outdated view has stopped updating until it is rebuilt");
         } else {
             phalanx_base::warn!(projection = build.name, %position, reason, "a view is stopped at an event that only newer code can read");
         }

@@ -140,7 +140,7 @@ impl<'a> Attempt<'a> {
         self
     }
 
-    /// After an error, the working set must be discarded.
+    /// Runs the retry. If this returns an error, the caller must discard the working set.
     pub(super) async fn run(mut self) -> Result<Retried, ProjectorError> {
         let reason = match self.set.definition.is_of_state() {
             true if self.retry.is_skip => Some(CANNOT_SKIP.to_owned()),

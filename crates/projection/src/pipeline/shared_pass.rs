@@ -94,7 +94,8 @@ impl Page {
     }
 
     fn read(&self, request: &Request, cursor: &mut FeedCursor) -> Vec<Record> {
-        // Cursors cache index lookups by type, so copy one only if the types match.
+        // A cursor caches index lookups for its aggregate types. So copy the page's end cursor only if the reader wants
+        // the same types.
         match self.end.next_index() {
             _ if self.request.types == request.types => cursor.clone_from(&self.end),
             Some(index) => cursor.advance(self.end.position(), index),
@@ -184,7 +185,7 @@ pub(super) struct PassReader {
     passes: Arc<Passes>,
     build: Arc<Build>,
     joined: HashMap<ShardId, Arc<Member>>,
-    /// The remaining wait allowance, and when the last wait ended.
+    /// How much longer this reader may wait for slower readers, and when its last wait ended.
     credit: (Duration, Instant),
 }
 
@@ -251,7 +252,7 @@ impl PassReader {
                 }
             };
             member.position.store(cursor.position(), Ordering::Relaxed);
-            // Stay in the `Pass` only while far behind. Its cached pages are freed when the last reader leaves.
+            // Keep using the shared page cache only while far behind. Its pages are freed when the last reader leaves.
             if self.shares(feed, cursor) {
                 self.joined.insert(shard, Arc::clone(&member));
             }

@@ -30,7 +30,8 @@ const TASK: &str = "projector-supervisor";
 /// The longest pause before a restart; also the pause while the store cannot be read.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
-/// After recalling a loan to deliver a message, wait this long to lend again: more messages are likely.
+/// After shards were taken back from other nodes so that a local projector could receive a message, they are not
+/// delegated again for this long, because more messages are likely.
 const LEND_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -46,7 +47,8 @@ pub(crate) enum SupervisorMessage {
         shard: ShardId,
         message: ProjectorMessage,
     },
-    /// Recall a build's current loan, then grant `loan` unless this node needs the projectors.
+    /// Take back the shards of a build that other nodes project. Then delegate the shards in `loan`, unless this node
+    /// needs their projectors.
     Lend {
         build: BuildId,
         loan: Option<Loan>,
@@ -232,7 +234,7 @@ impl SupervisorState {
                 let _gone = reply.send(());
             }
             SupervisorMessage::StopAllBuilds { reply } => {
-                // Loan holders continue until the next writer recalls their loans.
+                // Other nodes keep projecting the shards delegated to them, until the next writer takes those back.
                 self.filled.clear();
                 self.stop(|_| true).await;
                 let _gone = reply.send(());

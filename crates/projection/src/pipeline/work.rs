@@ -53,7 +53,8 @@ pub(crate) struct Update {
     /// Dead letters to store, or delete if `None`, in order.
     pub(crate) letters: Vec<(StreamName, Option<StoredDeadLetter>)>,
     pub(crate) notes: Vec<Note>,
-    /// Sample candidates for a loan holder's `Report`.
+    /// Records that may be added to the view's sample. A node that projects a delegated shard sends them to the writing
+    /// node in its `Report`.
     pub(crate) picks: Picks,
     pub(crate) purges: Purges,
     /// The number of events handled.
@@ -202,7 +203,7 @@ pub(crate) enum PurgeWork {
 
 /// Requests for sharing shards between nodes. On failure, the writer drops `reply`.
 pub(crate) enum LoanWork {
-    /// Renews this node's offer, and drops cached state for builds not in `filled`.
+    /// Announces again which views this node can project, and drops the cached state of builds not in `filled`.
     Offer {
         offer: Offer,
         filled: Vec<BuildId>,
@@ -222,7 +223,7 @@ pub(crate) enum LoanWork {
         build: Arc<Build>,
         reply: oneshot::Sender<()>,
     },
-    /// Consumes loan holders' reports; replies whether more may remain.
+    /// Reads and publishes the commits that other nodes have reported. Replies whether more may remain.
     Collect { reply: oneshot::Sender<bool> },
 }
 

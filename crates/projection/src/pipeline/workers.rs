@@ -34,7 +34,7 @@ impl Workers {
         }
     }
 
-    /// A new per-build semaphore, which projectors acquire first.
+    /// Creates the semaphore that limits how many workers one view build may use at once.
     pub(crate) fn share(&self) -> Arc<Semaphore> {
         Arc::new(Semaphore::new(self.share))
     }

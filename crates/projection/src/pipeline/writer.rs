@@ -93,7 +93,7 @@ impl Commit {
 pub(crate) struct Writer {
     store: Store,
     ledgers: HashMap<BuildId, Ledger>,
-    /// At most one for each build. Unlike ledgers, they outlive a failed transaction.
+    /// The bulk loads in progress, at most one per build. Unlike `ledgers`, they survive a failed transaction.
     loads: Vec<BulkLoad>,
     /// No bulk load is flushed before this time.
     flush_at: Instant,
@@ -341,7 +341,7 @@ impl Writer {
     /// delay other work.
     fn paced_until(&self, batches: &[Batch]) -> Option<Instant> {
         let all = batches.iter().chain(&self.pending);
-        // `None` sorts first.
+        // `None` sorts first, so a single batch that must not be throttled disables throttling.
         let earliest = all.map(|it| it.update.paced_until).min()?;
         earliest.filter(|_| self.loads.is_empty())
     }
@@ -351,7 +351,8 @@ impl Writer {
         let mut builds: Vec<BuildId> = batches.iter().map(|batch| batch.build.id).collect();
         builds.sort_unstable();
         builds.dedup();
-        // Own and borrowed builds never mix: a node stops one kind before starting the other.
+        // Either all batches are for shards that the writing node has delegated to this node, or none is. A node stops
+        // one kind of projector before it starts the other.
         let committed = if batches.iter().any(|it| it.build.sharing.borrowed.is_some()) {
             Box::pin(self.try_commit_borrowed(&mut batches)).await
         } else {
@@ -387,7 +388,7 @@ impl Writer {
         }
     }
 
-    /// Rolls back a failed transaction and discards these builds' ledgers.
+    /// Rolls back a failed transaction and discards the cached state of `builds`.
     async fn give_up(&mut self, builds: &[BuildId], error: &StoreError) {
         self.store.roll_back().await;
         self.ledgers.retain(|build, _| !builds.contains(build));

@@ -143,8 +143,8 @@ impl Views {
                 .shards
                 .get_mut(shard as usize)
                 .ok_or(ViewError::Unknown)?;
-            // Reset an overlay that the stored rows have overtaken, unless that would replay dead-lettered aggregates
-            // again.
+            // Discard the rows computed in memory once the stored rows are newer. Keep them if they include an
+            // aggregate with a dead letter, which would have to be replayed again.
             if part.searched < number && !set_aside.iter().any(|it| part.owners.contains_key(it)) {
                 part.searched = number;
                 part.owners.clear();

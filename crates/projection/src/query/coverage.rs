@@ -83,8 +83,9 @@ impl ViewError {
     pub fn stale(view: &str) -> Self {
         Self::Away {
             reason: format!(
-                "the view `{view}` has not caught up, so it cannot tell whether this row exists: it is paused, \
-                 its new version is being built, it lacks an event that a newer build wrote, or its node was cut off"
+                "the view `{view}` has not caught up, so it cannot tell whether this row exists. Either the view is \
+                 paused, its new version is being built, it lacks an event that a newer build of the application \
+                 wrote, or its node was cut off from the cluster"
             ),
         }
     }

@@ -48,7 +48,7 @@ pub struct LiveResult {
     pub body: Vec<u8>,
     pub cursor: LiveCursor,
     pub interest: Interest,
-    /// Absent in messages from release 0.4.0.
+    /// Whether the rows are outdated. Release 0.4.0 does not send this field.
     #[serde(default)]
     pub is_outdated: bool,
 }
@@ -71,7 +71,8 @@ impl LiveSlots {
     }
 }
 
-/// The grants of a live grouping from release 0.4.0, which watches only the links of pages for changes.
+/// Forbids all links. Used for live groupings sent by release 0.4.0, which would not watch their linked views for
+/// changes.
 static NO_LINKS: LinkGrants = LinkGrants::Only(BTreeMap::new());
 
 fn row_body(members: &[u8]) -> Vec<u8> {

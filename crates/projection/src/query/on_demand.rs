@@ -67,7 +67,8 @@ impl OnDemand {
         self.ends.subscribe()
     }
 
-    /// All rows of an aggregate as of a position in its shard, from one revision of the modules.
+    /// Computes an aggregate's rows by replaying its events up to `until`. Starts again if a deployment changes the
+    /// code meanwhile.
     pub(super) async fn fold(
         &self,
         definition: &ProjectionDefinition,

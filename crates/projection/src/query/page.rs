@@ -41,9 +41,9 @@ pub struct Access<'a> {
 #[derive(Debug)]
 pub struct CountedPage {
     pub(crate) page: Page,
-    /// At most one more than [`MAX_TOTAL`].
+    /// The number of matching rows. Counting stops at one more than [`MAX_TOTAL`].
     counted: Option<i64>,
-    /// Summed over the view and its linked views.
+    /// The number of dead letters in the view and its linked views.
     dead_letters: u64,
     pub(super) is_outdated: bool,
 }
@@ -80,7 +80,8 @@ impl Views {
         Ok(self.read_page(view, pairs, fresh, access, false).await?.0)
     }
 
-    /// Computes the `LiveCursor` only if `wants_cursor`, since that needs a transaction.
+    /// Reads one page of a view. Computes the `LiveCursor` only if `wants_cursor` is set, since that needs a
+    /// transaction.
     pub(super) async fn read_page(
         &self,
         view: &str,
@@ -249,7 +250,8 @@ impl Views {
         damage.map_or(Ok(()), |error| Err(self.failed(error)))
     }
 
-    /// Reads the page first, because a connection runs one statement at a time.
+    /// Reads a page and its linked rows. The whole page is read first, because a connection runs one statement at a
+    /// time.
     async fn select_linked(
         &self,
         reader: &mut Interruptible,

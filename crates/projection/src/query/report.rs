@@ -323,7 +323,7 @@ impl Views {
             is_truncated: false,
         };
         let mut is_too_deep = false;
-        // The released schema of the route requires `rows` and `next_cursor`.
+        // Include `rows` and `next_cursor`, because the published response schema of this route requires them.
         let head = match shape {
             Shape::Groups(grouping) => {
                 let (matching, bound) = joined_rows(builds, build, &selection, &joins)?;

@@ -103,7 +103,7 @@ pub(crate) struct Selection {
     pub(super) options: PageOptions,
     /// The rows that the reader may see, if not all. Cursors do not depend on it.
     pub(crate) visible: Option<Predicate>,
-    /// Ends with the key.
+    /// The sort order, whose last column is always the key.
     sort: Vec<Sort>,
     pub(crate) limit: u32,
     /// The values of the sort columns in the row after which the page begins.
@@ -467,7 +467,8 @@ pub(super) fn filtered_column(
     column_at(table, name).ok_or_else(|| {
         let hint = match name.split_once('.') {
             Some((link, _)) if table.links().any(|it| it.name == link) => {
-                "only a grouping of this view can use the columns of its links".to_owned()
+                "only a grouping of this view can use the columns of the views that it links to"
+                    .to_owned()
             }
             _ => known(table),
         };

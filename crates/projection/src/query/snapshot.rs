@@ -132,7 +132,9 @@ impl Views {
         }
         let view = &build.name;
         Err(ViewError::Away {
-            reason: format!("the server has older rows of `{view}` than this node has seen"),
+            reason: format!(
+                "the database server has older rows of `{view}` than this node has already seen"
+            ),
         })
     }
 
@@ -217,7 +219,8 @@ impl Views {
         })
     }
 
-    /// Fails unless `reached` covers `after`. A database failover can lose positions already awaited.
+    /// Fails unless the offsets in `reached` include every position in `after`. Having waited for those positions is
+    /// not enough, because a database failover can lose commits.
     pub(super) fn require(
         &self,
         after: &[Position],

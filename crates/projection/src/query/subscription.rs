@@ -239,7 +239,8 @@ impl ChangeSubscription {
             (!Arc::ptr_eq(&live.changes, &self.of.changes)).then(|| Followed::new(&live, filter))
         };
         if let Some(of) = swapped {
-            // The same build with a new window: this node regained the writer lock and missed the changes in between.
+            // If the build id is the same, the view was not rebuilt. Instead, this node regained the writer lock, and
+            // missed the changes made while it was not writing.
             let same = of.build == self.of.build;
             self.of = of;
             self.start_over(if same { Reset::Lost } else { Reset::Rebuilt });

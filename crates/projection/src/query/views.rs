@@ -382,7 +382,7 @@ impl Views {
         }
     }
 
-    /// Raises the corruption alarm, and returns the client's error.
+    /// Raises the corruption alarm, and returns the error to send to the client.
     fn damage(&self, error: &StoreError) -> ViewError {
         if let Some(alarm) = &self.0.alarm {
             alarm.raise(error);
@@ -500,7 +500,8 @@ impl Views {
                 });
             }
         }
-        // One position is a client's own write; several are a stream cursor.
+        // A single position is taken to be the client's own write, so tell the client if a dead letter blocks it.
+        // Several positions are a change stream's cursor, and need no such check.
         if let [position] = fresh.after.as_slice()
             && Box::pin(self.is_set_aside(entry, *position, deadlines.until)).await?
         {

@@ -48,7 +48,7 @@ pub(crate) struct Build {
     pub(crate) tables: Vec<Table>,
     /// `None` if this version's handlers are no longer available.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
-    /// Whether the view's present definition has another version, or other columns.
+    /// Whether this build differs from the view's current definition in its version or columns.
     is_former: bool,
     pub(crate) shards: Vec<Progress>,
     /// The recently changed rows.
@@ -95,7 +95,8 @@ pub(crate) struct TooNew {
 /// The limits that purges put on a build's log reads.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBounds {
-    /// See [`super::purges`]. It is loaded with the offsets, before a reader starts.
+    /// For each shard, the last purge that the build's rows reflect; see [`super::purges`]. It is loaded with the
+    /// offsets, before the log is read.
     pub(crate) horizon: Mutex<Positions>,
     /// See [`Build::read_while_paused`].
     while_paused: watch::Sender<Option<Positions>>,
@@ -245,7 +246,7 @@ impl Build {
     /// Whether projection has stopped before an event that this binary is too old to read.
     pub(crate) fn has_stopped(&self) -> bool {
         let stop = *self.too_new.stop.lock();
-        // In a shared store, another node may have gone on.
+        // Check the offset too: in a shared store, another node may have projected that event since.
         stop.is_some_and(|at| (self.progress(at.shard)).is_some_and(|it| it.reached() < at.number))
     }
 

@@ -30,8 +30,9 @@ const MAX_ROWS: usize = 8192;
 /// The limit on text bytes in the window's keys and tracked values.
 const MAX_KEY_BYTES: usize = 1 << 20;
 
-/// The number of eras reserved per dead-letter retry. The era advances by one whenever an offset moves unexpectedly.
-/// Such increments need not be stored, because after a restart a cursor from before the move is too old anyway.
+/// How much a cursor's `era` counter grows with each dead-letter retry. The values in between are used when an offset
+/// moves unexpectedly, which adds one. Those small steps need not be stored, because after a restart a cursor from
+/// before the move is too old anyway.
 const ERAS: u64 = 1 << 20;
 
 /// The last change of a row in a transaction.
@@ -472,7 +473,7 @@ impl ChangeCursor {
         let list = text.split_once('/').map_or("", |(_, list)| list);
         match list {
             "" => "0:0".to_owned(),
-            // Pad with a second shard, if there is one.
+            // Turn a single position into a list by adding position 0 of another shard.
             one if !one.contains(',') && self.seen.len() > 1 => {
                 format!("{one},{}:0", u32::from(one.starts_with("0:")))
             }

@@ -182,7 +182,7 @@ impl Entry {
         let stands_still = || live.is_frozen() && self.rebuild.lock().is_some();
         match coverage {
             Some(_) if live.has_stopped() => Coverage::Stale,
-            // The build froze after startup, so it will never catch up.
+            // The build stopped updating after startup, so it will never catch up.
             Some(Coverage::Partial) if live.definition.is_some() && live.is_frozen() => {
                 Coverage::Stale
             }

@@ -70,7 +70,7 @@ pub enum StoreError {
     /// The database cannot be used now, or not by this node.
     #[error("the read-model database cannot be used now: {0}")]
     Away(String),
-    /// The database holds another cluster's or history's read models.
+    /// The database holds read models that were built by another cluster, or from a log that differs from this node's.
     #[error("the read models in the database belong to another cluster: {0}")]
     Foreign(String),
     /// The read side is being stopped.
@@ -126,7 +126,7 @@ pub enum ViewError {
         view: String,
         /// The event's position.
         position: Position,
-        /// How far the view is behind otherwise.
+        /// How far the view is behind, not counting the events that dead letters block.
         lag: Lag,
     },
     /// There is no row with this key.

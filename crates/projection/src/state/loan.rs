@@ -19,8 +19,8 @@ use super::purges::Purges;
 use super::sample::{Pick, Slot};
 use super::stored::OffsetMove;
 
-/// A random id for a node's write session. A loan ends when the session does, because the outcome of the session's last
-/// commit may be unknown.
+/// A random id for the database session through which a node writes. Shards are delegated to a session rather than to a
+/// node, because a node that reconnects may not know whether its last commit succeeded.
 pub(crate) type SessionId = i64;
 
 /// Identifies a view's code: equal values produce equal rows.
@@ -54,7 +54,7 @@ pub(crate) struct Offer {
 /// The shards of one view build that the writer delegates to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Loan {
-    /// The fencing token, which is random.
+    /// A random id, which each commit checks so that a node cannot write to a shard that it has lost.
     pub(crate) id: u64,
     pub(crate) code: ViewCode,
     /// The columns by which change streams filter.
@@ -75,20 +75,20 @@ impl Loan {
     }
 }
 
-/// A non-writer node's right to commit to a view build.
+/// Identifies the delegation that lets a node without the writer lock commit to some shards of a view build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Borrowed {
     pub(crate) loan: u64,
     pub(crate) session: SessionId,
 }
 
-/// How a build is shared, as this node knows it.
+/// What this node knows about how a view build's shards are divided among nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
     loan: Mutex<Option<Arc<Loan>>>,
     /// Set in the `Build` that a loan holder's projectors use. Queries use a separate instance.
     pub(crate) borrowed: Option<Borrowed>,
-    /// A commit has found that the loan is over.
+    /// Set when a commit finds that the writing node has taken back this node's shards.
     pub(crate) is_recalled: AtomicBool,
     /// The number of in-flight projector calls, which lending would interrupt.
     pub(crate) calls: watch::Sender<usize>,
@@ -103,7 +103,8 @@ impl Sharing {
         *self.loan.lock() = loan.map(Arc::new);
     }
 
-    /// Whether `shard` is assigned to this node. Valid only on the writer or a loan holder.
+    /// Whether `shard` is assigned to this node. Valid only on the writing node, or on a node to which it has delegated
+    /// shards.
     pub(crate) fn holds(&self, shard: ShardId) -> bool {
         let holder = self
             .loan()
@@ -112,7 +113,8 @@ impl Sharing {
     }
 }
 
-/// Describes a loan holder's transaction to the writer. It is stored in that transaction.
+/// Tells the writing node what another node has committed for a delegated shard. It is stored in the transaction that
+/// it describes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) build: BuildId,
@@ -120,7 +122,7 @@ pub(crate) struct Report {
     pub(crate) rows: Vec<Noted>,
     /// The number of updates that changed rows without moving an offset.
     pub(crate) out_of_turn: u64,
-    /// Deltas of the dead-letter counts: all, and those for events too new to read.
+    /// The change in the total number of dead letters, and in the number of those whose events are too new to read.
     pub(crate) letters: [i64; 2],
     pub(crate) notes: Vec<Note>,
     pub(crate) picks: Vec<(Slot, Pick)>,

@@ -41,8 +41,8 @@ const DAMAGE_TOTAL: &str = "phalanx_projection_damage_total";
 /// Periodic scrubs: `whole`, `damaged`, `put-off`, `failed`. Labels: `result`.
 const CHECKS_TOTAL: &str = "phalanx_projection_checks_total";
 
-/// Times that a new build changed a view under the same version. See `docs/rust/views.md`. Labels:
-/// `projection`.
+/// Times that a new binary produced different rows for a view whose version was unchanged. See `docs/rust/views.md`.
+/// Labels: `projection`.
 const DIFFERENCES_TOTAL: &str = "phalanx_projection_differences_total";
 
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Default for WriterMetrics {
         describe_counter!(CHECKS_TOTAL, "Checks of read models, by result");
         describe_counter!(
             DIFFERENCES_TOTAL,
-            "Times that a new build changed a view under the same version"
+            "Times that a new binary produced different rows for a view whose version was unchanged"
         );
         describe_histogram!(COMMIT_SECONDS, "Seconds per read-model transaction");
         Self {

@@ -30,7 +30,8 @@ pub(crate) struct Sample {
     /// The view's source aggregate types that are written in Rust.
     pub(crate) types: Vec<String>,
     pub(crate) probes: Vec<Probe>,
-    /// The digests of all probes run together, for unscoped views. `None` once a probe's aggregate is erased.
+    /// For an unscoped view, the digests from projecting all sampled records together. `None` once a sampled aggregate
+    /// has been erased.
     pub(crate) joint: Option<Digests>,
 }
 
@@ -95,7 +96,7 @@ pub(crate) struct Candidates {
     pub(crate) picks: Picks,
     batches: u64,
     sampled_batches: u64,
-    /// The most picks in any sample so far.
+    /// The largest number of records picked for any sample so far.
     sampled_slots: usize,
     pause_end: Option<Instant>,
 }
@@ -106,7 +107,8 @@ impl Candidates {
         self.picks.merge(picks);
     }
 
-    /// Whether to resample. A new event kind skips the pause.
+    /// Whether to take a new sample. If more records have been picked than ever before, as for a new kind of event, the
+    /// usual pause between samples is skipped.
     pub(crate) fn is_due(&self, sample: &Sample) -> bool {
         let is_stale = self.batches > self.sampled_batches || sample.joint.is_none();
         self.picks.0.len() > self.sampled_slots

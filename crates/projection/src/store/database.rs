@@ -232,7 +232,7 @@ impl Interruptible {
     pub(crate) fn connection(&mut self) -> Connection<'_> {
         self.0
             .as_mut()
-            .expect("only `finish` takes it")
+            .expect("the reader is present until `finish` is called")
             .connection()
     }
 

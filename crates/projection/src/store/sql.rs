@@ -97,7 +97,7 @@ impl TableSql {
         let key = quoted(&table.key);
         let columns = read_columns(table, dialect);
         let conflict = match dialect {
-            // The row is known to be absent.
+            // SQLite needs no upsert clause, because the row is known to be absent.
             Dialect::Sqlite => String::new(),
             Dialect::Postgres => on_conflict(table),
         };

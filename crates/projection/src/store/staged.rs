@@ -92,7 +92,7 @@ impl Decoder<'_> {
 fn unreadable() -> StoreError {
     StoreError::Damaged {
         table: STAGED_TABLE.to_owned(),
-        what: "a slice of rows is unreadable".to_owned(),
+        what: "a batch of rows that a rebuild stored temporarily is unreadable".to_owned(),
     }
 }
 

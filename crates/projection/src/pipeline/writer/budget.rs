@@ -27,8 +27,8 @@ pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     }
 }
 
-/// The index of the bulk load to flush next. While memory is contended, an evicted load is staged but not yet applied,
-/// unless a request needs its rows to be stored.
+/// Returns the index of the bulk load to flush next. A load that is flushed only to free memory pauses once its rows
+/// are in the staging table. It continues when memory use drops, or when a request needs those rows.
 pub(super) fn next_flush(loads: &[BulkLoad], budget: usize) -> Option<usize> {
     let is_contended = used(loads) > budget / 4;
     loads.iter().position(|load| match load.phase {

@@ -24,7 +24,8 @@ use crate::state::stored::OffsetMove;
 use crate::store::Store;
 use crate::store::staged::{SEAL, StagedTable};
 
-/// Bounds the work lost in a crash. Long, because each flush may rewrite all rows.
+/// A bulk load is flushed at this age, which bounds the work lost in a crash. The time is long because each flush may
+/// rewrite all rows.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The estimated size of a `Note`, including its stream name.
@@ -51,7 +52,7 @@ pub(super) struct BulkLoad {
     pub(super) held: Vec<Work>,
     /// Whether a request has forced the flush.
     pub(super) is_cut_short: bool,
-    /// Whether it is flushed to free its memory.
+    /// Whether this bulk load is being flushed in order to free its memory.
     pub(super) is_evicted: bool,
     pub(super) table: StagedTable,
     notes: Vec<Note>,

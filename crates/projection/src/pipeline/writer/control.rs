@@ -211,7 +211,8 @@ impl Writer {
         self.store.commit().await
     }
 
-    /// A view must not regress: the new build must have reached the old one in every shard.
+    /// Replaces `old` with `new`, but only if `new` has caught up with it in every shard, so that the view never goes
+    /// back in time.
     async fn swap(&mut self, new: &Build, old: &Build) -> Result<bool, StoreError> {
         self.store.may_write()?;
         let behind = |(new, old): (&Progress, &Progress)| new.reached() < old.reached();

@@ -33,7 +33,7 @@ pub(super) struct Ledger {
     pub(super) offsets: Vec<u64>,
     pub(super) horizon: Positions,
     pub(super) notes: BuildNotes,
-    /// The loan that this node held when loading the ledger.
+    /// The delegation from the writing node under which this state was loaded, if any.
     pub(super) borrowed: Option<Borrowed>,
     /// When its last batch was stored.
     pub(super) committed: Option<Instant>,
@@ -158,7 +158,7 @@ impl Ledger {
                 .for_each(|note| notes.apply(note.clone()));
             out_of_turn += u64::from(update.is_out_of_turn);
         }
-        // A loan holder sends these to the writer in its `Report` instead.
+        // Only the writing node stores metadata changes. Other nodes send theirs to it in a `Report`.
         if notes != self.notes && self.borrowed.is_none() {
             store.set_build_notes(build.id, &notes).await?;
             self.notes = notes;
@@ -234,7 +234,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Publishes a loan holder's commit to queries and subscribers.
+    /// Makes a commit that another node has reported visible to this node's queries and subscribers.
     pub(super) fn publish_report(&mut self, build: &Build, report: Report) {
         self.parked.count(report.letters);
         self.parked.publish(build);

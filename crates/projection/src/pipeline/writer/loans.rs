@@ -27,7 +27,7 @@ impl Writer {
                 match self.store.offer(&offer).await {
                     Ok(session) => drop(reply.send(session)),
                     Err(error) => {
-                        phalanx_base::debug!(%error, "failed to offer to run projectors")
+                        phalanx_base::debug!(%error, "failed to tell the writing node which views this node can project")
                     }
                 }
             }
@@ -51,8 +51,8 @@ impl Writer {
         }
     }
 
-    /// Replies with a successful result. On failure, gives up the writer lock instead, and the next writer recalls all
-    /// loans.
+    /// Sends the result if it is a success. On failure, gives up the writer lock instead, so that the next writer takes
+    /// back all delegated shards.
     async fn answer<T>(&mut self, reply: oneshot::Sender<T>, result: Result<T, StoreError>) {
         match result {
             Ok(done) => drop(reply.send(done)),
@@ -62,12 +62,12 @@ impl Writer {
 
     async fn lend(&mut self, build: Arc<Build>, loan: Loan) -> Result<(), StoreError> {
         if let Some(load) = self.load_of(&build) {
-            // The lender tries again in its next round.
+            // Shards cannot be delegated during a bulk load, so flush it. `Lender` will repeat its request later.
             load.is_cut_short = true;
             load.begin_flush();
             return Ok(());
         }
-        // Load the ledger before the loan: reports are deltas against it.
+        // Load the build's state before other nodes can change it, because they report only relative changes.
         self.ledger(&build).await?;
         self.store.lend(build.id, &loan).await?;
         build.sharing.set_loan(Some(loan));
@@ -83,20 +83,21 @@ impl Writer {
         self.store.recall(Some(build.id)).await?;
         while self.collect().await? {}
         self.lent.remove(&build.id);
-        // The cached ledger lacks the dead letters that loan holders stored.
+        // Discard the cached state, which lacks the dead letters that the other nodes stored.
         self.ledgers.remove(&build.id);
         build.sharing.set_loan(None);
         Ok(())
     }
 
-    /// Ends the loans of former writers.
+    /// Takes back all shards that former writers delegated to other nodes.
     pub(super) async fn recall_all(&mut self) -> Result<(), StoreError> {
         self.store.recall(None).await?;
         while self.collect().await? {}
         Ok(())
     }
 
-    /// Publishes loan holders' commits. Returns whether more may remain.
+    /// Publishes the commits that other nodes have reported for their delegated shards. Returns whether more may
+    /// remain.
     async fn collect(&mut self) -> Result<bool, StoreError> {
         let reports = Box::pin(self.store.take_reports()).await?;
         let has_more = reports.len() == PAGE_REPORTS;
@@ -115,7 +116,8 @@ impl Writer {
         Ok(has_more)
     }
 
-    /// Commits the batches of borrowed builds. Fails and removes any batch whose loan has ended.
+    /// Commits batches for shards delegated to this node. If the writing node has taken a shard back, its batch fails
+    /// and is removed.
     pub(super) async fn try_commit_borrowed(
         &mut self,
         batches: &mut Vec<Batch>,
@@ -138,7 +140,10 @@ impl Writer {
         for batch in batches.extract_if(.., |it| {
             it.build.sharing.is_recalled.load(Ordering::Relaxed)
         }) {
-            let error = StoreError::Away("the writer has recalled the shard".to_owned());
+            let error = StoreError::Away(
+                "the writing node has taken back the shard that it had delegated to this node"
+                    .to_owned(),
+            );
             let _gone = batch.reply.send(Err(Arc::new(error)));
         }
         Ok(())

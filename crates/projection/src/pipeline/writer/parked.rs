@@ -16,7 +16,7 @@ use crate::store::Store;
 use crate::store::dead_letters::{self, StoredDeadLetter};
 use crate::store::sqlite::checksums::TableDigest;
 
-/// 32 KiB: with 1,000 dead letters, the false positive rate is 1 in 260.
+/// The bitmap's size in 64-bit words (32 KiB). With 1,000 dead letters, 1 lookup in 260 is a false positive.
 const WORDS: usize = 4096;
 
 /// The dead letters of a build, as of the open transaction.
@@ -82,7 +82,7 @@ impl Parked {
         [self.digest.rows, self.too_new].map(u64::cast_signed)
     }
 
-    /// Adds a loan holder's deltas to [`Self::counts`].
+    /// Adjusts [`Self::counts`] by the changes that another node has reported.
     pub(super) fn count(&mut self, [all, too_new]: [i64; 2]) {
         self.digest.rows = self.digest.rows.saturating_add_signed(all);
         self.too_new = self.too_new.saturating_add_signed(too_new);

@@ -118,7 +118,7 @@ impl RowBuffer {
         for mut scan in scans {
             let (mut rows, table, limit) = (self.owned(&scan)?, scan.table, scan.limit);
             if self.has_stored_rows {
-                // Each buffered row may hide a stored one.
+                // Read extra rows, because each buffered row may replace or delete a stored one.
                 scan.limit += rows.len();
                 let scans = [scan];
                 let stored = Box::pin(ledger.scan(store, &scans)).await?;

@@ -58,7 +58,7 @@ impl fmt::Display for Offsets {
 pub struct LiveCursor {
     /// The result reflects every event up to here.
     pub lower: Offsets,
-    /// The result reflects no later event.
+    /// The result reflects no event after these offsets.
     pub upper: Offsets,
 }
 

@@ -20,7 +20,7 @@ use crate::state::error::ViewError;
 /// Log bytes scanned per shard for an on-demand view's changes. Beyond this, all aggregates count as changed.
 const MAX_SCAN_BYTES: usize = 1 << 20;
 
-/// A caller's position in the updates.
+/// How far a caller has followed a view's changes. The caller passes it to the next poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Changes when all results may be invalid, as after a rebuild, node change, dead-letter retry or linked row
@@ -40,7 +40,7 @@ pub struct Health {
     pub dead_letters: u64,
     pub is_paused: bool,
     pub is_stale: bool,
-    /// Absent in messages from release 0.4.0.
+    /// Whether the rows are outdated. Release 0.4.0 does not send this field.
     #[serde(default)]
     pub is_outdated: bool,
 }

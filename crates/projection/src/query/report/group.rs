@@ -92,7 +92,7 @@ pub(super) struct Grouping {
     pub(super) shown_measures: usize,
     pub(super) having: Vec<Condition>,
     pub(super) zone: TimeZone,
-    /// `true` means descending.
+    /// The sort keys, each with a flag that is `true` for descending order.
     pub(super) sort: Vec<(SortKey, bool)>,
 }
 

@@ -95,7 +95,8 @@ impl Join {
             != table.find(&table.key).map(|it| it.column_type)
         {
             let reason = format!(
-                "the link `{name}` cannot be followed until both views are rebuilt, because the key of `{view}` has a different type"
+                "the link `{name}` cannot be followed until both views are rebuilt, because the key of `{view}` has \
+                 a different type than the column that refers to it"
             );
             return Err(ViewError::Away { reason });
         }

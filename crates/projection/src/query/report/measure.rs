@@ -242,7 +242,7 @@ impl Measure {
         ]
     }
 
-    /// `None` if the values are not those of [`Self::outputs`].
+    /// Parses this measure's part of a result row. Returns `None` if the values do not match [`Self::outputs`].
     pub(super) fn read(&self, values: &mut impl Iterator<Item = Value>) -> Option<Total> {
         let first = values.next()?;
         if self.collects_values {

@@ -154,7 +154,7 @@ impl Terms {
             if self.required.len() <= MAX_SUBQUERIES {
                 conditions.extend(std::iter::repeat_n(format!("{lookup} = ?)"), count));
             } else {
-                // A row has each of its terms once.
+                // A term is stored at most once per row, so counting the matches shows whether a row has all terms.
                 let places = placeholders(count);
                 conditions.push(format!(
                     "{lookup} IN ({places}) GROUP BY {row} HAVING count(*) = {count})"

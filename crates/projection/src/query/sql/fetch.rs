@@ -34,12 +34,14 @@ pub(super) enum FetchError {
 
 impl FetchError {
     fn of_sqlite(error: sqlx::Error) -> Self {
-        // The general error, read-only, too big, type mismatch and parameter out of range.
+        // These result codes mean that the statement is at fault: generic error, attempted write, value too big, type
+        // mismatch, and parameter out of range.
         Self::classify(error, |code| ["1", "8", "18", "20", "25"].contains(&code))
     }
 
     fn of_postgres(error: sqlx::Error) -> Self {
-        // Unsupported feature, cardinality, data, read-only, schema, syntax or name, and program limit.
+        // These SQLSTATE prefixes mean that the statement is at fault: unsupported feature, cardinality violation, bad
+        // data, attempted write, invalid schema, bad syntax or name, and exceeded limit.
         const CLASSES: [&str; 7] = ["0A", "21", "22", "25006", "3F", "42", "54"];
         Self::classify(error, |code| {
             CLASSES.iter().any(|class| code.starts_with(class))

@@ -208,7 +208,7 @@ impl Store {
                     .run_with_lock_timeout(&format!("CREATE OR REPLACE {made}"))
                     .await;
                 match replaced {
-                    // That fails if columns were dropped, renamed or retyped.
+                    // A view cannot be replaced if columns were dropped, renamed or retyped, so recreate it.
                     Err(error)
                         if server_error(&error).is_some_and(|cause| cause.code() == "42P16") =>
                     {

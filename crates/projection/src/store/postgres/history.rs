@@ -39,7 +39,7 @@ pub(crate) struct Source {
     mark: Option<RecordMark>,
 }
 
-/// Contains only the shards that have a nonzero offset.
+/// The part of each shard's log that the stored rows reflect. Shards at offset 0 are omitted.
 pub(crate) type Sources = BTreeMap<ShardId, Source>;
 
 fn last_of(shard: ShardId) -> String {

@@ -23,7 +23,8 @@ const COMMIT_LOCK_KEY: i64 = 0x7068_616c_616e_7802;
 
 /// If a node is silent for this long, its offer expires and the server ends its open transaction.
 const HOLDER_TIMEOUT_MS: u32 = 5000;
-/// Long enough for the server to end a hung loan holder's transaction first.
+/// This is long enough for the server to first end the transaction of a node that hangs while projecting a delegated
+/// shard.
 const LOCK_TIMEOUT_MS: u32 = 3 * HOLDER_TIMEOUT_MS;
 
 /// Reports consumed per transaction.
@@ -80,7 +81,7 @@ impl Store {
         Ok(found)
     }
 
-    /// Makes or renews this session's offer.
+    /// Stores or renews the list of views that this node offers to project.
     pub(crate) async fn offer(&mut self, offer: &Offer) -> Result<Option<SessionId>, StoreError> {
         let text = "INSERT INTO phalanx_offers VALUES (?, pg_backend_pid(), now(), ?) \
                     ON CONFLICT (session) DO UPDATE SET made = excluded.made, offer = excluded.offer";
@@ -89,7 +90,7 @@ impl Store {
         Ok(self.session())
     }
 
-    /// The offers of the other live sessions.
+    /// Reads which views the other connected nodes have recently offered to project.
     pub(crate) async fn offers(&mut self) -> Result<BTreeMap<SessionId, Offer>, StoreError> {
         let text = format!(
             "WITH void AS (DELETE FROM phalanx_offers WHERE session IN (SELECT session FROM phalanx_offers \
@@ -114,7 +115,7 @@ impl Store {
         Ok(())
     }
 
-    /// Begins a loan holder's transaction.
+    /// Begins a transaction for shards that the writing node has delegated to this node.
     pub(crate) async fn begin_borrowed(&mut self) -> Result<(), StoreError> {
         self.ensure_connected().await?;
         let text = format!(
@@ -126,7 +127,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the loan is still valid. Call after `begin_borrowed`.
+    /// Whether the writing node still delegates the build's shards to this node. Call it after `begin_borrowed`.
     pub(crate) async fn is_lent(
         &mut self,
         build: BuildId,

@@ -63,7 +63,7 @@ impl ReaderPool {
             session.is_reusable = false;
         }
         Err(StoreError::Away(
-            "the server has older rows than this node has seen, possibly because of a failover"
+            "the database server has older rows than this node has already seen, possibly because of a failover"
                 .to_owned(),
         ))
     }

@@ -136,7 +136,7 @@ pub(crate) fn first_of(shard: ShardId) -> String {
 
 pub(crate) fn foreign(found: &str, owner: &str) -> StoreError {
     StoreError::Foreign(format!(
-        "they belong to `{found}`, but this node belongs to `{owner}` (format, cluster, shards). {REMEDY}"
+        "their format, cluster and shard count are `{found}`, but this node expects `{owner}`. {REMEDY}"
     ))
 }
 
@@ -148,15 +148,15 @@ pub(crate) fn another_history(shard: ShardId) -> StoreError {
 
 pub(crate) fn ahead(shard: ShardId, own: u64, stored: u64) -> StoreError {
     StoreError::Foreign(format!(
-        "they hold shard {shard} up to position {stored}, but its log ends at {own} on this node, possibly because a data \
-         directory was emptied or copied back. {REMEDY}"
+        "the read models hold shard {shard} up to position {stored}, but that shard's log ends at {own} on this \
+         node, possibly because a data directory was emptied or copied back from an earlier state. {REMEDY}"
     ))
 }
 
 /// Whether an error means that the tables have not been created yet.
 pub(crate) fn is_schema_missing(error: &StoreError) -> bool {
     match error {
-        // An unknown table or schema.
+        // These SQLSTATE codes mean that a table or schema does not exist.
         StoreError::Sql(sqlx::Error::Database(error)) => {
             matches!(error.code().as_deref(), Some("42P01" | "3F000"))
         }
@@ -341,7 +341,8 @@ impl Store {
                 return Err(another_history(end.shard));
             }
         }
-        // Store fingerprints only after the checks, or they could lock another cluster out of its database.
+        // Store this node's log fingerprints only after the checks have passed. If the database belonged to another
+        // cluster, they would make that cluster reject its own database.
         self.store_first_fingerprints(ends).await?;
         Ok(None)
     }

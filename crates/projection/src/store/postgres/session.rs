@@ -50,7 +50,7 @@ pub(crate) struct Connector {
 
 impl fmt::Debug for Connector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The options hold the password.
+        // Omit the connection options, because they contain the password.
         f.debug_struct("Connector").finish_non_exhaustive()
     }
 }

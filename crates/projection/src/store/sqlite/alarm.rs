@@ -56,7 +56,7 @@ impl CorruptionAlarm {
         if is_gone {
             self.raise(&StoreError::Damaged {
                 table: "(the file)".to_owned(),
-                what: "it was removed or replaced".to_owned(),
+                what: "the SQLite file was removed or replaced".to_owned(),
             });
         }
         is_gone

@@ -89,7 +89,7 @@ pub(crate) async fn check_build(
     Err(StoreError::Build {
         build: build.id,
         reason: format!(
-            "it has {} rows and {} dead letters, which do not match the last commit",
+            "the build has {} rows and {} dead letters, which do not match the last commit's checksums",
             tally.rows, letters.rows
         ),
     })

@@ -27,7 +27,7 @@ pub(crate) struct CommitDigest {
     pub(crate) rows: TableDigest,
     /// The sum of its dead letters' checksums.
     pub(crate) letters: u64,
-    /// By shard.
+    /// The build's offset in each shard.
     pub(crate) offsets: Vec<u64>,
     /// The checksum of the build's identity.
     pub(crate) metadata_checksum: u64,

@@ -181,7 +181,8 @@ impl Store {
         Ok(())
     }
 
-    /// `None` when the file belongs to another journal. Closes its connection unless it returns a store.
+    /// Opens the file, or returns `None` if it belongs to another journal. Closes the connection unless it returns a
+    /// store.
     async fn try_open(backend: &FileBackend, shards: u32) -> Result<Option<Self>, StoreError> {
         check_header(&backend.path)?;
         let options = connect_options(&backend.path).create_if_missing(true);
@@ -247,7 +248,8 @@ fn is_unreadable(code: i32) -> bool {
 
 /// Whether an error means that the file is corrupt, rather than temporarily unavailable.
 pub(crate) fn is_damage(error: &StoreError) -> bool {
-    /// Permissions, busy, locked, memory, read-only, interrupted, I/O, full, cannot open, lock protocol.
+    /// The SQLite result codes that do not imply corruption: permission denied, busy, locked, out of memory, read-only,
+    /// interrupted, I/O error, disk full, cannot open, and lock protocol error.
     const NOT_CORRUPTION: [i32; 10] = [3, 5, 6, 7, 8, 9, 10, 13, 14, 15];
     match error {
         StoreError::Sql(sqlx::Error::Database(error)) => {

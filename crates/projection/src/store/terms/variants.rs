@@ -71,7 +71,8 @@ pub(crate) fn plain_term(spelling: &str) -> String {
 pub(crate) fn plain(word: impl Iterator<Item = char>) -> String {
     let mut spelling = String::new();
     for letter in word.filter_map(base) {
-        // Not in `base`, since changing its output would invalidate cursors.
+        // These letters are mapped here rather than in `base`, because changing that function's output would invalidate
+        // existing cursors.
         match letter {
             'æ' => spelling.push_str("ae"),
             'œ' => spelling.push_str("oe"),
@@ -93,7 +94,7 @@ pub(crate) fn base(character: char) -> Option<char> {
     match parts.next()? {
         first if is_accent(first) => None,
         _ if !parts.all(is_accent) => Some(character),
-        // Unicode does not decompose a stroke.
+        // Unicode normalization does not separate a stroke from its letter, so map these letters explicitly.
         'ø' => Some('o'),
         'ł' => Some('l'),
         'đ' => Some('d'),
