@@ -52,7 +52,8 @@ pub struct ClusterClock {
 struct State {
     peers: BTreeMap<NodeId, Reading>,
     step: Option<Step>,
-    /// The lowest origin that keeps the time from going back past the previous process's last timestamp.
+    /// The lowest offset from the monotonic clock at which the time is not before the previous process's last
+    /// timestamp.
     earliest_us: Option<i64>,
 }
 
@@ -68,8 +69,8 @@ impl State {
     }
 }
 
-/// One sample of a wall clock, stored as a lower and an upper bound on its origin. The bounds differ by the time
-/// that the sample took.
+/// One sample of a wall clock. It stores a lower and an upper bound on the clock's origin, which is the wall time
+/// at which this node's monotonic clock was zero. The bounds differ by the time that the sample took.
 #[derive(Debug, Clone, Copy)]
 struct Reading {
     min_us: i64,
@@ -126,7 +127,10 @@ impl ClusterClock {
 
     /// Reports skew, and follows the wall clock while there are no peers, until the future is dropped.
     pub async fn run(self: Arc<Self>, peers: Arc<dyn Peers>) {
-        describe_gauge!(SKEW, "The wall clock's lead over the cluster's time");
+        describe_gauge!(
+            SKEW,
+            "How far this node's wall clock is ahead of the cluster's time"
+        );
         let (gauge, mut was_skewed) = (gauge!(SKEW), false);
         let mut rounds = AlignedInterval::every(GRANULARITY);
         loop {
@@ -141,8 +145,8 @@ impl ClusterClock {
             match (was_skewed, is_skewed) {
                 (false, true) if is_alone => phalanx_base::warn!(
                     skew_s,
-                    "the clock has stepped; events, timers and purges ignore the step for an hour. If the new \
-                     time is wrong, correct it within that hour"
+                    "the clock has stepped to a different time; events, timers and purges ignore the change for \
+                     an hour. If the new time is wrong, correct it within that hour"
                 ),
                 (false, true) => phalanx_base::warn!(
                     skew_s,

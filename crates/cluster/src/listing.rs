@@ -78,7 +78,7 @@ pub async fn last_sequence(
     stream: &StreamName,
     within: Duration,
 ) -> Result<Option<u64>, Failure> {
-    // An id sorts before all others that begin with it.
+    // A prefix search for one result is enough, because an id sorts before all longer ids that begin with it.
     let search = Search {
         aggregate_type: stream.aggregate_type().to_owned(),
         prefix: stream.id().to_owned(),

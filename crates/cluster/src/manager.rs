@@ -275,7 +275,7 @@ impl ClusterManager {
         self.bootstrap_guarded(placed, consent, None).await;
     }
 
-    /// Like [`Self::bootstrap`], but proceeds only if `guard` has no objection.
+    /// Like [`Self::bootstrap`], but proceeds only if `guard` finds no sign that the cluster already exists.
     #[doc(hidden)]
     pub async fn bootstrap_guarded(
         self: Arc<Self>,
@@ -411,7 +411,7 @@ impl ClusterManager {
 
     /// Polls the membership every `interval`, and sooner while replicas move. Runs until dropped.
     pub async fn sync_membership(self: Arc<Self>, router: Router, interval: Duration) {
-        // Concurrently, because reading the membership may itself wait for an election.
+        // Look for leaders concurrently, because reading the membership may itself wait for an election.
         let misses = Box::pin(self.sync.discovery.poll_on_cache_misses());
         tokio::join!(self.sync.sync_membership(router, interval), misses);
     }

@@ -144,7 +144,7 @@ impl Service {
     }
 }
 
-const BACKFILL_IN_PROGRESS: &str = "the values of the existing aggregates are still being indexed; `phalanx doctor` shows the progress";
+const BACKFILL_IN_PROGRESS: &str = "the unique values of the existing aggregates are still being indexed; `phalanx doctor` shows the progress";
 
 /// Builds a retryable failure. Its kind is `Overloaded`, because the router would retry `NotReady` until the
 /// deadline, blocking the actor each time.
@@ -179,7 +179,8 @@ impl Claims for Service {
                 for gain in gains {
                     self.require_coverage(gain).await?;
                 }
-                reason = "the shard of the value's claim or holder did not answer in time";
+                reason =
+                    "a shard that is needed to check the value's uniqueness did not answer in time";
                 self.take_all(gains, participants, is_dry_run).await
             });
             let verdict = tokio::time::timeout(CLAIM_TIMEOUT, taking).await;

@@ -87,8 +87,8 @@ pub(crate) const FOUNDERS: &str = "phalanx-founders";
 /// A refusal frame's `kind` when the sender belongs to a cluster that excludes the caller. Older releases send 0.
 pub(crate) const FROM_OTHER_CLUSTER: u8 = 1;
 
-/// The lane for probes, which only check for `FROM_OTHER_CLUSTER`. A probe makes no calls, so its incarnation is not
-/// recorded.
+/// The lane number of a probe, which connects only to learn whether the peer refuses it with `FROM_OTHER_CLUSTER`.
+/// A probe makes no calls, so the caller's incarnation is not recorded.
 pub(crate) const PROBE_LANE: u8 = u8::MAX;
 
 /// The oldest and newest supported protocol versions. Tests simulate other releases with

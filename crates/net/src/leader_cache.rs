@@ -72,7 +72,7 @@ struct Slot {
     stranded: AtomicBool,
     /// Set when a request or poll finds no leader, until a leader confirms that it serves.
     in_doubt: AtomicBool,
-    /// The count of consecutive status polls that found the shard unserved, and the leader cached then.
+    /// How many status polls in a row found no node serving the shard, and which leader was cached at the time.
     unserved: Mutex<(u32, LeaderInfo)>,
 }
 

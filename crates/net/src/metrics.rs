@@ -140,7 +140,10 @@ pub(crate) fn set_certificate_expiry(not_after: u64) {
 
 /// See [`CERTIFICATE_LOADS`].
 pub(crate) fn certificate_loads(outcome: &'static str) -> Counter {
-    describe_counter!(CERTIFICATE_LOADS, "Changes of the certificate files");
+    describe_counter!(
+        CERTIFICATE_LOADS,
+        "Reloads of changed certificate files, by outcome"
+    );
     counter!(CERTIFICATE_LOADS, "outcome" => outcome)
 }
 
@@ -167,9 +170,12 @@ impl Default for FeedMetrics {
         describe_counter!(FEED_EVENTS, "Events fetched from replicas on other nodes");
         describe_counter!(
             FEED_SWITCHES,
-            "Changes of the member that supplies a shard's events"
+            "Times that this node switched to another member to fetch a shard's events"
         );
-        describe_counter!(FEED_POLLS, "Polls of the replicas on other nodes");
+        describe_counter!(
+            FEED_POLLS,
+            "Requests that ask other nodes how far their replicas have committed"
+        );
         Self {
             events: counter!(FEED_EVENTS),
             switches: counter!(FEED_SWITCHES),

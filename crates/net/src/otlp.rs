@@ -153,7 +153,10 @@ impl CollectorClient {
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
             Ok::<_, HttpError>(Response::from_parts(head, body.to_bytes()))
         };
-        let runtime = self.runtime.as_ref().ok_or("there is no runtime")?;
+        let runtime = self
+            .runtime
+            .as_ref()
+            .ok_or("the trace exporter has no Tokio runtime to send requests on")?;
         let timeout = self.timeout;
         let task = runtime.spawn(async move { tokio::time::timeout(timeout, exchange).await });
         task.await?

@@ -44,9 +44,9 @@ pub struct ShardView {
 pub struct FollowerView {
     /// The replica's node.
     pub node: NodeId,
-    /// The last entry that it is known to have on disk.
+    /// The index of the last log entry that the replica is known to have on disk.
     pub matched_index: Option<u64>,
-    /// Entries that it lacks.
+    /// The number of log entries that the replica lacks.
     pub lag: u64,
 }
 
@@ -131,24 +131,24 @@ pub struct MemberView {
     /// The member.
     #[schemars(range(min = 1))]
     pub id: NodeId,
-    /// Where the others reach it.
+    /// The address at which other members reach this member.
     pub address: String,
-    /// The identity of its data directory; unknown until it has connected.
+    /// The random id of the member's data directory. It is unknown until the member has connected.
     pub incarnation: Option<String>,
-    /// Its connection with the reporting node.
+    /// The state of the connection between the member and the reporting node.
     pub state: MemberState,
-    /// Why it is not connected, or why it cannot leave yet.
+    /// Why the member is not connected, or why it cannot leave the cluster yet.
     pub reason: Option<String>,
-    /// Its membership state.
+    /// What the member is doing, such as serving, joining or leaving.
     pub role: MemberRole,
-    /// Its `node.roles`, as far as they are known.
+    /// The member's `node.roles`, as far as they are known.
     #[serde(default)]
     pub roles: Vec<Role>,
-    /// Shards that it leads.
+    /// The number of shards that the member leads.
     pub leads: u32,
-    /// Shards in which it votes without leading.
+    /// The number of shards in which the member is a voter but not the leader.
     pub follows: u32,
-    /// Whether its disk is full up to the reserve, so that it stores no commands.
+    /// Whether the member's free disk space is below `journal.reserve_free_bytes`, so that it stores no commands.
     #[serde(default)]
     pub disk_full: bool,
 }
@@ -173,15 +173,15 @@ pub enum MemberState {
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
 pub enum MemberRole {
-    /// It leads shards, or may.
+    /// The member leads shards, or is available to lead them.
     Serving,
-    /// It has been added and is receiving its replicas.
+    /// The member has been added and is receiving its replicas.
     Joining,
-    /// Its replicas are being rebuilt elsewhere; then it leaves the cluster.
+    /// The member will leave the cluster once its replicas have been rebuilt on other members.
     Leaving,
-    /// It gives up leading shards until the drain is cancelled or it restarts.
+    /// The member hands over the shards that it leads, until the drain is cancelled or the member restarts.
     Draining,
-    /// It is not reachable.
+    /// The member is not reachable.
     Unknown,
 }
 
@@ -203,11 +203,11 @@ pub struct Moved {
 pub struct Drained {
     /// The node.
     pub node: NodeId,
-    /// Whether it leaves leadership to other members, until the drain is cancelled or it restarts.
+    /// Whether the node avoids leading shards. This lasts until the drain is cancelled or the node restarts.
     pub draining: bool,
-    /// The shards that it handed over.
+    /// The shards whose leadership the node handed over.
     pub moved: Vec<Moved>,
-    /// The shards that it still leads, and why.
+    /// The shards that the node still leads, each with the reason.
     pub kept: Vec<UndrainedShard>,
 }
 
@@ -216,10 +216,10 @@ pub struct Drained {
 pub struct Undrained {
     /// The node.
     pub node: NodeId,
-    /// Always false: it may lead again.
+    /// Always false, because the node may now lead shards again.
     #[schemars(extend("const" = false))]
     pub draining: bool,
-    /// Whether it was draining before.
+    /// Whether the node was draining before this request.
     pub was_draining: bool,
 }
 
@@ -272,9 +272,9 @@ pub enum MembershipChangeOutcome {
 pub struct MemberChange {
     /// The member.
     pub id: NodeId,
-    /// Where the others reach it; unknown for one that was removed.
+    /// The address at which other members reach this member. It is unknown once the member has been removed.
     pub address: Option<String>,
-    /// Its membership state.
+    /// How far the member is in joining or leaving the cluster.
     pub standing: MembershipStatus,
 }
 
@@ -353,14 +353,14 @@ pub enum MoveError {
 #[serde(rename = "Standing")]
 #[schemars(inline)]
 pub enum MembershipStatus {
-    /// It is receiving its replicas.
+    /// The member is receiving its replicas.
     #[default]
     Joining,
-    /// It has its replicas.
+    /// The member has finished joining and has received its replicas.
     Member,
-    /// Its replicas are being rebuilt elsewhere.
+    /// The member's replicas are being rebuilt on other members.
     Leaving,
-    /// It has left the cluster. Only responses have this value.
+    /// The member has left the cluster. This value appears only in responses.
     Removed,
 }
 

@@ -59,7 +59,8 @@ pub(crate) struct Network {
     batching: Arc<FollowerBatching>,
     response_timeout: Duration,
     tie_break: Arc<TieBreak>,
-    /// Shared with each follower's newest heartbeat client.
+    /// Tracks the entries that each follower has lost. The follower's newest heartbeat and replication clients
+    /// share the tracker.
     reversions: BTreeMap<NodeId, Arc<LogReversion>>,
 }
 

@@ -35,8 +35,8 @@ const RESERVED_DELIVERIES: usize = 4;
 const IN_FLIGHT_BYTES: usize = 8 << 20;
 /// One target may use at most `max_in_flight / TARGET_SHARE` delivery slots, rounded up.
 const TARGET_SHARE: usize = 8;
-/// Once the shared delivery limit is reached, a destination may use its reserve only while it has fewer than
-/// `max_in_flight / RESERVE_SHARE` deliveries in flight, including long-running ones.
+/// Once the shared delivery limit is reached, a destination may use its `RESERVED_DELIVERIES` only while it has
+/// fewer than `max_in_flight / RESERVE_SHARE` deliveries in flight, including long-running ones.
 const RESERVE_SHARE: usize = 4;
 
 /// A shard, and the hash of an aggregate type.
@@ -113,13 +113,14 @@ struct Queue {
     recent: usize,
     /// The index key of the first skipped effect.
     skipped_from: Option<Vec<u8>>,
-    /// The effects that have not started, in delivery order. A lane has an entry while it is waiting or delivering.
+    /// The effects that have not started, grouped by lane (a sequence of effects that are delivered in order). A
+    /// lane stays in the map while one of its effects is waiting or being delivered.
     lanes: HashMap<u64, VecDeque<Entry>>,
     /// For each target, the number of slot requests that were granted, and the requests that are still waiting.
     targets: HashMap<u64, (usize, VecDeque<SlotRequest>)>,
     /// The slot requests that are ready to start, keyed by the hash of their correlation id.
     causes: HashMap<u64, VecDeque<SlotRequest>>,
-    /// The keys of `causes`, in round-robin order.
+    /// The correlation id hashes in `causes`, in the order in which they take turns to start a delivery.
     rotation: VecDeque<u64>,
 }
 
@@ -233,7 +234,8 @@ impl Backlog {
             queue.entries += 1;
             let slot_request = entry.slot_request;
             match queue.lanes.entry(slot_request.lane) {
-                // A timer set for a past time is indexed by when it was set, not by its due time.
+                // Insert by due time rather than in index order. The two can differ, because a timer set for a past
+                // time is indexed by when it was set.
                 hash_map::Entry::Occupied(mut lane) => {
                     let place = (lane.get()).partition_point(|other| other.due_us <= entry.due_us);
                     lane.get_mut().insert(place, entry);

@@ -23,7 +23,7 @@ use crate::routing::calls::{Bincode, Limit, Reply, ServiceCall};
 /// A call to a shard's leader. Calls and answers travel in bincode: only append variants.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
-    /// Takes a start key and a limit.
+    /// Lists effects, starting at the given index key and returning at most the given number.
     List(Listing, Vec<u8>, usize, Reply<Page>),
     /// Waits up to the given duration for a step's commands to finish.
     Follow(Step, Duration, Reply<Course>),

@@ -209,8 +209,8 @@ impl Deliverer {
         shard: ShardId,
         effect: &PendingEffect,
     ) -> Result<Outcome, Undeliverable> {
-        // Reset the depth, as a retry does. Otherwise compensating a step that exceeds `max_depth` would exceed it
-        // too.
+        // Reset the depth of the effect chain, as a retry does. Otherwise, if this effect exceeded `max_depth`, the
+        // effect that compensates for it would exceed the limit too.
         let cause = Cause {
             depth: 0,
             ..cause_of(shard, effect)
@@ -351,7 +351,8 @@ impl Deliverer {
             let id = &effect.id;
             phalanx_base::warn!(effect = %id, transaction, "rejected a transaction whose aggregates no longer share a partition");
         }
-        // A timer has no reply. The rejection's detail and fields may quote user data.
+        // Log the rejection, because a timer has no reply that would report it. Omit the detail and fields, which
+        // may quote user data.
         if let (Some(timer), Some(refusal)) = (&effect.delivery.timer, &outcome.refusal) {
             phalanx_base::warn!(
                 stream = %effect.id.source,

@@ -154,7 +154,8 @@ impl<'a> Dispatcher<'a> {
         // Wait for the index, or an unparked effect could appear at a key that was already read.
         let indexed = self.leadership.updates_indexed().await;
         indexed.map_err(DispatchError::Leadership)?;
-        // An earlier leader, dispatcher or operator may have stored updates.
+        // Wake the requests that wait for effects, because an earlier leader, dispatcher or operator may have
+        // finished or parked some.
         self.effects.announce_updates(self.shard);
         let mut settling: Option<BoxFuture<'static, Vec<Finished>>> = None;
         let mut next_timer = self.refill().await?;
@@ -305,8 +306,8 @@ impl<'a> Dispatcher<'a> {
         self.counts = self.effects.journal.fetch_effect_counts(self.shard).await?;
         for Finished { entry, result } in settled {
             if let Ok((_, Some(due_us))) = result {
-                // Rewind, because the timer scan may have skipped the next occurrence while this one was still in
-                // the backlog.
+                // Rescan from the cron timer's next due time. The scan may have skipped that occurrence while the
+                // previous one was still in the backlog.
                 self.rewind_timers(due_us);
             }
             let backlog = self.backlog_of(&entry);

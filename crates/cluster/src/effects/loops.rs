@@ -9,7 +9,8 @@ use std::collections::{HashMap, VecDeque};
 /// A command counts as a loop once it recurs at this many depths. Two would be too few, since a saga may send the
 /// same command as a step and as a compensation.
 const LOOP_DEPTHS: u32 = 3;
-/// How many detected loops are remembered, since other shards keep feeding them.
+/// How many detected loops are remembered. Other shards may keep sending a loop's commands after this shard has
+/// parked its own.
 const REMEMBERED: usize = 64;
 
 /// Counts one shard's waiting effects by correlation id and command.

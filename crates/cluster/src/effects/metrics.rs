@@ -52,7 +52,7 @@ impl EffectMetrics {
         );
         describe_counter!(
             ERASURES_REFUSED,
-            "Erasures by cascade, retention or schedule that the aggregate refused."
+            "Erasures that an aggregate refused, when started by a cascade, retention or a schedule."
         );
         describe_histogram!(
             LATENESS,

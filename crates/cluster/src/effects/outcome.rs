@@ -34,11 +34,11 @@ const DISCARDED: &str = "discarded";
 /// Identifies a record of an aggregate. Sent as bincode, like the types below.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Step {
-    /// By the sequence number of one of its events.
+    /// The record that holds the event with this sequence number.
     Event(StreamName, u64),
-    /// By its idempotency key.
+    /// The record that is stored under this idempotency key.
     Key(StreamName, String),
-    /// Like `Event`, for a record of a transaction that an effect has sent. Protocol 10.
+    /// Like `Event`, but the record belongs to a transaction that an effect sent. Added in protocol version 10.
     Member(StreamName, u64),
 }
 
@@ -61,7 +61,8 @@ pub(super) fn members_of(receipt: &Record) -> Result<Vec<Step>, Failure> {
         .collect())
 }
 
-/// Where to look up a sent command's outcome, and the reply to its source on success or rejection.
+/// The records to look up for a command that an effect sent: the command's outcome, and the reply that its source
+/// gets on success (`done`) or on rejection (`rejected`).
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Sent {
     command: Step,
@@ -86,7 +87,7 @@ pub(super) enum Report {
         names: Option<Vec<String>>,
         sent: Vec<Sent>,
     },
-    /// The receipt of a transaction that has stored these records. Protocol 10.
+    /// The step was a transaction, which stored these records. Added in protocol version 10.
     Transaction(Vec<Step>),
 }
 

@@ -43,8 +43,8 @@ pub(super) async fn is_behind(
         return Ok(false);
     }
     let place = |effect: &PendingEffect| (effect.position, effect.id.number);
-    // A single source's rows are sorted, so reading the first is enough. Rows from several schedules are not
-    // sorted, and must all be checked.
+    // The effects of one source are indexed in delivery order, so reading the first is enough. Those of several
+    // schedules are not, and must all be checked.
     let is_ordered = schedule_id::group(&effect.id.source).is_none();
     let mut range = lane(shard, effect);
     loop {
@@ -164,7 +164,9 @@ async fn give_up(
     let giving_up = Box::pin(effects.deliverer.give_up(shard, effect));
     match tokio::time::timeout(REJECT_TIMEOUT, giving_up).await {
         Ok(outcome) => outcome.map_err(still_parked),
-        Err(_) => Err(still_parked("its target or source did not answer in time")),
+        Err(_) => Err(still_parked(
+            "the effect's target or source aggregate did not answer in time",
+        )),
     }
 }
 

@@ -99,7 +99,7 @@ pub enum ScheduleCommand {
     Finish {
         outcome: String,
     },
-    /// For a command whose permission is checked again when it is due. Format 5.
+    /// Schedules a command whose sender's permission is checked again when it is due. Needs data format 5.
     ScheduleWithAuthority {
         command: ScheduledCommand,
         authority: String,

@@ -256,7 +256,7 @@ impl Effects {
         shard: ShardId,
         mut effects: Vec<PendingEffect>,
     ) -> Result<Vec<PendingEffect>, JournalError> {
-        // A schedule holds the data of its target.
+        // A schedule's effect contains data of the target aggregate, so check whether the target is erased.
         let owner = |effect: &PendingEffect| match effect.id.source.aggregate_type() {
             SCHEDULE_TYPE => effect.delivery.target.clone(),
             _ => effect.id.source.clone(),
@@ -295,7 +295,7 @@ impl Effects {
         match answer {
             Err(error) if error.is_erased() => Some(ERASED_REASON),
             Err(error) if is_transient(error.kind()) => {
-                Some("not shown, because the aggregate cannot be read now and may be erased")
+                Some("not shown, because the aggregate cannot be read now and may have been erased")
             }
             Ok(_) | Err(_) => None,
         }

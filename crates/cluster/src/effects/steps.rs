@@ -30,7 +30,7 @@ pub(super) enum Stored {
         refusal: Option<Refusal>,
     },
     Events(Events),
-    /// The receipt of a transaction that has stored these records. Protocol 10.
+    /// The step was a transaction, which stored the records in `members`. Added in protocol version 10.
     Transaction {
         time_us: i64,
         members: Vec<Step>,
@@ -139,7 +139,8 @@ pub fn begins_saga(record: &Record) -> bool {
     let sends = section.effects.iter().any(
         |it| matches!(&it.action, effects::Action::Deliver(delivery) if delivery.timer.is_none()),
     );
-    // A timer or a schedule begins a saga, as a client does.
+    // A command sent by a timer or a schedule is not a step of an earlier saga. Like a client's command, it can
+    // begin a new one.
     let is_step = (section.cause)
         .is_some_and(|cause| cause.timer_due_us.is_none() && !cause.event_id.starts_with('_'));
     sends && (!is_step || record.first_sequence == 1)

@@ -40,7 +40,7 @@ const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Checks the backup and persists bootstrap objections, for a node that has never had a log. An objection is a
 /// message that tells the operator why bootstrap is blocked.
 pub trait FoundingGuard: Debug + Send + Sync {
-    /// The file that persists the objections.
+    /// The file that stores the reasons not to bootstrap across restarts.
     fn file(&self) -> PathBuf;
 
     /// The initial members that last reported a cluster without this node.
@@ -54,17 +54,17 @@ pub trait FoundingGuard: Debug + Send + Sync {
     /// The reason not to bootstrap; `None` if the backup is known to hold no history.
     fn check_backup(&self) -> BoxFuture<'_, Option<String>>;
 
-    /// Deletes backup data that the last check attributed to an unused cluster.
+    /// Deletes the backup data that, according to the last check, was left by a cluster that was never used.
     fn clear_backup(&self) -> BoxFuture<'_, ()>;
 
-    /// Forgets all objections: the node is part of a cluster.
+    /// Deletes the stored reasons not to bootstrap. Called once the node is part of a cluster.
     fn forget(&self);
 }
 
 /// The planned voters of the shards not known to be bootstrapped.
 type Planned = BTreeMap<ShardId, BTreeSet<NodeId>>;
 
-/// The initial members' responses to a plan.
+/// The result of asking the initial members whether they agree on each shard's first voters.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Poll {
     /// Members that plan the same voters, including this node.
@@ -113,7 +113,7 @@ impl Bootstrap {
         let is_agreed = self.is_agreed(&placed, guard).await;
         self.node.refuses_founding.store(false, Ordering::Relaxed);
         *self.blocked_reason.lock() = None;
-        // Keep the stored objections if this node is merely waiting to join.
+        // Keep the stored reasons not to bootstrap if this node is still only waiting to join a cluster.
         if let Some(guard) = guard.filter(|_| is_agreed || self.is_founded(&[])) {
             guard.forget();
         }
@@ -161,8 +161,8 @@ impl Bootstrap {
                         objection = self.check_backup(backup) => objection,
                         _ = news.changed() => continue,
                     };
-                    // Poll again at once: if no node has a log yet, the backup's contents belong to another
-                    // cluster.
+                    // Poll the members again at once. If none of them has a log yet, whatever the backup holds must
+                    // belong to another cluster.
                     is_checked = from_backup.is_none();
                     if is_checked || !refuses {
                         continue;
@@ -191,8 +191,8 @@ impl Bootstrap {
         }
         if self.blocked_reason.lock().is_none() {
             self.set_blocked_reason(Some(format!(
-                "node {} will not bootstrap a cluster until it has checked that its backup holds no history; the \
-                 store has not answered yet",
+                "node {} will not bootstrap a cluster until it has checked that its backup holds no history of an \
+                 existing cluster; the backup store has not answered yet",
                 self.node.membership.me
             )));
         }
@@ -279,7 +279,8 @@ impl Bootstrap {
         }
         match guard {
             Some(guard) => guard.set_awaited_peers(poll.awaited.clone()),
-            // There is no guard if this node has ever had a log. It then ignores earlier responses.
+            // A node that has ever had a log has no `guard`, and does not wait for members that once reported
+            // another cluster.
             None => poll.awaited.clear(),
         }
         if self.node.membership.roster.heard().is_none() {
@@ -298,7 +299,8 @@ impl Bootstrap {
                 address = self.node.membership.roster.own_address(),
             ));
         }
-        // A current refusal is already reported as the connection error.
+        // Skip this message if one of these peers is refusing this node now, because the connection error already
+        // reports that.
         let are_away = !poll.awaited.iter().any(|peer| self.is_refused_by(*peer));
         if let Some(guard) = guard.filter(|_| !poll.awaited.is_empty() && are_away) {
             return Some(format!(
@@ -318,8 +320,9 @@ impl Bootstrap {
         }
         if poll.objectors.is_empty() && self.waits_for_all(poll) {
             return Some(format!(
-                "node {} has run alone before, so it waits for all initial members in case one of them holds \
-                 events. Start them with [[cluster.peers]], or restart this node to bootstrap with a majority",
+                "node {} has run alone before. Other initial members may have done so too and stored events, so \
+                 it waits for all initial members. Start them with [[cluster.peers]], or restart this node to \
+                 bootstrap with a majority",
                 self.node.membership.me
             ));
         }

@@ -51,7 +51,7 @@ impl Clocks {
     ) {
         let (sent, received) = between.into_inner();
         if received < sent {
-            // The clock here was set back meanwhile.
+            // The local clock was set back during the ping, so the sample is useless.
             return;
         }
         let behind = peer_time.clamp(sent, received).duration_since(peer_time);

@@ -58,8 +58,8 @@ impl DiscardCheck {
 
     /// See [`super::ClusterManager::is_whole`].
     pub(super) async fn is_whole(&self) -> bool {
-        // Checked first: a leader that answers before a local replica is discarded may still count that
-        // replica.
+        // Check the local replicas before asking the leaders. A leader that answers just before a local replica is
+        // discarded may still count that replica.
         if self
             .node
             .groups

@@ -41,7 +41,7 @@ impl Backoffs {
         backoff.left = backoff.rounds;
     }
 
-    /// Counts a round, and removes the candidates that are in backoff.
+    /// Removes the nodes that are in backoff from `candidates`, and shortens each backoff by one round.
     fn exclude_backed_off(&mut self, candidates: &mut BTreeSet<NodeId>) {
         for (node, backoff) in self.0.iter_mut().filter(|(_, backoff)| backoff.left > 0) {
             backoff.left -= 1;

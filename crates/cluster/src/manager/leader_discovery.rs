@@ -30,7 +30,7 @@ pub(super) struct LeaderDiscovery {
 /// A leader's report that it serves a shard without this node, and is moving no replica.
 struct Confirmation {
     led: LeaderHint,
-    /// The cluster membership's sequence number at the time.
+    /// The sequence number of the cluster membership when the leader was asked.
     members: Option<u64>,
     at: Instant,
 }
@@ -222,11 +222,13 @@ impl LeaderDiscovery {
             };
             self.asked.lock().insert(shard, Instant::now());
             if !view.voters.contains(&me) && !view.learners.contains(&me) {
-                // `gaps` includes the shard from now on, unless the local replica has a newer membership.
+                // Once the replica is retired, this node polls its peers about the shard (see `gaps`). The replica
+                // is not retired if it knows a newer membership.
                 self.retire(shard, Some(view.log_end()));
             }
         }
-        // Recompute the gaps: a local replica that has reported meanwhile is more current than these views.
+        // Skip the shards whose local replica has reported a leader during the poll, because that report is more
+        // current than the peers' answers.
         for shard in self.gaps().into_iter().filter(|shard| gaps.contains(shard)) {
             let view = leader_view(&views, shard);
             // Only a leader can report that this node was removed. Without one, this node's vote may be needed.

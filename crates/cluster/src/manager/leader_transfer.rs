@@ -293,7 +293,8 @@ impl LeaderTransfer {
     /// has declined or been unreachable for a while.
     fn has_no_viable_target(&self, shard: ShardId, others: &[NodeId], views: &[NodeView]) -> bool {
         let settled = |view: ShardView| !view.changing && view.learners.is_empty();
-        // An unelectable voter may just be reconnecting.
+        // A voter that reaches too few peers to be elected does not count as having declined, because it may just
+        // be reconnecting.
         let declined = |voter: &NodeId| {
             let view = views.iter().find(|view| view.node == *voter);
             view.is_some_and(|view| view.declines().is_some() || self.is_electable(view, shard))

@@ -16,7 +16,7 @@ use super::rebalancer::most_common;
 use crate::routing::calls::{Bincode, Reply, Replying, ServiceCall};
 use crate::routing::{LeaderService, Router};
 
-/// Members on earlier data formats ignore zones when balancing.
+/// The first data format whose releases honor leader zones. Older members ignore zones when balancing leaders.
 const FIRST_FORMAT: u32 = 4;
 
 /// Each member's rank by zone preference; 0 is best.

@@ -112,7 +112,8 @@ impl LocalNode {
         first: &BTreeMap<ShardId, Vec<NodeId>>,
     ) -> Vec<NodeView> {
         let own = self.node_view();
-        // Every member must learn of damage, and a full node must know which shards need it.
+        // Ask all members if a local replica is damaged, because the request tells them so. Do the same if the disk
+        // is full, because this node must then learn which shards need it for their quorum.
         if own.full || own.shards.iter().any(|shard| shard.refusal.is_some()) {
             return self.views().await;
         }

@@ -290,7 +290,8 @@ impl MembersClient {
                     && let Err(reason) = self.belongs()
                 {
                     phalanx_base::error!("{reason}");
-                    // Peers close the connections once they have answered the requests in flight.
+                    // Leave the connections open. The peers close them once they have answered the requests in
+                    // flight.
                     return;
                 }
                 self.node
@@ -309,7 +310,7 @@ async fn with_timeout(
     answer: impl Future<Output = Result<Answer, RequestError>>,
     kind: FailureKind,
 ) -> Result<Answer, Failure> {
-    // Slightly longer, so that the router's own timeout fires first.
+    // Wait slightly longer than the router does, so that its own timeout fires first.
     let patience = COMMAND_TIMEOUT + COMMAND_TIMEOUT / 10;
     let answered = tokio::time::timeout(patience, answer).await;
     let answer = answered.map_err(|_| {

@@ -194,7 +194,7 @@ impl MembershipSync {
             address,
             zone: zone.clone(),
             incarnation: incarnation.clone(),
-            // The default is left out, because an older release does not know this field.
+            // Send an empty set for the default of all roles, because older releases do not know this field.
             roles: if *roles == roles::all() {
                 BTreeSet::new()
             } else {

@@ -99,7 +99,8 @@ impl Rebalancer {
         let survey = self.survey(&views);
         let factor = self.agreed_replication_factor(&views);
         self.scheduler.lock().record_lags(&survey.building);
-        // Plan extra steps, so that enough remain besides the refused ones.
+        // Plan one extra replica move for each that was refused earlier, so that the refused moves do not crowd out
+        // the others.
         let most = MAX_CONCURRENT_MOVES + self.scheduler.lock().refused_count();
         let planned = next_moves(&survey.members, &survey.copies, factor, most);
         let (moves, postponed) = self.scheduler.lock().choose(planned, &survey.copies);
@@ -115,7 +116,7 @@ impl Rebalancer {
             self.scheduler.lock().record_result(shard, true);
         }
         let waiting = self.confirm(router, &survey, planned, &mut progress).await;
-        // A damaged replica may be discarded by the next round, and can then be rebuilt.
+        // A damaged replica counts as pending work: it may be discarded by the next round, and can then be rebuilt.
         let damaged = survey.copies.iter().any(|found| !found.damaged.is_empty());
         match (progress, planned || waiting || damaged || !survey.complete) {
             (true, _) => Round::Progress,
@@ -340,7 +341,7 @@ fn to_replace(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
     let voters = views
         .iter()
         .filter(|view| leads.voters.contains(&view.node));
-    // Without a running group, a node reports no log.
+    // A node can vote only while its Raft group runs, and only then does it report a last log index.
     let voting = voters.filter(|view| {
         let mut shards = view.shards.iter();
         shards.any(|at| at.shard == shard && at.last_log_index.is_some())

@@ -78,7 +78,7 @@ impl Relay {
 
     async fn call_through(&self, third: NodeId, relayed: &Relayed) -> Result<Vec<u8>, Unanswered> {
         let request = protocol::housekeeping(relayed)?;
-        // Longer, so that the relay's own timeout fires first.
+        // Wait longer than the relaying node does, so that its own timeout fires first.
         let within = Duration::from_millis(relayed.within_ms.into()) + STATUS_TIMEOUT;
         let answer = self.call(third, CallKind::Relay, request, within).await?;
         protocol::read_housekeeping(&answer)?

@@ -211,8 +211,7 @@ pub(super) const NO_ELIGIBLE_TARGET: &str =
     "its replicas cannot be moved until another eligible member is reachable and has disk space";
 
 /// Why a member is dialled at an outdated address.
-pub(super) const ADDRESS_MISMATCH: &str =
-    "[[cluster.peers]] here has a different address: correct it and restart this node";
+pub(super) const ADDRESS_MISMATCH: &str = "[[cluster.peers]] here has a different address for the member: correct it and restart this node";
 
 /// Names the running nodes that `view`'s node cannot reach.
 pub(super) fn describe_unreachable_peers(view: &NodeView, views: &[NodeView]) -> Option<String> {
@@ -221,7 +220,7 @@ pub(super) fn describe_unreachable_peers(view: &NodeView, views: &[NodeView]) ->
     let cut: Vec<String> = cut.iter().map(|node| format!("node {node}")).collect();
     (!cut.is_empty()).then(|| {
         format!(
-            "it cannot reach {}; its own status says why",
+            "it cannot reach {}; GET /v1/cluster on this member shows the reason",
             cut.join(", ")
         )
     })

@@ -166,7 +166,8 @@ fn has_quorum_without(views: &[NodeView], shard: ShardId, me: NodeId) -> Option<
         let last = at.last_log_index.map(|last| last + MAX_LAG);
         leads.voters.contains(&view.node) && at.refusal.is_none() && last >= leads.last_log_index
     });
-    // Another full node does not count, because it may in turn rely on this replica.
+    // While this replica is intact and caught up, do not count other nodes with full disks: they may in turn be
+    // relying on it for the quorum.
     let is_counted_on = whole.clone().any(|(view, _)| view.node == me);
     let others = whole.filter(|(view, _)| view.node != me && !(view.full && is_counted_on));
     Some(others.count() * 2 > leads.voters.len())

@@ -47,7 +47,7 @@ impl ClusterStatus {
 
 fn describe_zone(schema: &mut Schema) {
     if let Some(member) = schema.pointer_mut("/properties/members/items/properties") {
-        let description = "Its `node.zone`; unknown until it has announced it.";
+        let description = "The member's `node.zone`, or null until the member has announced it.";
         member["zone"] = json!({"description": description, "type": ["string", "null"]});
     }
 }

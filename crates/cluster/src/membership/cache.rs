@@ -318,8 +318,9 @@ impl MembershipCache {
         let heard = self.heard();
         let incarnation = |id: &NodeId| {
             let members = &heard.as_ref()?.members;
-            // Do not pin the peers' incarnations until this node is a member. Pinning would also fix this node's
-            // timeline, and it may still need to adopt the cluster's.
+            // Do not record the ids of the peers' data directories until this node is a member. Recording them
+            // would also bind this node to its current timeline, and it may still need to adopt that of a restored
+            // cluster.
             members.standing(self.me)?;
             let member = members.nodes.get(id)?;
             Uuid::parse_str(&member.incarnation).ok()
@@ -339,7 +340,8 @@ impl MembershipCache {
             })
             .collect();
         let removed = heard.as_ref().map(|heard| heard.members.removed.clone());
-        // Several founders may still disagree, but a sole founder needs no agreement.
+        // With several initial members, only a cached membership shows that they agreed to bootstrap. A single
+        // initial member needs no agreement.
         let founders = self.founders().len();
         let is_founded = heard.is_some() || founders == 1;
         PeerAddresses {

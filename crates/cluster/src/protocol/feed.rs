@@ -26,7 +26,7 @@ pub struct ReplicasRequest {
 /// The node's replicas among the requested shards, with their commit positions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicasResponse {
-    /// By shard, in request order.
+    /// Each replica's shard and commit position, in the order of the request.
     pub copies: Vec<(ShardId, u64)>,
 }
 

@@ -57,7 +57,8 @@ impl OperationRef<'_> {
         }
     }
 
-    /// Downgrades the operation for a peer's protocol version. Older releases lack `present` and its audience.
+    /// Downgrades the operation for a peer's protocol version. Older releases have no `present` functions, so they
+    /// are not told who is reading.
     pub(crate) fn for_protocol(self, version: u32) -> Self {
         match self {
             Self::ClientRead(audience, sequence)

@@ -42,7 +42,7 @@ enum What<'a> {
         from: u64,
         to: u64,
     },
-    /// Followed by a body.
+    /// A comparison with the state that hypothetical events would produce. The events follow in the body.
     Hypothetical,
     /// A command with its origin, followed by its body.
     CommandWith {
@@ -110,7 +110,7 @@ impl<'a> Command<'a> {
             command: self.command.to_owned(),
             body,
             idempotency_key: self.key.map(str::to_owned),
-            // An earlier attempt may be in flight on another route.
+            // The idempotency key must be looked up, because an earlier attempt may be in flight on another route.
             key_is_new: false,
             request_id: None,
             precondition: self.precondition.into(),

@@ -127,9 +127,10 @@ struct Inner {
     copies: Arc<dyn LocalReplicas>,
     peers: Arc<dyn Peers>,
     shards: Vec<Remote>,
-    /// The oldest [`State::informed`] of any shard. Updated periodically.
+    /// The earliest [`State::informed`] time of all shards, which shows how stale this node's knowledge of commit
+    /// positions may be. Updated periodically.
     informed: Mutex<Option<Instant>>,
-    /// Triggers source selection before the next round.
+    /// Wakes the task that chooses which members to poll, without waiting for its next round.
     replan: Notify,
     /// How many members are being long-polled as a shard's source.
     sources: AtomicU32,
@@ -237,7 +238,8 @@ impl Inner {
         self.shards.get(usize::try_from(shard).ok()?)
     }
 
-    /// Locks a shard's state for a reader, and keeps the shard followed for a while.
+    /// Locks a shard's state for a reader, and marks the shard as in use so that its remote replicas are polled for
+    /// a while.
     fn lock_for_reader<'a>(&self, remote: &'a Remote) -> MutexGuard<'a, State> {
         let mut state = remote.state.lock();
         if state.following.renew() {
@@ -258,7 +260,7 @@ impl Inner {
         let max_bytes = usize::try_from(max_bytes)
             .unwrap_or(usize::MAX)
             .min(PAGE_BYTES);
-        // Taken before the read, so that the records reflect every erasure up to this position.
+        // Get the commit position before reading, so that the records reflect every erasure up to that position.
         let committed = self.local.committed_position(shard);
         let mut cursor = FeedCursor::after(shard, after);
         let read = self.local.fetch_committed(&mut cursor, max_bytes);
@@ -306,7 +308,8 @@ impl Inner {
             self.start_fetch(shard, after);
             return Vec::new();
         };
-        // A fresh cursor: the matching place in the local log is unknown.
+        // Start a new cursor, because these records came from another node and their place in the local log is
+        // unknown.
         *cursor = FeedCursor::after(shard, last);
         records
     }

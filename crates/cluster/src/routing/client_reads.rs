@@ -14,7 +14,8 @@ use super::{Cluster, Router, wrong_response_type};
 use crate::protocol::{Operation, OperationRef, RequestError};
 
 impl Router {
-    /// Whether this node's code for a type has `present`. Rust types are looked up without writing shared memory.
+    /// Whether this node's code defines a `present` function for the aggregate type. For Rust types, the lookup
+    /// writes no shared memory, so threads do not contend.
     #[doc(hidden)]
     #[must_use]
     pub fn presents(&self, kind: &str) -> bool {
@@ -66,7 +67,8 @@ impl Router {
             && cluster.peers.last_protocol(from) < Some(PROTOCOL_WITH_FORMAT_5)
         {
             let detail = format!(
-                "node {from} runs a release that cannot present the state of `{kind}`. Upgrade that node"
+                "node {from} runs a release that cannot present the state of `{kind}`, because it does not \
+                 support `present` functions. Upgrade that node"
             );
             return Err(RequestError::new(FailureKind::NotReady, detail));
         }

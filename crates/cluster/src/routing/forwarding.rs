@@ -218,7 +218,7 @@ impl<'a> ForwardingAttempts<'a> {
         self.attempts += 1;
         let (serving, stores) = (model.serving_term(self.shard), self.operation.stores());
         if let Some(term) = serving.filter(|_| self.cluster.can_answer(me, self.shard, stores)) {
-            // The model acquires its own permit.
+            // Release the router's admission permit, because the command model acquires its own.
             self.permit = None;
             self.sent = Sent {
                 term,
@@ -374,7 +374,7 @@ impl<'a> ForwardingAttempts<'a> {
             // A retry at the current leader can resolve the outcome.
             () = until(leader_changes, should_abandon) => Err(CallError::Unknown {
                 to,
-                reason: "it is unresponsive, or the shard has a new leader".to_owned(),
+                reason: "that node is unresponsive, or the shard has a new leader".to_owned(),
             }),
         };
         let metrics = &self.cluster.metrics;

@@ -33,8 +33,8 @@ impl Router {
             Failure::new(FailureKind::NoLeader, detail)
         };
         let probe = probe_stream(shard, self.shards()).ok_or_else(unavailable)?;
-        // A read by time confirms the leadership and also waits for proposals in flight. A follower may
-        // have streamed those before the leader has released their replies.
+        // Use a historical read as a barrier: it confirms the leadership and waits for the proposals in flight. A
+        // follower may have streamed their events to a client before the leader has replied to their commands.
         let barrier = At::Time(Timestamp::UNIX_EPOCH);
         let (_, leader) = self.read_past(&probe, barrier, within).await?;
         let head = if leader == self.node_id() {

@@ -89,7 +89,7 @@ impl Router {
         in_any_phase: bool,
         mut work: impl FnMut(Leadership) -> F,
     ) {
-        // The work may read events, so wait for the check of their shapes.
+        // `work` may read events, so wait until the compiled event types have been checked against the stored ones.
         self.compiled_types().shapes().released().await;
         loop {
             let leadership = self.0.model.wait_for_leadership(shard).await;

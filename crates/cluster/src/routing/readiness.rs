@@ -269,7 +269,8 @@ impl<'a> Reachability<'a> {
         if self.reaches_quorum(shard) != Some(false) {
             if leaders.is_unserved(shard) {
                 return transient(format!(
-                    "node {leader} led the shard, but no member serves it: too few of its voters can vote"
+                    "node {leader} led the shard, but no member serves it now: too few of its voters can vote in \
+                     an election"
                 ));
             }
             return Ok(());
@@ -277,7 +278,7 @@ impl<'a> Reachability<'a> {
         let voters = leaders.voters(shard);
         let reached = voters.iter().filter(|v| self.reached.contains(v)).count();
         transient(format!(
-            "node {leader} led the shard, but this node reaches only {reached} of its {} voters: it may \
+            "node {leader} led the shard, but this node reaches only {reached} of its {} voters, so the shard may \
              have another leader by now, or none",
             voters.len()
         ))

@@ -48,11 +48,11 @@ impl AsRef<[u8]> for Charged {
 enum Route {
     /// Serve it locally.
     Here,
-    /// This node leads in the term and is about to serve.
+    /// This node was elected in the request's term, and is about to start serving the shard.
     Soon,
     /// Relay it to this leader.
     Relay(NodeId),
-    /// Reply "not here".
+    /// Reply that this node does not serve the shard.
     None,
 }
 

@@ -89,7 +89,8 @@ impl Router {
     }
 
     fn refuse_if_member_predates_format_3(&self, what: &str) -> Result<(), Failure> {
-        // Once all members accept format 3, a cached older protocol version is stale.
+        // Check the peers only until all members accept data format 3. After that, an older protocol version in the
+        // cache can only be stale.
         let is_closed = self.0.model.accepted_format() < 3;
         let Some(Cluster { peers, .. }) = self.0.cluster.as_ref().filter(|_| is_closed) else {
             return Ok(());

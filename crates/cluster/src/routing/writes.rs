@@ -241,14 +241,15 @@ impl Router {
 fn unknown_if_key_unchecked(error: RequestError, request: &CommandRequest) -> RequestError {
     let may_be_known = request.idempotency_key.is_some() && !request.dry_run;
     match error {
-        // A failure with a `pointer` concerns a decided event, so the key was already looked up.
+        // A failure with a `pointer` is about an event that `decide` returned. The idempotency key is looked up
+        // before that, so the outcome is known.
         RequestError::Plain(failure)
             if failure.kind == FailureKind::Internal
                 && failure.pointer.is_none()
                 && may_be_known =>
         {
             let detail = format!(
-                "{}; whether a command with this key was stored before is unknown",
+                "{}; it is unknown whether an earlier command with this idempotency key was stored",
                 failure.detail
             );
             RequestError::new(FailureKind::OutcomeUnknown, detail)

@@ -35,7 +35,7 @@ impl TypeSummary {
     pub(super) fn add_transaction(&mut self, participants: &[StreamName]) {
         self.transactions += 1;
         let types = participants.iter().map(|it| it.aggregate_type().to_owned());
-        // Any shard count above one gives the same answer.
+        // Whether two aggregates always share a shard is the same for any shard count above one, so use two.
         let layout = Layout::new(2);
         let mut pairs = participants.windows(2);
         if pairs.any(|pair| !layout.keeps_together(&pair[0], &pair[1])) {

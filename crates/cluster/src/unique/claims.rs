@@ -42,7 +42,8 @@ pub(super) async fn holding(
     signature: u64,
 ) -> Result<Holding, Failure> {
     let shard = leadership.unique_values();
-    // A renamed or removed function would make every aggregate seem to lack the value.
+    // Refuse if this node's unique-value functions differ from the caller's. With a renamed or removed function,
+    // every aggregate would seem to lack the value.
     let asked = (aggregate.aggregate_type(), signature);
     if !(shard.codes()?.iter()).any(|it| (it.aggregate_type, it.signature) == asked) {
         return Err(unavailable(
@@ -71,8 +72,9 @@ async fn committed(
     leadership.barrier().await?;
     let stored = Box::pin(leadership.unique_values().stored(aggregate)).await;
     // Drop the error: it may reveal the holder's id to the client.
-    let stored =
-        stored.map_err(|_| unavailable("failed to read the value's most recent holder"))?;
+    let stored = stored.map_err(|_| {
+        unavailable("failed to read the aggregate that most recently had this value")
+    })?;
     // An aggregate that cannot be read keeps its claims.
     Ok(match stored.values {
         Some(values) if values.iter().all(|it| it.claim != *claim) => {
@@ -150,7 +152,8 @@ impl Claim {
         Ok(having)
     }
 
-    /// Stores the list with this aggregate in it. `None` if the claim has changed since it was read.
+    /// Adds `aggregate` to the value's holders and stores the claim. Returns `None` if the claim has changed since
+    /// it was read.
     async fn store_with(
         mut self,
         router: &Router,

@@ -30,7 +30,7 @@ const QUIET_FAILURES: u32 = 20;
 /// How many aggregates are checked concurrently across all shards. Each shard gets at least `MIN_PAGE`.
 const CONCURRENT_AGGREGATES: usize = 256;
 const MIN_PAGE: usize = 8;
-/// The maximum number of findings stored per shard and type.
+/// The maximum number of aggregates with duplicate or unreadable values that are listed per shard and type.
 const MAX_FINDINGS: usize = 50;
 
 /// Runs a shard's backfill passes for one term, restarting them on each new module revision.
@@ -170,7 +170,8 @@ impl Runner<'_> {
         })
     }
 
-    /// Checks the next aggregates. Returns whether one lacked a claim.
+    /// Checks the next aggregates of the backfill. Returns whether any of them had a unique value that was not
+    /// claimed yet.
     async fn advance(&self, pass: &mut Pass) -> Result<bool, Failure> {
         let (kind, shard) = (self.code.aggregate_type, self.leadership.shard());
         self.leadership
@@ -204,7 +205,8 @@ impl Runner<'_> {
         Ok(lacked_claim)
     }
 
-    /// Drops the findings that have been resolved.
+    /// Rechecks the aggregates that had duplicate or unreadable values, and stops listing those that have been
+    /// fixed.
     async fn check_findings_again(&self, pass: &mut Pass) -> Result<(), Failure> {
         let mut streams = BTreeSet::new();
         for finding in pass.findings.drain(..) {

@@ -27,7 +27,8 @@ use crate::routing::calls::internal;
 /// One shard's progress in backfilling a type's claims.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pass {
-    /// A restore or a recovery may have lost claims, so a new timeline invalidates every pass.
+    /// The timeline in which this backfill ran. A restore or a recovery starts a new timeline and may lose claims
+    /// on unique values, so the backfill must then run again.
     pub(super) timeline: u64,
     pub(super) signature: u64,
     pub(super) version: u64,
@@ -38,7 +39,7 @@ pub struct Pass {
     /// Whether a backfill pass has ever completed for this `timeline` and `signature`.
     pub(super) is_covered: bool,
     pub(super) findings: Vec<Finding>,
-    /// Whether there were more findings than are kept.
+    /// Whether more aggregates need fixing than `findings` can list.
     pub(super) has_more: bool,
 }
 
@@ -46,15 +47,16 @@ pub struct Pass {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Finding {
     pub(super) id: String,
-    /// A function's name, and the id of another aggregate with the same value. `None` if the values cannot be computed.
+    /// The name of the function that computed the duplicate value, and the id of another aggregate that has it.
+    /// `None` if this aggregate's unique values cannot be computed.
     pub(super) duplicate: Option<(String, String)>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TypePasses {
     pub(super) shards: BTreeMap<ShardId, Pass>,
-    /// Whether new code computes different values under the same signature. Cleared once all shards finish with the
-    /// same version.
+    /// Whether new code computes different unique values, although the hash of its unique-value functions
+    /// (`signature`) is unchanged. Cleared once all shards have finished the backfill with the same code version.
     has_changed: bool,
 }
 
@@ -76,9 +78,11 @@ impl TypePasses {
             let Some(parent) = parents.get(&(shard % from_shards)) else {
                 continue;
             };
-            // A finding may belong to another shard now, so a pass with findings starts over.
+            // Repeat the backfill if it found duplicates or unreadable aggregates, because those aggregates may
+            // belong to another shard now.
             let is_done = parent.is_done && parent.findings.is_empty() && !parent.has_more;
-            // The status sums the counts, so only one child shard inherits each.
+            // The status adds up `checked` over all shards. So when a shard is split, only one of the new shards
+            // inherits its count.
             let keeps_count = is_done && shard < from_shards;
             let pass = Pass {
                 timeline,
@@ -105,7 +109,7 @@ pub enum PassChange {
         shard: ShardId,
         shards: u32,
         pass: Pass,
-        /// Whether an unclaimed value was found although an earlier pass had finished.
+        /// Whether the backfill found an unclaimed unique value although an earlier backfill had finished.
         has_changed: bool,
     },
     /// The shard's leader runs code without unique values for the type.
@@ -113,8 +117,8 @@ pub enum PassChange {
         aggregate_type: String,
         shard: ShardId,
     },
-    /// Carries the backfill progress over from the timeline `from`. This is valid after a planned switch, which
-    /// copies every claim.
+    /// Carries the backfill progress over from the source cluster, whose timeline is `from`. This is valid after a
+    /// planned switch to a standby, which copies every claim on a unique value.
     Inherited {
         from: u64,
         from_shards: u32,
@@ -170,8 +174,8 @@ impl Aggregate for PassLog {
                 let all = state.entry(aggregate_type.clone()).or_default();
                 all.shards.retain(|other, _| other < shards);
                 let former = all.shards.insert(*shard, pass.clone());
-                // A changed signature already blocks new claims until the backfill ends, so `has_changed` is not
-                // needed.
+                // If the unique-value functions have changed, commands cannot claim new values until the backfill
+                // ends anyway, so `has_changed` is not needed.
                 let is_new = former.is_some_and(|it| it.signature != pass.signature);
                 let is_settled = all
                     .shards
@@ -298,7 +302,8 @@ impl Progress {
         self.write(&change).await
     }
 
-    /// The shard's stored backfill pass, if it matches the code's signature and the current timeline.
+    /// The shard's stored backfill progress, if it was made in the current timeline and with the same unique-value
+    /// functions as `code` has.
     pub(super) fn pass<'a>(
         &self,
         passes: &'a Passes,
@@ -309,7 +314,7 @@ impl Progress {
         (pass.timeline == self.timeline.start() && pass.signature == code.signature).then_some(pass)
     }
 
-    /// A pass that has checked nothing yet.
+    /// Returns the progress of a new backfill, which has checked no aggregate yet.
     pub(super) fn begin(&self, code: &UniqueCode, is_covered: bool) -> Pass {
         Pass {
             timeline: self.timeline.start(),

@@ -19,17 +19,17 @@ use crate::routing::Router;
 pub struct UniqueStatus {
     /// The type.
     pub aggregate_type: String,
-    /// While this is false, a command that claims a new value gets 503.
+    /// Whether commands may introduce new unique values. While this is false, such commands get a 503 response.
     pub takes_values: bool,
-    /// The shards whose pass over the existing aggregates has not ended.
+    /// The shards that have not finished indexing the unique values of their existing aggregates.
     pub unfinished_shards: Vec<ShardId>,
-    /// The aggregates that the pass has checked.
+    /// The number of existing aggregates whose unique values have been checked so far.
     pub checked: u64,
     /// The aggregates that share a value.
     pub duplicates: BTreeSet<Duplicate>,
     /// The ids of aggregates that are quarantined, or whose unique values cannot be computed.
     pub unreadable: BTreeSet<String>,
-    /// Whether the lists are incomplete. Further entries appear as these are fixed.
+    /// Whether `duplicates` and `unreadable` are incomplete. More entries appear as the listed ones are fixed.
     pub has_more: bool,
 }
 
@@ -37,9 +37,9 @@ pub struct UniqueStatus {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Duplicate {
-    /// The name of the function.
+    /// The name of the function that computes the unique value.
     pub unique: String,
-    /// Their ids.
+    /// The ids of the two aggregates.
     pub ids: [String; 2],
 }
 

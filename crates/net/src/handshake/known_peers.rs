@@ -73,7 +73,7 @@ impl KnownPeers {
     pub(crate) fn learn(&self, node: NodeId, incarnation: Uuid) {
         if let Err(error) = self.check(node, incarnation) {
             // Logging suffices: the node's handshakes fail with the same error.
-            phalanx_base::debug!(node, %error, "ignored an announced incarnation");
+            phalanx_base::debug!(node, %error, "failed to record the incarnation (data directory id) that a member announced");
         }
     }
 

@@ -56,7 +56,8 @@ impl Calls {
     /// Creates a connection's call tracker and its stream of outbound frames.
     #[must_use]
     pub fn new(to: NodeId, limit: usize) -> (Arc<Self>, Outgoing) {
-        // Extra room for an `Echo` and a `Refusal`; the `Hello` has been sent by then.
+        // Leave room for two control frames, an `Echo` and a `Refusal`. The `Hello` needs none, because it is sent
+        // before any call is queued.
         let (queue, frames) = mpsc::channel(limit + 2);
         let table = Arc::<Mutex<Table>>::default();
         let calls = Arc::new(Self {

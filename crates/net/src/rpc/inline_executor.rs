@@ -34,9 +34,9 @@ pub(crate) struct TaskSet(mpsc::UnboundedReceiver<Work>);
 
 /// The next wake-up must schedule the task.
 const IDLE: u8 = 0;
-/// A pass is running.
+/// The task is polling the connection's futures.
 const POLLING: u8 = 1;
-/// Another pass is due.
+/// A wake-up has arrived, so the futures must be polled again.
 const NOTIFIED: u8 = 2;
 
 /// Wakes a connection's task only if it is idle.
@@ -60,7 +60,7 @@ impl Wake for CoalescingWaker {
 }
 
 impl CoalescingWaker {
-    /// Polls until a pass ends without a wake-up, at most [`MAX_POLLS`] times.
+    /// Calls `poll` repeatedly until no wake-up arrives during a call, at most [`MAX_POLLS`] times.
     fn poll_until_idle<T>(&self, mut poll: impl FnMut() -> Poll<T>) -> Poll<T> {
         for _ in 0..MAX_POLLS {
             self.state.swap(POLLING, Ordering::AcqRel);

@@ -410,7 +410,8 @@ impl LaneLink {
                         // Lets the writer send the refusal; no response is expected.
                         let _ended = frames.message().await;
                         Err(if refusal.code() == DUPLICATE_NODE {
-                            // The duplicate may exit before the next attempt.
+                            // Treat this as temporary, because the other process with the peer's node id may exit
+                            // before the next attempt.
                             LaneError::Broken(reason)
                         } else {
                             LaneError::Refused(reason)

@@ -68,7 +68,8 @@ impl MtuProbe {
         Frame::plain(Tag::Echo, 0, vec![0; bytes])
     }
 
-    /// Records the echo's arrival. Returns whether segments were small.
+    /// Records that the peer echoed the test frame. Returns whether the connection uses the reduced TCP segment
+    /// size.
     pub(crate) fn echoed(&self) -> bool {
         let mut attempt = self.0.lock();
         attempt.echo_since = None;

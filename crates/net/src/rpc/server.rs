@@ -155,7 +155,7 @@ impl Server {
     ) {
         tokio::select! {
             () = self.secure(socket, address, &slot) => {}
-            Ok(()) = eviction => phalanx_base::debug!(%address, "evicted an unauthenticated connection for a newer one"),
+            Ok(()) = eviction => phalanx_base::debug!(%address, "closed an unauthenticated connection to make room for a newer one"),
         }
         slot.leave();
     }

@@ -208,7 +208,7 @@ pub struct Services {
 
 /// The error for calls that are refused because this process may be a duplicate.
 pub(crate) const PAUSED_AS_DUPLICATE: &str =
-    "calls are paused: a member is connected to another process of this node";
+    "calls are paused: a member is connected to another process that uses this node's id";
 
 /// The path of the only gRPC method.
 pub(crate) const PATH: &str = "/phalanx.Node/Exchange";

@@ -24,9 +24,9 @@ use super::names::names;
 
 /// The ALPN protocol.
 const HTTP2: &[u8] = b"h2";
-/// Before every certificate's validity period.
+/// A time before the start of every certificate's validity period.
 const BEGINNING: UnixTime = UnixTime::since_unix_epoch(Duration::ZERO);
-/// After every certificate's validity period.
+/// A time after the end of every certificate's validity period.
 const END: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
 
 /// A certificate, its key and the CA, ready for use as client and as server.

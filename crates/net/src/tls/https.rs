@@ -62,7 +62,10 @@ impl HttpsCertificate {
 
     /// Reloads changed files, until the future is dropped.
     pub async fn watch(self: Arc<Self>) {
-        describe_counter!(LOADS, "Changed HTTPS certificates, loaded or refused");
+        describe_counter!(
+            LOADS,
+            "Reloads of changed HTTPS certificate files, by outcome"
+        );
         describe_gauge!(EXPIRY, "When the HTTPS certificate expires");
         let [loaded, refused] = ["loaded", "refused"].map(|is| counter!(LOADS, "outcome" => is));
         let mut watch = self.watch.clone();

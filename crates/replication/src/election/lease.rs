@@ -36,7 +36,7 @@ struct LeaseState {
 #[derive(Debug, Default)]
 pub(crate) struct LeaderLease {
     state: Mutex<LeaseState>,
-    /// Grants of terms before this one no longer prove leadership by themselves.
+    /// Leases that followers granted in earlier terms than this no longer prove that this node is the leader.
     revoked_before: AtomicU64,
 }
 

@@ -23,7 +23,7 @@ const TIE_WINDOW_DIVISOR: u32 = 8;
 pub(crate) struct TieBreak {
     me: NodeId,
     window: Duration,
-    /// The supported pre-candidate, and its window's end.
+    /// The node whose pre-vote this node currently supports, and when that support ends.
     supported: Mutex<Option<(NodeId, Instant)>>,
 }
 

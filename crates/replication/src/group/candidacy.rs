@@ -109,7 +109,8 @@ impl Candidacy {
         discarded_at.is_some_and(|end| last.is_none_or(|at| end_at(at) <= end))
     }
 
-    /// Changes the reasons and tells Raft under one lock, so that Raft ends up with the latest change.
+    /// Updates the reasons not to campaign, and enables or disables Raft's elections to match. Both happen under
+    /// one lock, so that Raft ends up with the latest setting.
     fn change<T>(&self, raft: &ShardRaft, change: impl FnOnce(&mut Reasons) -> T) -> T {
         let mut reasons = self.reasons.lock();
         let outcome = change(&mut reasons);

@@ -88,8 +88,8 @@ impl Group {
             return Err("the group is not initialized".to_owned());
         };
         if progress.configs.len() > 1 {
-            // An earlier leader died during a joint change. Complete it whatever the goal is: if another
-            // leader went back instead, the two could commit with disjoint quorums.
+            // An earlier leader died during joint consensus. Finish its change even if `goal` differs: if one
+            // leader finished it and another reverted it, the two could commit with disjoint quorums.
             self.change(from, ChangeMembers::ReplaceAllVoters(voters.clone()))
                 .await?;
             return Ok(None);
@@ -116,7 +116,7 @@ impl Group {
         };
         if goal.iter().filter(|node| ready(node)).count() * 2 <= goal.len() {
             return Err(format!(
-                "no majority of {goal:?} is connected and has caught up"
+                "too few of the intended voters {goal:?} are connected and caught up to form a majority"
             ));
         }
         if goal.contains(&me) {
@@ -126,7 +126,8 @@ impl Group {
         }
         let to: Vec<NodeId> = goal.intersection(voters).copied().collect();
         if to.is_empty() {
-            // No node in `goal` can lead yet.
+            // No node in `goal` is a voter yet, so none could take over as leader. Add them to the current voters
+            // first.
             let both = voters.union(goal).copied().collect();
             self.change(from, ChangeMembers::ReplaceAllVoters(both))
                 .await?;

@@ -151,7 +151,8 @@ impl Group {
         if let Some(at) = now.last_quorum_acked {
             return Some((*at).elapsed());
         }
-        // Measure from the election: openraft does not count votes as acknowledgements.
+        // No quorum has acknowledged anything in this term, because openraft does not count votes as
+        // acknowledgements. Measure from the election instead.
         let mut elected = self.elected.lock();
         if elected.0 != now.current_term {
             *elected = (now.current_term, Instant::now());
@@ -213,7 +214,8 @@ impl Group {
             phalanx_base::info!(
                 shard = self.shard,
                 retired,
-                "this node's replica was retired or reinstated"
+                "this node's replica stopped or resumed standing for election, because it left or rejoined the \
+                 shard's Raft group"
             );
         }
     }

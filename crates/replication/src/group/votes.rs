@@ -65,7 +65,7 @@ impl Group {
                 .await
                 .map_err(RaftCallError::raft)?;
         }
-        // Checked last, because the request may have queued behind a vote.
+        // Check for an election in progress last, because this request may have been queued behind a vote.
         self.vote_guard
             .allows_another()
             .map_err(RaftCallError::ElectionUnderWay)?;

@@ -54,7 +54,8 @@ impl LogProbe {
         Ok(last.filter(|_| last <= self.found))
     }
 
-    /// Records that the follower lacks an entry. If it had it before, its disk was rolled back.
+    /// Records that the follower lacks `entry`. Forgets an earlier match at or after that entry, since the
+    /// follower's disk must have been rolled back.
     pub(crate) fn lacks(&mut self, entry: RaftLogId) {
         self.found.take_if(|found| *found >= entry);
     }

@@ -64,7 +64,8 @@ impl LogReversion {
         })
     }
 
-    /// The lost entry that a new replication stream must report instead of sending anything.
+    /// Takes the id of an entry that the follower has lost, if any. A new replication stream must report it as a
+    /// conflict instead of sending entries.
     pub(super) fn take(&self) -> Option<RaftLogId> {
         self.lost.lock().take()
     }

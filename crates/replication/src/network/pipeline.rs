@@ -41,7 +41,7 @@ const OLD_ENTRIES: u64 = 256;
 /// How long a commit notice may wait to piggyback on entries, counted from the previous notice. This delays only the
 /// followers' apply, which nothing waits for.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(20);
-/// How often entries carry a new commit index.
+/// How often appends that carry entries also tell the follower a new commit index.
 const COMMIT_NOTICE_INTERVAL: Duration = Duration::from_millis(10);
 /// An append of this size needs no batching, so the next is not delayed.
 const FULL_BYTES: usize = 64 * 1024;

@@ -141,7 +141,9 @@ fn put_sized(out: &mut BytesMut, bytes: &[u8]) -> Result<(), CodecError> {
 
 fn length(len: usize) -> Result<u32, CodecError> {
     u32::try_from(len).map_err(|_| {
-        CodecError::Encode(bincode::error::EncodeError::Other("a value of over 4 GiB"))
+        CodecError::Encode(bincode::error::EncodeError::Other(
+            "a value is larger than 4 GiB",
+        ))
     })
 }
 

@@ -75,7 +75,8 @@ impl ShardLog {
         self.read_stored(start, end, max_bytes)
             .await
             .map_err(|error| {
-                // Otherwise openraft would stop the group permanently, unreported.
+                // Report the failure to the journal, because openraft stops the group permanently without reporting
+                // it.
                 self.journal.group_failed(self.shard, &error);
                 journal_error(error)
             })?

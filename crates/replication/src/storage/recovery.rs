@@ -103,7 +103,8 @@ pub fn inspect(
             break;
         }
     }
-    // A replica being rebuilt replays old memberships, which refer to the discarded replica.
+    // A replica that replaces a discarded one replays the log from the start. Ignore memberships from before the
+    // discard, because they refer to the old replica.
     let discarded_at = journal.read_note(shard)?;
     let discarded_at = discarded_at
         .map(|note| fence::open_note(&note))

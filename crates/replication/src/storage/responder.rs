@@ -44,7 +44,8 @@ impl<T> ProposalResponder<T> {
         if let Some(done) = self.done.take() {
             done(outcome);
         }
-        // Signalled after the outcome, so that no batch is proposed after a refused one.
+        // Report the outcome before signalling, so that the proposer learns of a refusal before it proposes the
+        // next batch.
         if let Some(append_signal) = self.append_signal.take() {
             append_signal.signal();
         }

@@ -120,7 +120,8 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
                 let last: Option<&AppliedRecord> = records.last();
                 let position = last.map_or(0, |applied| applied.record.last_position());
                 self.save(std::mem::take(&mut records))?;
-                // Waits for the previous chunk; this one is indexed while the next is read.
+                // Wait only until the previous chunk of records is indexed, so that the current chunk is indexed
+                // while the next is read.
                 let before = std::mem::replace(&mut saved, position);
                 let indexed = self.journal.wait_indexed(self.shard, before).await;
                 // A damaged replica that only votes indexes nothing.

@@ -176,7 +176,7 @@ enum StoredPayload {
     Membership(StoredConfig),
 }
 
-/// What is applied, as [`applied_to_bytes`] stores it.
+/// The last applied log id and membership, in the form that [`applied_to_bytes`] stores.
 #[derive(Deserialize)]
 struct StoredApplied {
     last: Option<StoredLogId>,

@@ -127,7 +127,7 @@ impl Outcomes {
         let mut envelope = self.envelope.clone();
         envelope.request.command = command.name;
         envelope.request.body = command.body.into();
-        // A replayed reply includes event data only if the original did.
+        // Request the event data now, because a replayed reply includes it only if the original reply did.
         envelope.request.representation = true;
         envelope
     }

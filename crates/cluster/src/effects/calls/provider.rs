@@ -76,7 +76,8 @@ impl State {
         self.pending.saturating_sub(self.in_flight)
     }
 
-    /// Every failure counts against the retry circuit, so it opens first.
+    /// Whether the circuit breaker is open. Checking the circuit for retries is enough: every failure counts
+    /// against it, so it opens first.
     fn is_open(&self) -> bool {
         self.circuits[Lane::Retry as usize].next_probe().is_some()
     }

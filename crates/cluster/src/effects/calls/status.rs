@@ -18,7 +18,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Breaker {
     Closed,
-    /// Open, with a probe running.
+    /// The circuit breaker is open, but a trial call is running.
     HalfOpen,
     Open,
 }

@@ -140,7 +140,7 @@ struct Plan<'a> {
     loads: BTreeMap<NodeId, usize>,
 }
 
-/// A shard's state before a step.
+/// A shard's replicas and leader before a planned move.
 #[derive(Debug, Clone, Copy)]
 struct Found<'a> {
     voters: &'a BTreeSet<NodeId>,
@@ -271,7 +271,7 @@ impl<'a> Plan<'a> {
             .map(|(_, without)| without)
     }
 
-    /// A step that the shard needs regardless of other shards.
+    /// Returns the shard's next voters if it needs a change for its own sake, rather than to balance the cluster.
     fn needed(&self, found: Found<'_>) -> Option<BTreeSet<NodeId>> {
         let voters = found.voters;
         if voters.is_empty() {
@@ -390,7 +390,7 @@ impl<'a> Plan<'a> {
         if needed.is_some() {
             return needed;
         }
-        // Balancing could do harm while some loads are unknown.
+        // Do not balance while a shard's voters are unknown, because the nodes' replica counts would be wrong.
         if self.voters.iter().any(BTreeSet::is_empty) {
             return None;
         }

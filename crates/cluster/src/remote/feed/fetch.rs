@@ -27,7 +27,7 @@ const MAX_CONCURRENT_FETCHES: usize = 16;
 
 enum Choice {
     Ask(NodeId),
-    /// Every member with the records is in backoff until then.
+    /// Retry at this time. Until then, every member that has the records is avoided because a fetch from it failed.
     After(Instant),
     Nobody,
 }
@@ -125,7 +125,8 @@ impl Inner {
         let called = self.peers.call(member, lane, kind, request, FETCH_TIMEOUT);
         let answer = called.await?;
         let answer = protocol::read_records(&answer)?;
-        // A member that has crashed since it reported its head may be behind again.
+        // Check the commit position again: a member that has crashed since it reported its position may now be
+        // behind.
         let floor = self.remote(shard).map_or(0, |it| it.state.lock().floor);
         if answer.committed >= floor && continues_from(after, &answer.records) {
             Ok(answer)

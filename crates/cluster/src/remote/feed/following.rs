@@ -28,7 +28,8 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a refresh retries a connected member.
 const REFRESH_LIMIT: Duration = Duration::from_secs(3);
-/// The pause between polls of a source. Multiplied by the number of sources, to keep the total rate constant.
+/// The pause between polls of a member that supplies events. It is multiplied by the number of such members, to
+/// keep the total rate constant.
 const SOURCE_PAUSE: Duration = Duration::from_millis(3);
 /// The upper limit on the pause between polls of a source.
 const MAX_SOURCE_PAUSE: Duration = Duration::from_millis(25);

@@ -36,7 +36,7 @@ struct Page {
     last: u64,
     bytes: usize,
     number: u64,
-    /// The page reflects every tombstone up to this position.
+    /// The page reflects every erasure up to this position.
     current_through: u64,
 }
 

@@ -31,7 +31,7 @@ const ROUNDS_BEFORE_SEARCH: u32 = 2;
 /// The shards that each member is polled about.
 type Plan = BTreeMap<(NodeId, PollRole), Vec<ShardId>>;
 
-/// Whether and where one shard is followed.
+/// Whether one shard's remote replicas are being polled, and which member supplies its events.
 #[derive(Debug, Default)]
 pub(super) struct Following {
     last_needed: Option<Instant>,
@@ -101,7 +101,8 @@ impl ClusterFeed {
             let sources = plan.keys().filter(|(_, role)| *role == PollRole::Source);
             let sources = u32::try_from(sources.count()).unwrap_or(u32::MAX);
             inner.sources.store(sources, Ordering::Relaxed);
-            // Dropping its sender ends a poll.
+            // Stop the polls that are no longer planned. Each polling task ends when its channel's sender is
+            // dropped.
             polls.retain(|poll, _| {
                 let stays = plan.contains_key(poll);
                 if !stays {
@@ -163,7 +164,8 @@ impl Inner {
         copies
     }
 
-    /// Chooses the source and the standbys of each followed shard, and forgets the heads of all other members.
+    /// Chooses which members to poll for each shard that is read remotely: one that supplies the events, and others
+    /// to fall back on. Forgets the commit positions of all other members.
     fn plan(&self, copies: &[ReplicaState], is_round: bool) -> Plan {
         let mut connected: BTreeSet<NodeId> = self.peers.peers().into_iter().collect();
         connected.retain(|member| self.peers.is_connected(*member));
