@@ -75,8 +75,8 @@ pub(super) async fn timelines(
         let manifest = match Manifest::read(store, timeline).await {
             Err(BackupError::Missing { .. }) if size(store, timeline).await? == 0 => continue,
             Err(error) if error.is_damage() => Err(error.with_remedy(
-                "put it back, or use `restore --allow-loss` with cluster.shards set to the backup's shard count; a \
-                 running cluster recreates a missing manifest"
+                "replace the manifest with an intact copy, or use `restore --allow-loss` with cluster.shards set to \
+                 the backup's shard count; a running cluster recreates a missing manifest"
                     .to_owned(),
             )),
             Err(error @ BackupError::Newer { .. }) => Err(error),
@@ -147,7 +147,7 @@ pub(super) async fn points(store: &Store, timeline: u64) -> Result<Points, Backu
     while let Some(read) = reads.next().await {
         match read {
             Ok(point) => points.intact.push(point),
-            // Deleted meanwhile.
+            // The named point was deleted after it was listed.
             Err(BackupError::Missing { .. }) => {}
             Err(error) if error.is_damage() => points.damaged.push(error),
             Err(error) => return Err(error),

@@ -497,7 +497,8 @@ impl Cut {
         }
     }
 
-    /// If the record needs module code that has not been yielded, returns a position to treat as its cause.
+    /// Checks whether the record needs a module revision whose code has not been returned yet. If so, returns a
+    /// position in the shard that stores the code, which the caller treats as the record's cause.
     fn missing_code(&self, shard: ShardId, record: &Record) -> Option<Position> {
         let needed =
             modules::revision_of(record).or_else(|| Some(modules::content_of(record)?.revision));

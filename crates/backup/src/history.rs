@@ -17,7 +17,8 @@ use super::objects::{Point, ShardFolder, TIMELINE_PREFIX};
 use super::standbys::SourceFolder;
 use super::store::Store;
 
-/// A shard beyond this position was certainly used, so it need not be read.
+/// If a shard's backup extends beyond this position, its cluster has certainly been used, so the records need not be
+/// read to find out.
 const MAX_UNUSED_POSITION: u64 = 1000;
 
 /// What a new cluster finds at its `backup.url`.

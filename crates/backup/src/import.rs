@@ -146,7 +146,8 @@ struct Stream {
 }
 
 impl Stream {
-    /// Rejects a second `subject`: it may name a different aggregate.
+    /// Fails if an earlier event of this aggregate had a different `subject`, because the two events may be meant for
+    /// different aggregates.
     fn check_subject(&mut self, name: &StreamName, subject: &str) -> Result<(), EventError> {
         let digest = Digest::of(&[subject.as_bytes()]);
         if *self.subject.get_or_insert(digest) == digest {
@@ -203,7 +204,7 @@ pub async fn import(
         summary: Imported::default(),
     };
     for (stream, content) in code {
-        // Date the code before every event, so a restore to any time includes it.
+        // Give the module's code timestamp 0, so that a restore to any time includes it.
         let (shard, draft) = (
             stream.shard_in(layout),
             modules::first_record(&stream, content, 0),

@@ -61,7 +61,7 @@ impl Manifest {
             Some(Self { format: found, .. }) if found > objects::BOUNDARIES_FORMAT => {
                 Err(BackupError::Newer { object, found })
             }
-            // Its folder was renamed.
+            // The manifest names another timeline, so its folder must have been renamed.
             Some(found) if found.timeline != timeline => Err(BackupError::Damaged {
                 object,
                 reason: format!("it belongs to timeline {}", found.timeline),

@@ -89,7 +89,7 @@ impl Point {
     }
 }
 
-/// The stored form of a manifest, head or point.
+/// Encodes a small backup object, such as a manifest, as a line of JSON followed by a line with its checksum.
 pub(super) fn seal(value: &impl Serialize) -> Vec<u8> {
     // Serializing these types cannot fail.
     let json = serde_json::to_string(value).unwrap_or_default();

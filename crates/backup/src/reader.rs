@@ -148,7 +148,7 @@ impl ShardReader {
                 break;
             };
             let segment = match self.folder.read(object).await {
-                // It was merged, and `load` finds its pack.
+                // The segment was merged into a pack after it was listed. `load` will find that pack.
                 Err(BackupError::Missing { .. }) => break,
                 // Ignore the damage, since there is no sign of any records after the current position.
                 Err(error) if error.is_damage() && self.highest() < next => break,

@@ -34,7 +34,7 @@ use super::new_directory::{DirectoryError, NewDirectory};
 use super::rewrite::{self, Placement};
 use super::store::Store;
 
-/// The id prefix of hidden streams that a restore writes or retires.
+/// The id prefix of the hidden streams that a restore creates, or renames so that nothing reads them any more.
 const ID_PREFIX: &str = "restore-";
 
 #[derive(Debug)]
@@ -79,7 +79,7 @@ pub enum RestoreError {
          cluster.boundaries as in the original cluster"
     )]
     Misplaced(StreamName),
-    #[error("failed to carry the subscriptions over: {0}")]
+    #[error("failed to copy the subscriptions to the restored cluster: {0}")]
     Subscriptions(#[from] CarryoverError),
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -194,7 +194,8 @@ pub async fn restore(
     }
     Box::pin(erased.carry_hooks(store)).await?;
     let (from_timeline, events, highest) = (cut.manifest.timeline, cut.events(), cut.highest());
-    // The gap must directly follow the restored records: any other record would reuse a lost position.
+    // Skip ahead to the new timeline's first position before appending anything else. Otherwise a new record could
+    // reuse the position of a record that was not restored.
     let timeline = log.skip_beyond(highest, erased.undone_until_us()).await?;
     Box::pin(log.keep_erased(&erased)).await?;
     let now_us = log.now.as_microsecond();
@@ -262,7 +263,8 @@ impl Ties {
         }
         let new = record.stream.shard_in(layout);
         if let Some((time_us, last_old, last_new)) = self.last.replace((record.time_us, old, new)) {
-            // Equal timestamps from two shards' leaders imply no order.
+            // Records with equal timestamps had a defined order only if they were in the same shard, or came from an
+            // earlier import or restore.
             let was_ordered = last_old == old || record.first_position < timeline;
             self.reordered += u64::from(time_us == record.time_us && was_ordered && new < last_new);
         }
@@ -352,7 +354,8 @@ impl NewLog {
                 self.split_transactions += 1;
                 return Ok(());
             }
-            // A purge record has no updates and is thus dropped. The new cluster purges its streams again.
+            // A purge record has no effect updates, so nothing is written for it. The new cluster purges the erased
+            // streams again.
             Placement::Updates(updates) => {
                 return Box::pin(self.split_updates(record.time_us, updates)).await;
             }
@@ -367,7 +370,7 @@ impl NewLog {
         Ok(self.directory.push(shard, moved).await?)
     }
 
-    /// Appends the records that keep later erasures in force.
+    /// Appends the records that keep aggregates erased even though their tombstones were not restored.
     async fn keep_erased(&mut self, erased: &ErasedAggregates) -> Result<(), RestoreError> {
         let now_us = self.now.as_microsecond();
         for record in erased.records(now_us) {

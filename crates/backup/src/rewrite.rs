@@ -21,7 +21,7 @@ pub(super) enum Placement {
     /// The record moves to this shard. Receipts and transaction headers need a new stream, since their stream names are
     /// unique only per shard.
     Shard(ShardId),
-    /// Describes the old cluster or shard, and cannot be copied unchanged.
+    /// The record describes the old cluster or shard itself, so it cannot be copied unchanged.
     Local,
     /// The header of a transaction that the layout does not allow.
     SplitHeader,
@@ -77,7 +77,7 @@ pub(super) fn follow_aggregate(
     renamed(&record, stream.id(), next_sequence(&stream))
 }
 
-/// The record at another position.
+/// Returns a copy of the record that begins at `first_position`.
 pub(super) fn moved(record: &Record, first_position: u64) -> Record {
     let mut bytes = record.bytes.to_vec();
     if let Some(slot) = bytes.get_mut(HEADER_LEN..HEADER_LEN + 8) {

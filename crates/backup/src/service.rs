@@ -264,7 +264,8 @@ impl Backup {
                 .promoted_us
                 .store(promotion.time_us, Ordering::Relaxed);
         }
-        // A standby is waiting for the seal, so the first upload must include it.
+        // If the shard is sealed, a standby is waiting for the record that sealed it. Wait until the feed has that
+        // record, so that the first upload includes it.
         let head = slot.committed();
         if !phase.is_serving() && slot.feed.committed_position(shard) < head {
             slot.feed.wait_committed(shard, head - 1).await;

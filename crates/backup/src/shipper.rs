@@ -88,7 +88,8 @@ impl Shipper {
             end,
             raised_for: None,
         };
-        // If the stored `head` is ahead, leave it until new segments ship: it proves a segment was lost.
+        // If the stored `head` object names a later position than the segments reach, it is evidence of a lost segment.
+        // Keep it until new segments are uploaded.
         if noted.is_none_or(|noted| noted.position < head.position) {
             shipper.write_head().await?;
         }

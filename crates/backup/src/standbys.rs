@@ -99,7 +99,8 @@ enum Decision {
     Unsealed,
 }
 
-/// The lowest seal number not yet undone. The source may not have used it yet.
+/// The source's current or next attempt to switch to a standby. Each attempt seals the source under a new number, and
+/// `number` is the lowest that has not been undone by unsealing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CurrentSeal {
     pub(crate) number: u64,
@@ -174,8 +175,8 @@ impl SourceFolder {
         Box::pin(self.store.replace(&object, objects::seal(report))).await
     }
 
-    /// Returns whether the standby had any objects. Deletes the registration first, since a running standby recreates
-    /// the others while it is registered.
+    /// Deletes a standby's objects from the store, and returns whether there were any. The registration is deleted
+    /// first, because a running standby recreates its other objects while it is registered.
     pub(crate) async fn forget(&self, name: &str) -> Result<bool, BackupError> {
         let mut was_known = false;
         for part in [REGISTRATION, OWNER, REPORT] {
@@ -188,7 +189,7 @@ impl SourceFolder {
                 return Err(BackupError::Store {
                     object: self.store.locate(&object),
                     source:
-                        "it forbids deletes; delete the standby's folder with other credentials"
+                        "the store forbids deletes; delete the standby's folder with other credentials"
                             .into(),
                 });
             }
@@ -218,12 +219,13 @@ impl SourceFolder {
         self.decide(0, None).await
     }
 
-    /// Undoes the seals up to this number, unless there is a successor.
+    /// Records in the store that all seals up to number `seal` are undone, unless a standby has already taken over.
     pub(crate) async fn unseal(&self, seal: u64) -> Result<CurrentSeal, BackupError> {
         self.decide(seal, None).await
     }
 
-    /// Records `successor` for this seal, unless the seal is undone or a successor exists.
+    /// Records that `successor` takes over from the source under this seal number. Has no effect if that seal was
+    /// undone, or a standby has already taken over.
     pub(crate) async fn succeed(
         &self,
         seal: u64,

@@ -15,7 +15,7 @@ pub struct Status {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drill: bool,
     pub interval_s: u64,
-    /// Unknown while the backup is off.
+    /// How far the backup is behind the cluster. Null while the backup is off.
     pub lag: Option<Lag>,
     pub shards: Vec<ShardStatus>,
 }
@@ -35,7 +35,7 @@ pub enum State {
 pub struct Lag {
     /// Committed events that are not known to be in the store.
     pub events: u64,
-    /// The age of the oldest such event.
+    /// The age of the oldest committed event that is not known to be in the store.
     pub seconds: f64,
 }
 
@@ -48,7 +48,7 @@ impl Lag {
     }
 }
 
-/// One shard, according to its leader.
+/// The backup status of one shard, as reported by its leader.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct ShardStatus {

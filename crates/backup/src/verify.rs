@@ -96,8 +96,9 @@ async fn verify_timeline(
         }));
     }
     let damaged = cut.points.damaged.iter();
-    problems
-        .extend(damaged.map(|it| format!("{it}; a point holds no events, so you can delete it")));
+    problems.extend(damaged.map(|it| {
+        format!("{it}; this object is a named point and holds no events, so you can delete it")
+    }));
     problems.extend(Box::pin(check_erasures(store, &cut.manifest, erased)).await?);
     let (events, newest) = cut.events_read();
     Ok(Verified {
@@ -130,7 +131,7 @@ async fn check_erasures(
     let notes = TombstoneIndex::read(store, manifest.timeline).await?;
     let damaged = notes.damaged.iter();
     let mut problems: Vec<String> = damaged
-        .map(|damage| format!("{damage}; put it back, or delete it"))
+        .map(|damage| format!("{damage}; replace that object with an intact copy, or delete it"))
         .collect();
     for stream in notes.streams() {
         unindexed.remove(stream);

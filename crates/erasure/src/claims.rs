@@ -139,6 +139,8 @@ async fn release(
     match Box::pin(router.submit(&orphan.held.claim, &command, left(deadline))).await? {
         Answer::Accepted(_) => Ok(()),
         Answer::Failed(failure) => Err(failure),
-        _ => Err(internal("the release of a claim was refused")),
+        _ => Err(internal(
+            "the command to release an erased aggregate's claim was refused",
+        )),
     }
 }

@@ -123,7 +123,8 @@ pub(super) async fn own_state(
     shard: ShardId,
     question: &Question,
 ) -> MemberState {
-    // This member may have backed up the shard in an earlier term.
+    // This member may have backed up the shard to its own `backup.url` while it was the leader. The current leader's
+    // purge does not reach a backup at another URL.
     let own_url = backup_url(service);
     if own_url.is_some() && own_url != question.backup_url.as_deref() {
         return MemberState::OtherBackup;
@@ -133,7 +134,7 @@ pub(super) async fn own_state(
     let has_log = !matches!(service.journal.log_bounds(shard), Ok(None));
     let is_purged = service.journal.has_purged(shard, position)
         && are_views_purged(service, shard, position).await;
-    // Purge memory last, because a lagging view may still log erased data.
+    // Drop erased data from memory only after the views are purged, because a lagging view may still log such data.
     if is_purged && let Some(purge) = &service.purge_memory {
         purge.0(shard, position);
     }

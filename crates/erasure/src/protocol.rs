@@ -52,7 +52,7 @@ impl ServiceCall for Call {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Located {
     NotErased,
-    /// Not yet in a purge record, for these reasons.
+    /// The aggregate is erased, but no purge record lists it yet. Holds the reasons for the delay.
     Unlisted(Vec<Obstacle>),
     /// The position of the aggregate's purge record, and of the purge records for its schedules in other shards.
     Listed(Vec<Position>),

@@ -70,7 +70,8 @@ struct Run {
 #[derive(Debug, Clone, Copy)]
 enum Oldest {
     Unknown,
-    /// The last search found no such erasure. Holds the number of streams that were awaiting a purge at the time.
+    /// The last search found no erasure outside the running purge. Holds the number of streams that were awaiting a
+    /// purge at the time.
     NoneAmong(u64),
     /// The erasure time, in Unix microseconds.
     At(i64),
@@ -148,7 +149,7 @@ impl Purger<'_> {
 
     async fn step(&mut self, awaiting: u64) -> Result<(), Failure> {
         self.read_request().await?;
-        // A purge that is stuck must not keep the next one from starting.
+        // Do not return an error from `advance` yet: a purge that is stuck must not keep the next purge from starting.
         let advanced = match self.run.request.is_running() {
             true => self.advance().await,
             false => Ok(()),
@@ -192,7 +193,7 @@ impl Purger<'_> {
             request::send(service, shard, RequestCommand::End { through }).await?;
             crash_point!("erasure::ended");
             phalanx_base::info!(shard, "the purge is complete");
-            // Reset now: `read_request` would not notice an identical new request.
+            // Reset this purge's progress now. `read_request` would not reset it if the next request were identical.
             self.run = Run::new(self.run.request);
         }
         Ok(())

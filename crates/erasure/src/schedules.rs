@@ -151,7 +151,8 @@ pub(super) async fn purge_foreign(
         }
     }
     if !schedules.is_empty() {
-        // Store the flag first: a retry after a failover no longer finds the erased schedules.
+        // Store `has_foreign_schedules` before erasing the schedules. A retry after a failover would no longer find
+        // them, and so would never set that flag.
         let start = RequestCommand::Start {
             through: 0,
             has_foreign_schedules: true,

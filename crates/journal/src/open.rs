@@ -352,7 +352,7 @@ fn check_applied(
 ) -> Result<(), ReadError> {
     if log.is_empty() || !log.contains(&applied.index) {
         let reason = format!(
-            "entry {} is applied, but the log holds {log:?}",
+            "entry {} is marked as applied, but the log holds only the entries {log:?}",
             applied.index
         );
         return Err(damage("the log", reason));

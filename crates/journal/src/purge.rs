@@ -107,7 +107,8 @@ impl Purger {
         let (mut outcome, mut is_due) = (PurgeStep::Idle, false);
         let mut replicas = Vec::new();
         for shard in &shared.shards {
-            // Read the epoch first: a discard changes it while the shard is still refused.
+            // Read the epoch before the progress. Discarding the replica changes its epoch while the shard is still out
+            // of service, so `check_epoch` detects progress that belongs to a discarded replica.
             let (epoch, progress) = (shard.epoch(), shard.erasures.progress());
             if shard.check_epoch(epoch).is_err() {
                 continue;
@@ -116,7 +117,9 @@ impl Purger {
             let mut through = progress.purged;
             let mut wait = |reason| outcome = PurgeStep::Waiting { reason };
             match due_scan(shard, progress) {
-                Some(_) if self.failed.contains(&shard.id) => wait("a scan has failed"),
+                Some(_) if self.failed.contains(&shard.id) => {
+                    wait("scanning a shard's log for erased data has failed")
+                }
                 Some(cursor) if !is_settled(shard, cursor) => wait("the replica is behind"),
                 Some(_) if shared.is_full() => {
                     wait("the disk is full");

@@ -56,7 +56,7 @@ pub struct LeftOut {
 }
 
 impl LeftOut {
-    /// A shard's unreadable tail.
+    /// Reports that the records at `positions`, at the end of a shard's log, cannot be read from the backup.
     pub(super) fn lost(
         shard: ShardId,
         positions: RangeInclusive<u64>,
@@ -67,13 +67,18 @@ impl LeftOut {
         let events = is_countable.then_some(last - first + 1);
         let mut detail = format!("shard {shard} from position {first} on");
         if let Some(events) = events {
-            write!(detail, ", known up to {last} ({})", count(events)).ok();
+            write!(
+                detail,
+                ", at least up to position {last} ({})",
+                count(events)
+            )
+            .ok();
         }
         match damage {
             Some(damage) => write!(detail, ": {damage}"),
             None => write!(
                 detail,
-                ": a point or another record refers to later positions, but the backup ends there"
+                ": the shard's backup ends early, although a named point or another record refers to these positions"
             ),
         }
         .ok();
@@ -92,8 +97,8 @@ impl LeftOut {
             events: None,
             aggregates: Vec::new(),
             detail: format!(
-                "perhaps the end of shard {shard}: it is intact up to position {last}, but {damage}. Without that \
-                 object, there is no way to tell whether later segments were lost"
+                "the newest events of shard {shard} may be missing: its backup is intact up to position {last}, but \
+                 {damage}. Without that object, there is no way to tell whether later segments were lost"
             ),
         }
     }
@@ -105,7 +110,11 @@ impl fmt::Display for LeftOut {
         if self.aggregates.is_empty() {
             return Ok(());
         }
-        write!(f, ", first in {}", self.aggregates.join(", "))
+        write!(
+            f,
+            "; affected aggregates include {}",
+            self.aggregates.join(", ")
+        )
     }
 }
 

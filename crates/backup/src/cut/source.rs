@@ -33,7 +33,7 @@ pub(super) struct Source {
     /// The position at which the backup is assumed to end. Records after `limit` count as lost, whereas records after
     /// `end` are just outside the target.
     limit: Option<u64>,
-    /// The time of each point, with this shard's position in it.
+    /// The time of each named restore point, and the position that this shard had reached at that point.
     points: Vec<(i64, u64)>,
     /// The peeked group or single record.
     next: Vec<Record>,
@@ -190,7 +190,8 @@ impl Source {
             // Sort gap records first. They carry the time of the restore that wrote them, but older records may follow.
             i64::MIN
         } else if self.is_after_target(record) {
-            // Ignore its timestamp, which would delay the records after it. Adding 1 makes such shards take turns.
+            // Ignore this record's timestamp, which would delay the records after it. Adding 1 makes the shards that
+            // are past the restore target take turns.
             self.merged_us.saturating_add(1)
         } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
             // A standby writes these records among older, copied ones. Ignore their timestamps, which would delay the
@@ -233,7 +234,7 @@ impl Source {
         }
         self.is_finished = true;
         if let Some(last) = records.last() {
-            // An incomplete group proves that the shard continued.
+            // The records end inside a transaction, so the shard's log had at least one more position.
             self.expect(last.last_position() + 1);
             self.later_us = self.later_us.min(last.time_us);
         }

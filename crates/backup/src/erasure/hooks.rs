@@ -1,5 +1,5 @@
-//! Reads the `erase` hook effects of tombstones that a restore omits. Tombstone notes cannot hold these effects,
-//! because notes are never purged.
+//! Reads the effects that `erase` hooks produced, for tombstones that a restore omits. They are read from the segments.
+//! The backup's tombstone index must not hold them, because it is never purged.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -115,7 +115,7 @@ impl TombstoneIndex {
                     notes.tombstones.extend(note.tombstones);
                     notes.undone_until_us = notes.undone_until_us.max(note.undone_until_us);
                 }
-                // Deleted meanwhile.
+                // The index object was deleted after it was listed.
                 Ok(None) => {}
                 Err(error) if error.is_damage() => notes.damaged.push(error),
                 Err(error) => return Err(error),
@@ -165,7 +165,7 @@ pub struct Erasures {
     /// Erasures made in other timelines up to this time do not apply. They were undone by the restore that created this
     /// timeline or one of its ancestors.
     pub(super) undone_until_us: Option<i64>,
-    /// The notes that cannot be read.
+    /// The errors of the tombstone index objects that cannot be read.
     pub(crate) damaged: Vec<BackupError>,
 }
 
@@ -205,8 +205,9 @@ impl Erasures {
     }
 
     pub(crate) fn require_intact(&mut self) -> Result<(), BackupError> {
-        let remedy = "put it back. Without it, restoring a state from before the erasures that it lists brings the \
-            erased aggregates back. To accept that, delete it or use `restore --allow-loss`";
+        let remedy = "replace that object with an intact copy. It lists erasures, so without it, restoring an \
+            earlier state brings the erased aggregates back. To accept that, delete the object or use `restore \
+            --allow-loss`";
         match self.damaged.pop() {
             Some(damage) => Err(damage.with_remedy(remedy.to_owned())),
             None => Ok(()),

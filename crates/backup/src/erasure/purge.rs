@@ -30,7 +30,7 @@ pub(crate) struct Marker {
     pub(crate) through: u64,
     /// Purges up to here are applied to the current objects. Old object versions may still hold the data.
     scanned: u64,
-    /// The newest scan's end. That scan is unfinished while `goal > scanned`.
+    /// The position that the newest purge scan has to reach. That scan is unfinished while `goal > scanned`.
     goal: u64,
     /// The position after which an unfinished scan resumes.
     cursor: u64,
@@ -41,7 +41,7 @@ impl Marker {
         format!("{}/purged", folder.name())
     }
 
-    /// A missing or damaged marker means nothing is purged.
+    /// Reads the shard's purge progress from the store. If the object is missing or damaged, nothing counts as purged.
     pub(crate) async fn read(folder: &ShardFolder) -> Result<Self, BackupError> {
         match objects::read::<Self>(&folder.store, &Self::name(folder)).await {
             Err(BackupError::Damaged { .. }) => Ok(Self::default()),
@@ -49,8 +49,8 @@ impl Marker {
         }
     }
 
-    /// Resets progress that exceeds the backup's `end`: those records will be shipped again, perhaps from an unpurged
-    /// replica.
+    /// Resets the purge progress if it extends beyond position `end`, where the backup ends. The later records will be
+    /// uploaded again, perhaps from a replica that is not purged yet.
     pub(crate) async fn reset_beyond(folder: &ShardFolder, end: u64) -> Result<(), BackupError> {
         if Self::read(folder).await?.goal > end {
             Self::default().write(folder).await?;
@@ -58,7 +58,7 @@ impl Marker {
         Ok(())
     }
 
-    /// Returns whether the store keeps versions.
+    /// Saves the purge progress. Returns whether the store keeps old versions of objects.
     async fn write(self, folder: &ShardFolder) -> Result<bool, BackupError> {
         let (name, bytes) = (Self::name(folder), objects::seal(&self));
         Ok(folder.store.put(&name, bytes).await?.is_some())
@@ -163,7 +163,11 @@ impl Purger {
             self.marker.through = confirmed;
             self.marker.write(&self.folder).await?;
             let shard = self.folder.shard;
-            phalanx_base::info!(shard, position = confirmed, "the backup is purged");
+            phalanx_base::info!(
+                shard,
+                position = confirmed,
+                "purged erased data from the shard's backup"
+            );
         }
         Ok(())
     }

@@ -42,7 +42,8 @@ struct Erased {
     sequence: u64,
     has_tombstone: bool,
     is_final: bool,
-    /// Whether the effects of the `erase` hook are pending or done. If so, the restore leaves the claims to them.
+    /// Whether the effects of the `erase` hook are pending or done. If so, the restore relies on those effects to
+    /// release the aggregate's claims.
     has_hook_effects: bool,
     /// Effects copied from the original tombstone to the new one.
     carried: Vec<StoredEffect>,

@@ -13,7 +13,8 @@ use crate::error::BackupError;
 use crate::objects::{self, ShardFolder, TIMELINE_PREFIX, parse_position};
 use crate::store::RetainedCopy;
 
-/// A copy that keeps the purge at `position`. While it exists, a poll need not list all the others.
+/// An old copy of a blob that Azure retains, which keeps the purge from advancing beyond `position`. While this copy
+/// exists, a poll need not list the other copies.
 #[derive(Debug, Serialize, Deserialize)]
 struct Blocker {
     position: u64,
@@ -81,7 +82,8 @@ pub(super) async fn clean_through(
         return Ok(Some(from));
     }
     let (store, notes) = (&folder.store, notes_folder(folder));
-    // List the notes first: a note that is written later may name copies that the second listing lacks.
+    // List the objects that record retained copies before listing the copies themselves. In the opposite order, a newly
+    // recorded copy could be missing from the listing, and would be taken as expired.
     let names = store
         .names(&notes, Some(&format!("{notes}/{from:020}")))
         .await?;

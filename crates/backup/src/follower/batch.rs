@@ -173,7 +173,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Copies the `restore --undo-erasures` marker, so restoring this cluster does not repeat those erasures.
+    /// If the gap record says that `restore --undo-erasures` undid erasures, copies that information. A later restore
+    /// of this cluster then does not erase those aggregates again.
     fn keep_undo_marker(&mut self, gap: &Record) -> Result<(), CopyError> {
         let Some(until_us) = timeline::undone_until_us(gap) else {
             return Ok(());

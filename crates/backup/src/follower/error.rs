@@ -27,7 +27,7 @@ pub(super) enum CopyError {
     Timeout,
     #[error("shard {shard} of the standby: {failure}")]
     Leader { shard: ShardId, failure: Failure },
-    #[error("another node has taken over copying into shard {0}")]
+    #[error("another node has taken over copying the source's backup into shard {0}")]
     Overtaken(ShardId),
     #[error("a newer release has written to this standby; upgrade this node")]
     NewerMark,
@@ -50,13 +50,16 @@ pub(super) enum CopyError {
     )]
     Misplaced(Position),
     #[error(
-        "the source's record at {0} is in the standby's reserved position range. Run `phalanx standby forget NAME` at \
-         the source, and start the standby again with empty data directories"
+        "the source's log has reached {0}, which is among the positions that the standby has reserved for its own \
+         events. Run `phalanx standby forget NAME` at the source, and start the standby again with empty data \
+         directories"
     )]
     PositionsExhausted(Position),
-    #[error("the standby has not copied every source shard up to its seal")]
+    #[error(
+        "the standby has not yet copied all records that the source wrote before it was sealed"
+    )]
     NotSealed,
-    #[error("failed to carry the subscriptions over: {0}")]
+    #[error("failed to copy the source's subscriptions to the standby: {0}")]
     Subscriptions(#[from] CarryoverError),
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -96,7 +99,7 @@ impl From<CopyError> for FollowError {
                 Self::Failing(format!("{text}; upgrade the standby"))
             }
             CopyError::Backup(error) if error.is_damage() => Self::Failing(format!(
-                "{text}; put it back, or run `phalanx backup verify` for other remedies"
+                "{text}; replace that object with an intact copy, or run `phalanx backup verify` for other remedies"
             )),
             _ => Self::Failing(text),
         }

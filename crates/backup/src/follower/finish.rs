@@ -28,7 +28,7 @@ pub(super) async fn run(
         Some(stored) => stored.clone(),
         None => Box::pin(decide(plan, logs.states(), ending)).await?,
     };
-    // This append also fences any concurrent `Follower`.
+    // Store the promotion's decisions in the logs. This also makes the next append of any concurrent `Follower` fail.
     let mut batches = Batch::all(plan, logs.states())?;
     for batch in &mut batches {
         batch.state.end = Some(end.clone());
@@ -36,7 +36,7 @@ pub(super) async fn run(
     logs.append_decision(batches).await?;
     crash_point!("standby::ending");
     if !logs.states().iter().all(State::is_final) {
-        // Records after these positions may be left out.
+        // The standby has all of the source's records up to these positions. Later records may be left out.
         let complete = match &end.rest {
             Some(rest) => rest.from.clone(),
             None => mark::positions(logs.states()),
@@ -84,7 +84,7 @@ async fn final_batches(
 ) -> Result<Vec<Batch>, CopyError> {
     let mut subscriptions = Handover::new(logs.mirrors().await?, plan.origin.source_shards)?;
     if end.ending == Ending::Lost {
-        // The source may still be running.
+        // Pause subscriptions and effects, because the source may still be running and delivering them too.
         subscriptions.pause(PAUSE_REASON, complete);
         loss.updates.push(Update::Pause(true));
     }
@@ -121,7 +121,8 @@ async fn final_batches(
     Ok(batches)
 }
 
-/// The source's predecessors, and then the source.
+/// Lists the clusters that this standby succeeds, oldest first: those that its source took over from, and then the
+/// source itself.
 fn predecessors(plan: &Plan, states: &[State]) -> Result<Vec<Predecessor>, CopyError> {
     let mut seals = Vec::new();
     for state in mark::slowest_children(states) {

@@ -29,10 +29,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum number of names in one line of the report.
 const MAX_NAMES: usize = 20;
 
-const STORE_FAILED: &str = "perhaps the source's newest events and erasures: the store did not answer, or its backup \
-                            could not be read";
-const TORN: &str = "perhaps records that some of the newest events depend on: the last part of the copy reached only \
-    some shards, and could not be read again";
+const STORE_FAILED: &str = "the source's newest events and erasures may be missing, because the store did not answer \
+    or its backup could not be read";
+const TORN: &str = "some of the newest events may depend on missing records, because the last part copied from the \
+    backup reached only some shards and could not be read again";
 
 /// Additions to the final batches when the source is lost.
 #[derive(Debug, Default)]
@@ -138,7 +138,8 @@ async fn try_copy_rest(
     Ok(loss)
 }
 
-/// Keeps aggregates erased if the source erased them after `rest.from`, but their tombstones were not `copied`.
+/// Finds the aggregates that the source erased after `rest.from` and that are not in `copied`. Returns the records that
+/// erase them in the standby too.
 pub(super) async fn keep_erased(
     plan: &Plan,
     rest: &Rest,
@@ -151,7 +152,9 @@ pub(super) async fn keep_erased(
     );
     let missing: Vec<String> = match beyond.await {
         Err(CopyError::Backup(damage)) if damage.is_damage() => {
-            let line = format!("perhaps the source's newest erasures: {damage}");
+            let line = format!(
+                "aggregates that the source erased recently may still exist in this cluster, because {damage}"
+            );
             return Ok(Loss::reporting(line));
         }
         read => read?.difference(copied).map(ToString::to_string).collect(),
@@ -162,7 +165,8 @@ pub(super) async fn keep_erased(
     let erased = match Box::pin(read_history(plan, rest)).await {
         Err(error) if error.is_store_failure() => {
             let line = format!(
-                "the erasures of {}; erase them again: {error}",
+                "the erasures of {} could not be copied from the source, so those aggregates still exist; erase them \
+                 again: {error}",
                 list(&missing)
             );
             return Ok(Loss::reporting(line));
@@ -245,28 +249,29 @@ fn describe(report: ErasureReport) -> Vec<String> {
     let held: Vec<String> = report.held_effects.into_iter().map(|it| it.id).collect();
     let findings = [
         (
-            "the states of these aggregates, which were erased after the last copied event",
+            "these aggregates have no state, because they were erased after the last copied event",
             withheld,
         ),
         (
-            "these effects, whose source or target was erased later; they stay parked until you run \
-             `phalanx effects reject`, `retry` or `discard`",
+            "these effects stay parked until you run `phalanx effects reject`, `retry` or `discard`, because their \
+             source or target aggregate was erased after the last copied event",
             held,
         ),
         (
-            "these pending effects, whose bodies are purged",
+            "these pending effects cannot be delivered, because their bodies were purged",
             report.lost_effect_ids,
         ),
         (
-            "these aggregates, which cascading erasures will remove once effects are resumed",
+            "cascading erasures will remove these aggregates once effects are resumed",
             report.cascades,
         ),
         (
-            "any further erasures triggered by these erased aggregates, whose tombstones cannot be read",
+            "the erasures of these aggregates will not cascade to other aggregates, because their tombstones cannot \
+             be read",
             report.unknown_cascades,
         ),
         (
-            "perhaps the erasures listed in these unreadable index objects",
+            "some erasures may be missing, because the backup objects that list them cannot be read",
             report.damaged_notes,
         ),
     ];

@@ -58,7 +58,8 @@ pub(crate) enum Ending {
     Lost,
 }
 
-/// A promotion's decisions, stored first so that a retry has the same result.
+/// The decisions that a promotion makes about how to finish copying the source's backup. They are stored before they
+/// are carried out, so that a retry has the same result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct End {
     pub(super) ending: Ending,
@@ -71,7 +72,7 @@ pub(super) struct End {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Rest {
     pub(super) from: Vec<u64>,
-    /// The module revision at `from`.
+    /// The newest module revision whose code the standby had copied when it reached the positions in `from`.
     pub(super) revision: u64,
     pub(super) until: Vec<u64>,
 }
@@ -127,7 +128,8 @@ pub(super) fn revision(states: &[State]) -> u64 {
     states.iter().map(|it| it.revision).max().unwrap_or(0)
 }
 
-/// Whether only some shards got their last batch, so a record may lack its cause.
+/// Whether the most recent batches reached only some of the standby's shards. A copied record may then depend on a
+/// record that was not copied.
 pub(super) fn is_torn(states: &[State]) -> bool {
     let copied = positions(states);
     let is_ahead = |state: &State| state.cut.iter().zip(&copied).any(|(cut, has)| cut > has);

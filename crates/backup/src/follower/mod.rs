@@ -54,13 +54,14 @@ pub(crate) struct FollowerDeps {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Copied {
     pub(crate) positions: Vec<u64>,
-    /// The time of the record at each position; 0 without one.
+    /// The timestamp of the source record at each of `positions`, or 0 if there is no such record.
     pub(crate) times_us: Vec<i64>,
     /// Each source shard's seal number, if sealed.
     pub(crate) seals: Vec<Option<u64>>,
     /// Whether the initial copy is complete. Never reset.
     pub(crate) has_caught_up: bool,
-    /// Set once a promotion has begun, which [`Follower::finish`] completes.
+    /// Whether the source was sealed or lost. This is set once a promotion has begun, and [`Follower::finish`] must
+    /// then complete that promotion.
     pub(crate) ending: Option<Ending>,
 }
 
@@ -149,7 +150,8 @@ impl Follower {
         Ok(has_round)
     }
 
-    /// Ends the copy. Idempotent: an already stored ending overrides `ending`.
+    /// Finishes copying the source's backup, so that the standby can be promoted. If an earlier attempt has stored an
+    /// `Ending`, that value is used instead of `ending`, so retries have the same result.
     pub(crate) async fn finish(&mut self, ending: Ending) -> Result<Promotion, FollowError> {
         self.reading = None;
         self.logs.reload().await?;

@@ -1,5 +1,5 @@
-//! Copies a source shard's purge request. Its position needs translating, so it is written only at
-//! promotion.
+//! Copies a source shard's purge request to the standby. The request holds a source position, which must be translated
+//! into a standby position, so it is written only when the standby is promoted.
 
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
@@ -54,7 +54,7 @@ impl PurgeRequest {
         Ok(())
     }
 
-    /// The first record of a shard's request stream.
+    /// Encodes this purge request as the first record of the shard's purge request stream.
     pub(super) fn draft(
         &self,
         shard: ShardId,

@@ -39,7 +39,7 @@ pub const MOVED_TYPES: [&str; 10] = [
 /// How many transactions or single records are rewritten before yielding to other tasks.
 const GROUPS_PER_YIELD: u64 = 256;
 
-/// A group or single record of a source shard, with the placement of each record.
+/// A transaction or single record of a source shard, with the place where each record belongs in the standby.
 type Group = (ShardId, Vec<(Record, Placement)>);
 
 /// Reads the backup in rounds of one batch per standby shard. Discard it after an error or a cancelled call.
@@ -148,8 +148,8 @@ impl Rounds {
             .collect();
         if self.split_transactions > 0 && !self.plan.split_transactions {
             lines.push(format!(
-                "transactions that were split into single commands to fit this layout, and lost their idempotency \
-                 keys: {}",
+                "{} of the source's transactions were split into single commands to fit this cluster's shards, which \
+                 dropped their idempotency keys",
                 self.split_transactions
             ));
         }

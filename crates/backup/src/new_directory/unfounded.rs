@@ -34,7 +34,8 @@ const OWN_FILES: [&str; 16] = [
     "views",
 ];
 
-/// Does nothing if the directory was used or has foreign files.
+/// Deletes the files of a node that never belonged to a cluster. Does nothing if the directory was used by a cluster,
+/// or holds files that the node did not write.
 pub(super) fn clear(data_dir: &Path) -> Result<(), DirectoryError> {
     if !phalanx_journal::is_data_dir(data_dir) || MembershipCache::cached_in(data_dir).is_some() {
         return Ok(());
@@ -69,7 +70,7 @@ fn is_own(entry: &DirEntry) -> bool {
     let name = entry.file_name();
     let name = name.to_string_lossy();
     let (stem, ending) = name.split_once('.').unwrap_or((&name, ""));
-    // The record of view locations, and the view stores' files and markers.
+    // Files named `views-*` belong to the view stores, or record where the views are stored.
     let is_of_store = stem.starts_with("views-");
     if name == "views-homes.json" || (is_of_store && name.ends_with(".postgres")) {
         return true;

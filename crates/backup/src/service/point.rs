@@ -105,8 +105,8 @@ async fn flush(
     }
 }
 
-/// Checks that this node's store has `position`: the leader's shared-store probe may have skipped
-/// this node.
+/// Checks that this node sees the shard's backup up to `position`. The leader tests whether the members share its
+/// store, but that test may have skipped this node.
 async fn require_seen(
     worker: &Worker,
     status: &ShardStatus,

@@ -43,7 +43,8 @@ pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
         let losses = slot.progress().losses;
         let work = async {
             if is_stale {
-                // The abandoned scan may have written the marker after the shipper reset it.
+                // Reset the stored purge progress again. The cancelled scan may have written it after the shipper reset
+                // it.
                 Marker::reset_beyond(&worker.folder(slot.shard), 0).await?;
                 is_stale = false;
             }

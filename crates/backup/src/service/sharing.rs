@@ -100,7 +100,8 @@ async fn probe(router: &Router, folder: &ShardFolder) -> Result<Answers, BackupE
             Err(_) => {}
         }
     }
-    // A cancelled probe's late write may have overwritten the value.
+    // A delayed write from a cancelled probe may have overwritten this probe's value. If this node cannot read the
+    // value either, the peers' answers do not prove that they have another store.
     if !answers.differing.is_empty() && !sees(folder, writer, &value).await? {
         answers.differing.clear();
     }

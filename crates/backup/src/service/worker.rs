@@ -84,7 +84,8 @@ impl Worker {
     pub(super) async fn run(&self, slot: &Slot) {
         let _term = slot.begin_term();
         let must_resume = AtomicBool::new(false);
-        // Packing segments that were read before a purge would resurrect their data.
+        // This lock keeps merging and purging apart. A merge that had read its segments before a purge would write the
+        // erased data back.
         let merging = Mutex::new(());
         tokio::join!(
             Box::pin(self.keep_shipping(slot, &must_resume)),
@@ -149,7 +150,8 @@ impl Worker {
         }
     }
 
-    /// Ships what is committed now. Without a shipper, it first finds the end of the backup.
+    /// Uploads the records that are committed now. If `shipper` is `None`, first reads the store to find where the
+    /// backup ends.
     pub(super) async fn round(
         &self,
         slot: &Slot,
@@ -419,10 +421,13 @@ impl Worker {
         };
         let folder = self.folder(shard);
         let remedy = if *object == self.store.locate(&Manifest::name(folder.timeline)) {
-            "put it back, or delete it so that a leader writes it again".to_owned()
+            "put the manifest back, or delete it so that a leader writes it again".to_owned()
         } else {
             let folder = self.store.locate(&folder.name());
-            format!("put it back, or move {folder} away so that the leader copies the shard again")
+            format!(
+                "if you have an intact copy of that object, put it back; otherwise move {folder} away so that \
+                the leader copies the shard again"
+            )
         };
         format!("{error}. The backup cannot be restored: {remedy}")
     }

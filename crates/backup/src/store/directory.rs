@@ -31,7 +31,8 @@ impl Directory {
     /// Fails while the volume is unmounted: mounting it would hide new objects. Accepts a non-empty directory, because
     /// the fstab entry may be obsolete. Blocking.
     pub(super) fn check(&self) -> Result<(), BackupError> {
-        // Load first: another thread may create the directory and set the flag after `read_dir`.
+        // Load the flag before calling `read_dir`. Otherwise another thread could create the directory and set the flag
+        // in between, and the directory would seem to have vanished.
         let has_existed = self.has_existed.load(Ordering::Acquire);
         let has_content = self.path.read_dir().map(|mut it| it.next().is_some());
         if !matches!(has_content, Ok(true))

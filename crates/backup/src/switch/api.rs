@@ -16,18 +16,19 @@ use crate::standbys::{StandbyState, Successor};
 pub struct SealRequest {
     /// The standby's timeline.
     pub standby: u64,
-    /// Only make the checks, and bring the backup up to date.
+    /// Only check that the cluster can be sealed, and bring its backup up to date.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// A seal, or the one that a dry run would make.
+/// The result of sealing a cluster, which stops it from serving so that a standby can take over. A dry run returns the
+/// expected result.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Seal {
     /// The source's timeline.
     pub timeline: u64,
-    /// The seal's number.
+    /// The number that identifies this seal. Pass it as `seal` when promoting the standby.
     pub seal: u64,
     /// The last position of each shard.
     pub positions: Vec<u64>,
@@ -38,18 +39,18 @@ pub struct Seal {
 #[serde(default, deny_unknown_fields)]
 #[schemars(inline)]
 pub struct PromoteRequest {
-    /// The number of the source's seal.
+    /// The `seal` number that the source cluster returned when it was sealed.
     pub seal: Option<u64>,
-    /// Take over with what the backup holds.
+    /// Take over without sealing the source cluster. Events that have not reached its backup are lost.
     pub source_lost: bool,
-    /// Only wait until `positions` are applied, and check that the standby is ready. If `positions` is given,
-    /// success pauses the standby's reads for ten seconds, or until promotion.
+    /// Do not promote. Only wait until the standby has applied the source's logs up to `positions`, and check that it
+    /// is ready. If `positions` is given, success pauses the standby's reads for ten seconds, or until promotion.
     pub dry_run: bool,
-    /// A position for each shard of the source.
+    /// The log positions that a dry run waits for, one for each shard of the source cluster.
     pub positions: Vec<u64>,
 }
 
-/// A cluster as a standby, and as the source of others.
+/// A cluster's own progress as a standby, and the status of the standbys that copy from it.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct SwitchStatus {
@@ -62,13 +63,13 @@ pub struct SwitchStatus {
     pub lag_seconds: Option<f64>,
     /// The standby has its source's data at least up to this time, by the source's clock. Null once it is promoted.
     pub complete_until: Option<Timestamp>,
-    /// How far each shard of the source is applied.
+    /// For each shard of the source cluster, the log position up to which the standby has applied it.
     pub positions: Vec<u64>,
     /// Why a planned switch would be refused.
     pub blockers: Vec<String>,
     /// Whether the standby was promoted without its source being sealed.
     pub source_lost: bool,
-    /// What the promotion left out.
+    /// Describes the source's data that is or may be missing from this cluster after its promotion.
     pub left_out: Vec<String>,
     /// The seal's number, if any shard of this cluster is sealed.
     pub seal: Option<u64>,
@@ -79,7 +80,8 @@ pub struct SwitchStatus {
     pub node: NodeFacts,
 }
 
-/// The clock and settings of the answering node. `phalanx standby promote` compares those of both clusters.
+/// The clock and settings of the answering node. `phalanx standby promote` compares them between the source and the
+/// standby.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct NodeFacts {
@@ -127,7 +129,9 @@ pub(super) enum Refusal {
         "no such standby is registered in this cluster's backup; `phalanx standby status` lists them"
     )]
     UnknownStandby,
-    #[error("node {0} runs a release that cannot be sealed; upgrade that node")]
+    #[error(
+        "node {0} runs a release that does not support switching to a standby; upgrade that node"
+    )]
     OldMember(NodeId),
     #[error("the standby `{}` with timeline {} is the source's successor", .0.name, .0.timeline)]
     HasSuccessor(Successor),
@@ -135,7 +139,9 @@ pub(super) enum Refusal {
     NotAStandby,
     #[error("the standby is not ready: {0}")]
     NotReady(String),
-    #[error("the source was unsealed after seal {0}; start the switch again")]
+    #[error(
+        "the source was unsealed, which cancelled the switch with seal {0}; start the switch again"
+    )]
     Unsealed(u64),
 }
 

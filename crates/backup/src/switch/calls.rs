@@ -65,7 +65,7 @@ pub(super) struct Summary {
     pub(super) has_caught_up: bool,
     pub(super) current_as_of_us: Option<i64>,
     pub(super) complete_until: Option<Timestamp>,
-    /// Empty until the leader has resumed the copy.
+    /// How far each source shard has been copied. Empty until the leader has loaded that progress from the logs.
     pub(super) positions: Vec<u64>,
 }
 

@@ -75,7 +75,7 @@ async fn pause(context: &Context, length: Duration) {
     let _woken = timeout(length, context.wake.notified()).await;
 }
 
-/// Returns when the standby is promoted, or the Raft term of shard 0 is over.
+/// Copies the source's backup until the standby is promoted, or the Raft term of shard 0 is over.
 async fn follow(context: &Context, term: u64, phase: Phase) -> Result<(), FollowError> {
     let origin = match context.read(|it| it.origin) {
         Some(origin) => origin,
@@ -188,7 +188,11 @@ async fn found(context: &Context, phase: Phase) -> Result<Origin, FollowError> {
             let origin = Box::pin(new_origin(context)).await.map_err(failing)?;
             let origin = change(context, 0, PhaseChange::Found { timeline, origin }).await?;
             crash_point!("standby::founded");
-            phalanx_base::info!(timeline, source = origin.source, "founded a standby");
+            phalanx_base::info!(
+                timeline,
+                source = origin.source,
+                "initialized this cluster as a standby"
+            );
             origin
         }
     };
@@ -201,7 +205,7 @@ async fn found(context: &Context, phase: Phase) -> Result<Origin, FollowError> {
     Ok(origin)
 }
 
-/// The source is the timeline that holds this cluster's registration.
+/// Finds this standby's source, which is the timeline whose backup folder holds this cluster's registration.
 async fn new_origin(context: &Context) -> Result<Origin, MonitorError> {
     let store = &context.store;
     for source in Manifest::list(store).await? {

@@ -40,7 +40,8 @@ pub(super) enum MonitorError {
     )]
     NameTaken(String),
     #[error(
-        "the source has another successor, with timeline {0}; start a new standby of that cluster"
+        "the source has another successor: the standby with timeline {0} has taken over from it; start a new standby \
+         of that cluster"
     )]
     Succeeded(u64),
     #[error(
@@ -133,7 +134,8 @@ async fn keep_reporting(context: &Context) {
             phalanx_base::warn!(%error, "the standby is failing");
         }
         context.update(|it| it.monitor_error = monitor_error);
-        // Check again early if `Progress` is reset: the driver waits for `is_owner`.
+        // A reset of `Progress` clears `is_owner`, and nothing is copied until this loop sets it again. So stop waiting
+        // as soon as that happens.
         let reset = async {
             while context.read(|it| it.is_owner || it.monitor_error.is_some()) {
                 sleep(IDLE_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Registers a new standby in its source's backup, which gives all its founders the same timeline.
+//! Registers a new standby cluster in its source's backup. All initial members of the standby read that registration,
+//! so they agree on the standby's timeline.
 
 use std::io;
 use std::time::Duration;
@@ -97,7 +98,8 @@ async fn attempt(
         });
     }
     let folder = SourceFolder::new(store, manifest.timeline);
-    // A wiped node of a promoted cluster rejoins it, even if the registration was deleted.
+    // If this standby has already been promoted, return its timeline. A node that has lost its data can then rejoin,
+    // even if the standby's registration was deleted.
     let successor = folder.current_seal().await?.successor;
     if let Some(own) = successor.filter(|it| it.name == settings.name) {
         return Ok(own.timeline);

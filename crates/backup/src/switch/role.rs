@@ -77,7 +77,8 @@ impl RoleCache {
         if *saved == without_lag {
             return Ok(());
         }
-        // Cleared first, because the write continues even if this future is dropped.
+        // Forget the saved role before writing. The write continues even if this future is dropped, so `saved` could
+        // otherwise disagree with the file.
         *saved = None;
         let (data_dir, timeline) = (self.data_dir.clone(), self.timeline.start());
         match blocking::run(move || save(&data_dir, timeline, role)).await {

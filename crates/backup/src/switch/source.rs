@@ -130,7 +130,10 @@ impl Source {
         if !is_point_name(name) || !folder.forget(name).await? {
             return Err(Refusal::UnknownStandby.into());
         }
-        phalanx_base::info!(standby = name, "forgot a standby");
+        phalanx_base::info!(
+            standby = name,
+            "removed a standby's registration from the backup"
+        );
         Ok(())
     }
 
@@ -212,12 +215,12 @@ impl Source {
             self.backup.set_has_standbys(!it.is_empty());
             *self.standbys.lock() = it;
         });
-        // The shippers report outages.
+        // Log only damaged objects. The tasks that upload the backup already report store outages.
         if let Err(error) = current.and(standbys)
             && error.is_damage()
             && self.throttle.should_log("damage")
         {
-            phalanx_base::warn!(%error, "failed to read the standbys or the successor");
+            phalanx_base::warn!(%error, "failed to read from the backup which standbys are registered, or whether one has taken over");
         }
     }
 
@@ -306,7 +309,7 @@ fn highest_seal(shards: &[ShardPhase]) -> Option<u64> {
     shards.iter().filter_map(|it| seal_of(&it.phase)).max()
 }
 
-/// The lowest number with which a shard can be, or stay, sealed.
+/// Returns the shard's seal number if it is sealed, and otherwise the lowest seal number that it has not used.
 fn next_seal(phase: &Phase) -> u64 {
     match phase {
         Phase::Serving { seal, .. } => seal + 1,

@@ -39,8 +39,8 @@ pub(super) async fn planned(
     copied: &Copied,
     next_unseal_check: &mut Instant,
 ) -> Result<bool, FollowError> {
-    // Already recorded as successor. The source can no longer be unsealed, so promote without waiting for a
-    // request.
+    // If the store already names this standby as the successor, the source can no longer be unsealed. So promote
+    // without waiting for a request.
     if context.read(|it| it.won_seal.is_some_and(|seal| is_drained(copied, seal))) {
         return Ok(true);
     }
@@ -86,7 +86,8 @@ pub(super) async fn unplanned(
     }
     let (folder, me) = (context.folder(origin), context.as_successor(origin));
     let named = async {
-        // Writing to an emptied or unmounted store would not fence the source.
+        // Check that the backup is still there. If the store was emptied or unmounted, the source would not see that
+        // this standby has taken over, and would keep serving.
         Manifest::read(&folder.store, folder.timeline).await?;
         folder.take_over(&me).await
     };

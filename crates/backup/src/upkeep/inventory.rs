@@ -27,7 +27,7 @@ const PAGE_PAUSE: Duration = Duration::from_secs(10);
 /// How many of the newest objects are relisted between full listings.
 const TAIL_OBJECTS: usize = 16;
 
-/// Objects are identified by their first position.
+/// The known segments and packs of one shard's backup. Each is identified by its first position.
 #[derive(Debug)]
 pub(super) struct Inventory {
     pub(super) folder: ShardFolder,
@@ -75,7 +75,8 @@ impl Inventory {
         tail.map_or(0, |object| object.first)
     }
 
-    /// Lists from a position on, reads what is new or suspect, and checks the chain up to position `stored`.
+    /// Lists the objects from position `from` on, and reads those that are new or may be damaged. Then checks that the
+    /// objects form an unbroken chain up to position `stored`.
     pub(super) async fn examine(&mut self, from: u64, stored: u64) -> Result<(), BackupError> {
         self.list(from).await?;
         while let Some(&first) = self.suspects.first() {

@@ -86,7 +86,8 @@ impl Pages<'_> {
             }
         }
         if log.has_more && log.refused.is_empty() {
-            // All remembered refusals are resolved. Rescan the log for those that did not fit in the summary.
+            // The refused erasures in the summary have all been resolved, but there were more than it could hold. Scan
+            // the log again from the start to find the others.
             return Ok(LogSummary::default());
         }
         log.position = cursor.position();

@@ -56,7 +56,7 @@ struct KeyRange {
     last_level: BottommostLevelCompaction,
 }
 
-/// What follows once the queued ranges are compacted.
+/// The step that the clean-up takes once the queued key ranges have been compacted.
 #[derive(Debug)]
 enum Stage {
     /// Check that compaction has replaced these table files.
@@ -75,7 +75,7 @@ struct Blobs {
     /// Files whose copying has started. The next compactions must delete them.
     copied: Vec<u64>,
     copied_bytes: u64,
-    /// The key spans of `copied`, until their compactions are queued.
+    /// The key ranges of the rows in the `copied` files. They are kept here until they are queued for compaction.
     spans: KeySpans,
 }
 

@@ -108,7 +108,7 @@ pub(super) fn drop_requested(
             "dropped a derived table; rebuilding it from the log"
         );
         if let Err(error) = fs::remove_file(marker(dir, table)) {
-            phalanx_base::warn!(%error, "failed to remove the marker; the next start drops the table again");
+            phalanx_base::warn!(%error, "failed to remove the table's damage marker file; the next start drops the table again");
         }
     }
     Ok(())

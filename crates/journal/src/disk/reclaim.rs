@@ -56,7 +56,7 @@ struct State {
     discards: BTreeMap<ShardId, Discard>,
     /// Grows with each discard and at shutdown, which invalidates a step under way.
     epoch: u64,
-    /// Blob files that were attempted in this epoch.
+    /// The blob files that the reclaimer has tried to rewrite since `epoch` last changed.
     attempted: BTreeSet<u64>,
     is_idle: bool,
 }
@@ -122,8 +122,8 @@ impl Reclaimer {
         room_bytes: u64,
         settled_ends: &dyn Fn() -> Option<Vec<u64>>,
     ) -> Result<ReclaimStep, DiskError> {
-        // Read the state first. Any discard it lists has then either finished, or makes `settled_ends` return
-        // `None`.
+        // Read the state before calling `settled_ends`. Each replica listed in `discards` has then either been
+        // discarded completely, or makes `settled_ends` return `None`.
         let seen = self.state.lock().clone();
         let is_unsafe = self.has_damaged_table();
         if seen.is_idle || seen.discards.is_empty() {

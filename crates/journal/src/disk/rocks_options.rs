@@ -193,7 +193,8 @@ fn split_log(mut cf: Options, options: &JournalOptions, cache: &Cache) -> Option
     let level_bytes = size_u64(options.write_buffer_bytes).clamp(1, usual_bytes);
     cf.set_max_bytes_for_level_base(level_bytes);
     cf.set_compaction_pri(CompactionPri::OldestSmallestSeqFirst);
-    // The levels below keep their sizes, for the reason given in `growing`.
+    // Compensate for the smaller level 1, so that the deeper levels keep their usual sizes. `growing` explains why
+    // those sizes are fixed.
     let factor = i32::try_from(usual_bytes.div_ceil(level_bytes)).unwrap_or(1);
     cf.set_max_bytes_for_level_multiplier_additional(&[1, factor, 1, 1, 1, 1, 1]);
     let mut table = blocks(cache, false);

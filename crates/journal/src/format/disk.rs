@@ -119,7 +119,7 @@ struct Extent {
     rest: Rest,
 }
 
-/// What follows a change's key.
+/// The data that follows a change's key in the batch's buffer.
 #[derive(Debug, Clone, Copy)]
 enum Rest {
     /// Nothing: the row is removed.

@@ -36,7 +36,8 @@ impl ShardMark {
     /// the discard completes.
     const ABANDONED: u64 = u64::MAX;
 
-    /// Marks the shard as abandoned, keeping its vote counter.
+    /// Records that the replica is being discarded, so that it stays out of service after a crash. The vote counter is
+    /// kept.
     pub(crate) fn abandon(&mut self) {
         self.end = Self::ABANDONED;
     }

@@ -72,8 +72,8 @@ impl DiskMonitor {
             if is_spent {
                 phalanx_base::error!(
                     free,
-                    "most of the reserve is used up; replication is paused for shards that can \
-                     run without this replica"
+                    "most of the reserve is used up, so the disk is almost full; replication is paused for shards \
+                     that can run without this replica"
                 );
             } else {
                 phalanx_base::info!(

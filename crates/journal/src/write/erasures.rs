@@ -117,7 +117,7 @@ pub(crate) struct Erasures {
     releases: AtomicU64,
     /// Position number of the newest applied record that concerns erasure.
     pub(crate) newest: watch::Sender<u64>,
-    /// Set when `has_purged` finds leftovers of a discarded replica.
+    /// Set when `has_purged` finds that the database files may still hold rows of a discarded replica.
     pub(crate) wants_clean_up: AtomicBool,
 }
 

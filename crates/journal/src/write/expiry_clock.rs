@@ -29,7 +29,8 @@ pub(crate) struct ExpiryClock {
 struct State {
     /// The accepted wall time at monotonic zero.
     origin: Timestamp,
-    /// An unaccepted forward jump: its origin, and the monotonic time when it began.
+    /// A forward jump of the wall clock that has not been accepted yet. Holds the value that `origin` would take, and
+    /// the monotonic time of the jump.
     pending_jump: Option<(Timestamp, SignedDuration)>,
     /// See [`ExpiryClock::set_lead`].
     lead: Duration,

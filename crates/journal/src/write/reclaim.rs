@@ -50,7 +50,7 @@ impl Journal {
         shared.drain_inline();
     }
 
-    /// Marks a released shard as damaged after its discard fails.
+    /// Marks a shard as damaged. Call this if `release` took the shard out of service, but discarding its data failed.
     pub fn abort_release(&self, shard: ShardId) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.abort_release();
@@ -102,7 +102,8 @@ impl Shared {
         Ok(free.saturating_sub(self.reserve_bytes / HEADROOM_DIVISOR))
     }
 
-    /// The index below which each shard's entries are committed and on disk; `None` while a shard is refused.
+    /// For each shard, returns the log index below which all entries are committed and on disk. Returns `None` while
+    /// any shard is out of service.
     pub(crate) fn settled_ends(&self) -> Option<Vec<u64>> {
         let end = |shard: &Shard| {
             shard.health().ok()?;

@@ -142,7 +142,7 @@ impl Shard {
         self.indexed.send_modify(|_| {});
     }
 
-    /// Marks a released shard as damaged.
+    /// Makes a shard that `release` took out of service count as damaged.
     pub(crate) fn abort_release(&self) {
         let _refused = self.refused.write();
         self.is_released.store(false, Ordering::Relaxed);
