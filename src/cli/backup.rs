@@ -113,7 +113,7 @@ impl Node {
         };
         line.erase();
         match made {
-            Ok(answer) => self.print(answer, &format!("point {name} is in the store\n")),
+            Ok(answer) => self.print(answer, &format!("restore point {name} is in the store\n")),
             Err(error) => self.refused(&error),
         }
     }

@@ -49,7 +49,8 @@ pub(crate) struct Arguments {
 enum Command {
     /// Show the members, the shards and their leaders
     Status(StatusArguments),
-    /// Print the boundaries that stored and pending transactions need with another number of shards
+    /// Print which aggregate types must share a shard (cluster.boundaries) for transactions to work with
+    /// another number of shards
     Plan(plan::Arguments),
     /// Add a node that was started with `cluster.bootstrap = false`
     Join(members::Join),
@@ -59,7 +60,7 @@ enum Command {
     Drain(leaders::Drain),
     /// Let a drained member lead shards again
     Undrain(leaders::Undrain),
-    /// Cancel a switch: let a sealed cluster serve again, unless its standby has taken over
+    /// Cancel a switch to a standby: let the sealed cluster serve again, unless the standby has taken over
     Unseal(standby::Target),
     /// Transfer a shard's leadership to another member
     Transfer(leaders::Transfer),

@@ -13,7 +13,8 @@ use super::table::table;
 use super::{output, refusal};
 use crate::cli::client::{self, NodeUrl};
 
-/// Slightly above a node's default timeout, so that its response arrives.
+/// The request timeout. It is slightly above a node's default, so that the node's own timeout response
+/// still arrives.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
@@ -40,28 +41,28 @@ enum Command {
     },
     /// List the scheduled commands that have not run, by due time
     Scheduled {
-        /// Only those for aggregates of this type
+        /// List only commands for aggregates of this type
         #[arg(long = "type", value_name = "TYPE")]
         aggregate_type: Option<String>,
-        /// Only those for aggregates with this id
+        /// List only commands for aggregates with this id
         #[arg(long)]
         id: Option<String>,
-        /// Only those that this principal has scheduled
+        /// List only commands that this principal has scheduled
         #[arg(long)]
         principal: Option<String>,
         #[command(flatten)]
         paging: Paging,
     },
-    /// List the calls, with their breakers and last errors
+    /// List the calls to external services, with their circuit breakers and last errors
     Calls,
     /// Retry a parked effect and those parked behind it, or all parked effects
     Retry(Parked),
-    /// Reject a parked effect as `given-up`, which starts its source's compensation
+    /// Reject a parked effect as `given-up`, so that the aggregate that issued it can compensate
     Reject {
         /// Effect id, from the first column of `list --parked`
         id: String,
     },
-    /// Permanently discard one parked effect or all of them; the source gets no reply
+    /// Permanently discard one parked effect or all of them; the issuing aggregate gets no reply
     Discard(Parked),
     /// Pause delivery; commands still store their effects
     Pause,

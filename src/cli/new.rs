@@ -27,7 +27,7 @@ pub(crate) struct Arguments {
     /// Depend on Phalanx in this git repository
     #[arg(long, value_name = "URL", group = "source", value_parser = NonEmptyStringValueParser::new())]
     git: Option<String>,
-    /// The commit or tag of that repository
+    /// The commit or tag to use from the --git repository
     #[arg(long, requires = "git", conflicts_with_all = ["path", "crate_version"], value_parser = NonEmptyStringValueParser::new())]
     rev: Option<String>,
     /// Depend on this checkout of Phalanx
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
     /// Write a module in TypeScript, which needs Node.js and no Rust
     #[arg(long, group = "source", conflicts_with = "rev")]
     typescript: bool,
-    /// The SDK's tarball for that project; defaults to the one that comes with this program
+    /// The SDK's tarball for a TypeScript project; defaults to the one that comes with this program
     #[arg(long, value_name = "FILE", requires = "typescript", conflicts_with_all = ["git", "path", "crate_version"])]
     sdk: Option<PathBuf>,
 }
@@ -78,14 +78,14 @@ impl Arguments {
         }
     }
 
-    /// Returns the next steps.
+    /// Creates a TypeScript project, and returns the text that tells the user what to do next.
     fn create_in_typescript(&self) -> Result<String, NewError> {
         let files = typescript::files(&self.name, self.sdk.as_deref())?;
         create(&self.name, files)?;
         Ok(typescript::next_steps(&self.name))
     }
 
-    /// Returns the next steps.
+    /// Creates a Rust project, and returns the text that tells the user what to do next.
     fn create_in_rust(&self) -> Result<String, NewError> {
         let name = &self.name;
         if let Some(owner) = name.clash_in_rust() {
@@ -161,7 +161,7 @@ fn create(
             })
             .and_then(|mut file| file.write_all(content.as_ref()));
         if let Err(source) = written {
-            // The write error is the one to report.
+            // Ignore a failed cleanup, so that the original write error is reported.
             fs::remove_dir_all(&root).ok();
             return Err(NewError::Write { path, source });
         }

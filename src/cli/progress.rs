@@ -22,7 +22,7 @@ pub(crate) enum WithoutTerminal {
 /// One line that a terminal redraws in place.
 #[derive(Debug)]
 pub(crate) struct ProgressLine {
-    /// `None` on a terminal.
+    /// How to print progress if standard error is not a terminal; `None` if it is one.
     fallback: Option<WithoutTerminal>,
     shown: Option<(String, Instant)>,
 }

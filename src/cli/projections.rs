@@ -23,7 +23,8 @@ use crate::cli::client::{self, NodeUrl, RequestError};
 /// The characters to percent-encode in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Long, because retrying a dead letter also applies the aggregate's later events.
+/// The timeout for retrying a dead letter. It is long, because the aggregate's later events are applied
+/// too.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// A node's maximum page size.
 const DEAD_LETTER_PAGE_SIZE: usize = 1000;
@@ -221,7 +222,7 @@ struct DeadLetters {
 
 #[derive(Debug, Deserialize)]
 struct Retried {
-    /// Absent in earlier releases.
+    /// Whether the retry applies to every node's copy of the view. Earlier releases omit this field.
     cluster_wide: Option<bool>,
     resolved: bool,
     handled: u64,
@@ -427,8 +428,8 @@ impl Letter {
 fn warn_if_local(is_local: bool) {
     if is_local {
         crate::cli::settings::warn(
-            "a member may still run an older release, so this applies only to the rows that this node uses, \
-             and only until they are rebuilt",
+            "a member may still run an older release, so this retry or skip applies only to the rows that this \
+             node uses, and only until they are rebuilt",
         );
     }
 }

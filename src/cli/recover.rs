@@ -35,7 +35,8 @@ pub(crate) struct Arguments {
     /// Settings file of the surviving node
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Data directory of another survivor, read-only; each shard takes the longest log. Repeatable
+    /// Data directory of another surviving node, which is only read; each shard is recovered from its
+    /// longest log. Repeatable
     #[arg(long, value_name = "DIR")]
     from: Vec<PathBuf>,
     /// Also use a replica that was no longer a voter, is behind the backup, or cannot be compared with it
@@ -137,7 +138,8 @@ struct Stored {
     erased: BTreeSet<StreamName>,
 }
 
-/// `None` without a backup, or when resuming a recovery that was already confirmed.
+/// What the backup holds, for comparison with the replicas. It is `None` without a backup, or when resuming
+/// a recovery that was already confirmed.
 type Comparison = Result<Option<Stored>, ComparisonError>;
 
 fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {

@@ -118,8 +118,8 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
             format!("`phalanx sources list {node_flags}` shows the outcome; retrying is safe.")
         }
         ("source-conflict", _) => {
-            "remove the cause, and retry. To give up messages instead, use `skip` for parked ones, or `resume \
-             --accept-gap` for those that the broker dropped before they were read."
+            "remove the cause, and retry. To do without the affected messages instead, use `skip` for parked \
+             ones, or `resume --accept-gap` for those that the broker dropped before they were read."
                 .to_owned()
         }
         ("outcome-unknown", _) if matches!(subject, Subject::Projections { .. }) => {
@@ -150,8 +150,8 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
              shows their dead letters."
         ),
         ("rebuild-running", _) => format!(
-            "`phalanx projections rebuild NAME --wait {node_flags}` waits for it, and {projections} shows the \
-             progress."
+            "`phalanx projections rebuild NAME --wait {node_flags}` waits for the running rebuild, and \
+             {projections} shows the progress."
         ),
         ("unknown-node", _) => format!("{status} shows the members."),
         ("unknown-shard", _) => format!("{status} shows the shards."),
@@ -190,10 +190,10 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
             "restart that node; it can then lead again.".to_owned()
         }
         ("switch-refused", "backup-off" | "backup-failing") => {
-            format!("a switch needs a working backup; see `phalanx backup status --url {url}`.")
+            format!("switching to a standby needs a working backup; see `phalanx backup status --url {url}`.")
         }
         ("switch-refused", "old-member") => {
-            "upgrade every member of the source, and retry.".to_owned()
+            "upgrade every member of the source cluster, and retry.".to_owned()
         }
         ("switch-refused", _) => {
             format!("`phalanx standby status --url {url}` shows the state of that cluster.")

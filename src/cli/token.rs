@@ -53,7 +53,7 @@ struct New {
     /// Expiry: a date, or a time such as 2030-01-01T00:00:00Z
     #[arg(long, value_name = "TIME", value_parser = expiry)]
     expires: Option<Timestamp>,
-    /// The policy file to append the block to; without it, the block goes to standard error
+    /// The policy file to append the token's entry to; without it, the entry goes to standard error
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
 }

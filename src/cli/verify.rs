@@ -133,7 +133,8 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     )?;
     writeln!(
         out,
-        "{} recorded states compared; {} skipped for a different schema version; {} aggregates have none to compare",
+        "{} recorded states compared; {} skipped for a different schema version; {} aggregates have no recorded \
+         state to compare",
         report.states_compared, report.states_not_comparable, report.without_recorded_state
     )?;
     for of in &report.event_types {

@@ -16,7 +16,7 @@ use serde::Serialize;
 #[derive(Debug, Clone)]
 pub struct Error {
     problem: Box<Problem>,
-    /// Kept out of responses, because it may quote stored data or SQL.
+    /// The underlying error. It is kept out of responses, because it may quote stored data or SQL.
     cause: Option<String>,
 }
 

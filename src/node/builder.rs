@@ -261,7 +261,8 @@ impl NodeBuilder {
     /// Adds the samples and validates all registrations.
     fn checked(mut self) -> Result<Self, NodeFailure> {
         self = self.with_samples();
-        // Earlier releases had no such sample, so an application may already use its name.
+        // Earlier releases had no sample publication `erasures`, so an application may have its own with
+        // that name.
         if self.has_samples && self.publications.get(Erasures::NAME).is_none() {
             self = self.publication::<Erasures>();
         }
@@ -289,7 +290,8 @@ impl NodeBuilder {
         if self.validates_commands {
             self.types.validate_commands()?;
         }
-        // Without the samples, a node may be meant for modules alone.
+        // A node with `modules.samples = false` may have no compiled-in types, because it can get all its
+        // types from modules.
         if self.types.iter().next().is_none() && self.extra.modules.samples {
             return Err(NodeError::NoTypes.into());
         }

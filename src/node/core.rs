@@ -154,7 +154,7 @@ impl Core {
         hidden_types::register(&mut types)?;
         let placed = members::founding_placement(settings, &deps.roster);
         let alone = members::is_alone(settings, &deps.roster);
-        // A single node without a guard may bootstrap at once.
+        // A node without peers may bootstrap at once, unless `guard` has to approve that first.
         let (consent, consented) = watch::channel(alone && guard.is_none());
         if !alone {
             deps.journal.gate_formats();
@@ -363,7 +363,7 @@ fn spawn_cluster_tasks(
 
 fn query_limits(settings: &Settings) -> QueryLimits {
     QueryLimits {
-        // Leave half for other RPCs on the same connection.
+        // Leave half of the connection's concurrent calls for other RPCs.
         at_once: settings.transport.max_calls_in_flight / 2,
         // Leave room for the message envelope.
         answer_bytes: settings.transport.max_message_bytes.saturating_sub(1024),

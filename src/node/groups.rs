@@ -69,7 +69,8 @@ impl NodeGroups {
             Some(group) => {
                 let mut view = group.view(handle);
                 view.serving &= !self.leaders.is_cut_off(shard);
-                // The cache may have learned of a new leader first, from a peer.
+                // The leader cache may have heard of a new leader from a peer before the local Raft group
+                // did.
                 let is_news =
                     known.term > view.term || known.term == view.term && view.leader.is_none();
                 if is_news && known.leader.is_some() {
@@ -154,8 +155,8 @@ impl NodeGroups {
     }
 }
 
-/// Counts the rounds for which an entry committed by this leader stays unsynced locally. Uncommitted entries are
-/// ignored: if all disks stall, another leader would not help.
+/// Counts the monitoring rounds in which this leader's disk has not synced an entry that is already
+/// committed. Uncommitted entries are ignored: if all disks stall, another leader would not help.
 #[derive(Debug, Clone, Default)]
 struct DiskStall {
     index: Option<u64>,
@@ -182,7 +183,8 @@ struct ReplicaStall {
 }
 
 impl ReplicaStall {
-    /// `committed` is the commit index, if a leader reported one this round.
+    /// Returns how long the replica has been stalled. `committed` is the commit index, if a leader reported
+    /// one in this monitoring round.
     fn stalled_for(&mut self, committed: Option<u64>, synced: Option<u64>) -> Duration {
         let has_grown = std::mem::replace(&mut self.synced, synced) != synced;
         let is_progressing = has_grown || committed.is_some() && committed <= synced;

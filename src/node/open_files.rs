@@ -6,12 +6,12 @@
 use phalanx_base::settings::Settings;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Three sockets in each direction.
+/// Each other member needs three incoming and three outgoing sockets.
 const FILES_PER_MEMBER: u64 = 6;
 const FILES_FOR_UNAUTHENTICATED: u64 = 384;
 /// File descriptors are reserved for at least this many members, since more may join.
 const MIN_MEMBERS: usize = 8;
-/// Log files, read models, listeners, pipes and timers.
+/// The file descriptors reserved for log files, read models, listeners, pipes and timers.
 const OTHER_FILES: u64 = 128;
 /// Clients always get at least this many file descriptors, or the node would be useless.
 const MIN_CLIENT_FILES: usize = 16;

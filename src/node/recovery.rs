@@ -129,7 +129,8 @@ impl Recovery {
         }
         ballast::release_if_needed(data_dir);
         let options = JournalOptions {
-            // Never set a damaged database aside: no peer is left to rebuild it from.
+            // Do not replace a damaged database with an empty one, because no peer is left to refill it
+            // from.
             is_replicated: false,
             ..journal_options(settings)
         };

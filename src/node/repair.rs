@@ -48,13 +48,13 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(3600);
 enum Stage {
     /// Waiting to be removed from the Raft group, and for the backoff.
     Waiting,
-    /// Discarded; no new Raft group has started yet.
+    /// The replica was discarded, and no new Raft group has started yet.
     Empty,
     /// The new Raft group has received no entries.
     Blank,
     /// Catching up as a learner.
     Learning,
-    /// A voter again.
+    /// The replica is a voter again.
     Repaired,
 }
 
@@ -63,7 +63,7 @@ enum Stage {
 struct RepairState {
     stage: Stage,
     found_at: Instant,
-    /// Attempts since the backoff was reset.
+    /// The number of attempts to discard the replica since the backoff was reset.
     discards: u32,
     discarded_at: Option<Instant>,
 }
@@ -93,7 +93,7 @@ impl RepairState {
         }
     }
 
-    /// Damage was found again.
+    /// Starts the repair over, because the replica was found damaged again.
     fn restart(&mut self, now: Instant) {
         let resets_backoff = self
             .discarded_at
@@ -299,7 +299,8 @@ impl Repair {
         let group = self.groups.get(shard)?;
         let view = group.view(handle_of(&self.shards, shard)?);
         if !group.has_replica() {
-            // A learner first replays old memberships, which may not include it.
+            // This node may already be a learner: while catching up, it first replays old memberships that
+            // may not include it.
             return view.last_log_index.map(|_| Stage::Learning);
         }
         let counts = view.voters.contains(&self.manager.me());
@@ -318,7 +319,7 @@ async fn delete_set_aside(journal: Journal, manager: Arc<ClusterManager>) {
     while !manager.is_whole().await {
         if journal.is_full() && !std::mem::replace(&mut has_warned, true) {
             tracing::error!(
-                "there is no space for new replicas beside the database that was set aside; move \
+                "there is no space for new replicas beside the damaged database that was set aside; move \
                  the directory `damaged` out of the data directory to another disk"
             );
         }
@@ -328,7 +329,9 @@ async fn delete_set_aside(journal: Journal, manager: Arc<ClusterManager>) {
         Ok(()) => {
             tracing::info!("every shard is repaired; deleted the database that was set aside")
         }
-        Err(error) => tracing::warn!(%error, "failed to delete the database that was set aside"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to delete the damaged database that was set aside")
+        }
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    /// Also spawns the tasks that monitor the groups.
+    /// Builds the router and the cluster manager, and spawns the tasks that monitor the Raft groups.
     pub(super) fn start(
         settings: &Settings,
         journal: &Journal,
@@ -57,7 +57,8 @@ impl Routing {
         // a lost quorum.
         let quorum_timeout = Duration::from_millis(settings.raft.election_timeout_max_ms);
         let router = if members::is_alone(settings, &member_cache) {
-            // There are no peer clocks to wait for.
+            // Idempotency keys expire by the slowest member's clock. Without peers, that is this node's own
+            // clock.
             journal.set_clock_lead(Duration::ZERO, false);
             Router::alone(model)
         } else {
@@ -94,7 +95,8 @@ impl Routing {
     }
 }
 
-/// Each shard's assumed voters, until its group or a peer reports the current ones.
+/// Returns the voters to assume for each shard at startup, until its Raft group or a peer reports the
+/// current ones.
 fn first_voters(settings: &Settings, member_cache: &MembershipCache) -> Vec<Vec<NodeId>> {
     let mut placed = members::founding_placement(settings, member_cache);
     if member_cache.heard().is_some() {

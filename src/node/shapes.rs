@@ -146,7 +146,8 @@ impl ShapeCheck {
     ) -> Result<Result<(), LogError>, ShapeFailure> {
         let is_older =
             |peer| peers.is_connected(peer) && peers.protocol(peer) < PROTOCOL_WITH_FORMAT_3;
-        // Skip the read if a member is too old: no catalog exists yet, and an old leader would not know its stream.
+        // Do not read the catalog if a member runs a release that predates it. No catalog can exist yet,
+        // and that member would not know the catalog's stream if it were the leader.
         let has_older = !journal.accepts_format_3() && peers.peers().into_iter().any(is_older);
         let (sequence, recorded) = match has_older {
             true => (0, Catalog::default()),
@@ -171,7 +172,8 @@ impl ShapeCheck {
             false => (log::write(router, sequence, admitted.catalog()).await)
                 .inspect(|()| tracing::info!("recorded this build's event shapes")),
         };
-        // If no catalog exists and events need no translation, the node can serve before recording one.
+        // The node can serve before it records a catalog of event shapes, if none exists yet and stored
+        // events can be decoded as they are.
         let needs_none = sequence == 0 && admitted.is_native() && self.serving.lock().is_none();
         let may_serve = match &written {
             Ok(()) => true,

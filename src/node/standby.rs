@@ -50,8 +50,8 @@ pub(super) async fn prepare(
             timeline::store(data_dir, start.into()).map_err(StandbyError::Directory)?;
             timeline = members::timeline(settings, journal)?;
         }
-        // Raise the format now instead of waiting for `format_gate`. That needs the membership, which a
-        // standby stores only after it has written a format 5 record.
+        // Raise the data format now. `format_gate` cannot do it, because it waits for the membership, which
+        // a standby stores only after it has written a format 5 record.
         journal.raise_format(5).map_err(StandbyError::Directory)?;
     }
     let may_be_standby = standby.is_on() && (is_blank || timeline.start() >= STANDBY_GAP);

@@ -80,7 +80,11 @@ async fn measure(args: &Args) -> Result<Report, Box<dyn std::error::Error>> {
     let mut channel = channels.first().ok_or("no connection")?.clone();
     let learned = client::learn_all(&mut channel, &known).await?;
     if learned != args.aggregates {
-        return Err(format!("{learned} accounts are open, not {}", args.aggregates).into());
+        return Err(format!(
+            "etcd holds {learned} accounts, but {} were expected",
+            args.aggregates
+        )
+        .into());
     }
     let window = Window::new(args.warmup, args.duration);
     let mut tasks = JoinSet::new();

@@ -63,7 +63,7 @@ impl Store for GroupCommit {
         })?;
         durable
             .await
-            .map_err(|_| Refusal::Store("the writer is gone".to_owned()))?;
+            .map_err(|_| Refusal::Store("the writer thread has stopped".to_owned()))?;
         Ok(outcome)
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct Args {
     pool: usize,
 }
 
-// The Fastify contestant runs these too.
+// The database schema. The Fastify contestant uses the same SQL files.
 const SCHEMA: &str = include_str!("../sql/schema.sql");
 const OPEN: &str = include_str!("../sql/open.sql");
 const CHANGE: &str = include_str!("../sql/change.sql");

@@ -14,7 +14,7 @@ use crate::node::NodeBuilder;
 
 /// The modules of a stopped node.
 pub(in crate::cli) fn stored_in(data_dir: &Path) -> Option<Stored> {
-    // The command reopens the journal, and reports any error.
+    // Errors can be ignored here, because the calling command opens the journal again and reports them.
     let opened = Journal::open_read_only(data_dir).or_else(|_| Journal::open_damaged(data_dir));
     let (journal, identity) = opened.ok()?;
     Stored::in_directory(data_dir, &journal, identity.shards)

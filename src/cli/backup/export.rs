@@ -115,7 +115,7 @@ struct Missing {
 impl Missing {
     fn report(&self) -> ExitCode {
         const DROPPED: &str = "an export holds only events, so an import of it will lack";
-        const ADVICE: &str = "a backup keeps them";
+        const ADVICE: &str = "use a backup to keep this data";
         const REUSABLE: &str = "so their ids can be created again";
         match self.omitted {
             Some(it) if (it.claims, it.timers, it.commands) == (0, 0, 0) => {}

@@ -132,7 +132,7 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         .ok();
     }
     if *retimed > 0 {
-        let what = "were older than their predecessor, so its time was used instead";
+        let what = "were older than their predecessor, so the predecessor's time was used instead";
         writeln!(text, "{retimed} events {what}").ok();
     }
     if *nudged > 0 {
@@ -147,16 +147,16 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
         let what = "have no `time`; the import time was used";
         writeln!(text, "{undated} events {what}").ok();
     }
-    // Report only one of these. Events without a time inflate `unsorted`, and sorting the file
-    // would not fix them.
+    // Report either `overtaken` or `unsorted`, but not both. Events without a time inflate `unsorted`, and
+    // sorting the file would not fix them.
     if *overtaken > 0 {
-        let what = "precede dated events in the file, but views with shared rows may process the dated ones \
-                    first; if that matters, give each a `time` no later than that of the next event, and \
-                    import the file again";
+        let what = "precede dated events in the file, but views with shared rows (rows that several aggregates \
+                    update) may process the dated ones first; if that matters, give each a `time` no later than \
+                    that of the next event, and import the file again";
         writeln!(text, "{overtaken} of them {what}").ok();
     } else if *unsorted > 0 {
-        let what = "follow newer ones, so views with shared rows get them out of time order; \
-                    if that matters, sort the file by `time` and import it again";
+        let what = "follow newer ones, so views with shared rows (rows that several aggregates update) get them \
+                    out of time order; if that matters, sort the file by `time` and import it again";
         writeln!(text, "{unsorted} events {what}").ok();
     }
     text

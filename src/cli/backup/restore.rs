@@ -19,7 +19,8 @@ const MAX_NAMES: usize = 10;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 restored, 1 failed and nothing was left behind, 2 wrong arguments or settings, 3 restored, but something is left out, withheld or held."
+    after_help = "Exit codes: 0 restored, 1 failed and nothing was left behind, 2 wrong arguments or settings, 3 \
+     restored, but data is missing, or erasures or effects need attention (see the warnings)."
 )]
 pub(crate) struct Arguments {
     /// Backup location: file:///directory, s3://bucket/prefix or an Azure container's URL; defaults to backup.url
@@ -30,10 +31,11 @@ pub(crate) struct Arguments {
     config: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArguments,
-    /// Change the number of shards, and take the boundaries from cluster.boundaries
+    /// Change the number of shards; cluster.boundaries sets which aggregate types must share a shard
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     shards: Option<u32>,
-    /// End a shard at a missing or damaged object instead of failing; the rest of that shard is lost
+    /// If a backup object is missing or damaged, restore its shard up to there instead of failing; the
+    /// shard's later events are lost
     #[arg(long)]
     allow_loss: bool,
     /// Bring back all aggregates that are erased but not yet purged
@@ -117,7 +119,7 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     warn_of_effects(report);
     for damage in &report.damaged_notes {
         cli::settings::warn(&format!(
-            "{}. The aggregates listed in it may have been restored; erase them again",
+            "{}. The aggregates that this backup object lists as erased may have been restored; erase them again",
             output::printable(damage)
         ));
     }
@@ -146,7 +148,7 @@ fn warn_of_withheld(report: &ErasureReport, was_undo_asked: bool) {
             ),
             Some(timeline) => format!(
                 "these aggregates are missing because timeline {timeline} has erased them: {list}. If that was \
-                 a drill, delete the backup's folder timeline-{timeline} and restore again"
+                 a drill (a test restore), delete the backup's folder timeline-{timeline} and restore again"
             ),
         });
     }
@@ -158,9 +160,9 @@ fn warn_of_effects(report: &ErasureReport) {
         None => format!("{} (call {})", it.id, it.command),
     });
     warn_of(
-        "these effects are held, because their source or target was erased later, so their sagas cannot end \
-         as they originally did. They stay parked until you run `phalanx effects reject`, `retry` or \
-         `discard`",
+        "these effects are held, because their source or target aggregate was erased after the restore point, so \
+         their sagas cannot end as they originally did. They stay parked until you run `phalanx effects reject`, \
+         `retry` or `discard`",
         &held.collect::<Vec<String>>(),
     );
     warn_of(
@@ -223,7 +225,8 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     if erasures.erased + erasures.undone > 0 {
         writeln!(
             text,
-            "\nErased aggregates: {}, of which {} were erased after this state. Claims released: {}. Erasures undone: {}.",
+            "\nErased aggregates: {}, of which {} were erased after the restore point. Claims released: {}. \
+             Erasures undone: {}.",
             erasures.erased, erasures.erased_later, erasures.released_claims, erasures.undone
         )
         .ok();
@@ -241,8 +244,8 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
         writeln!(text, "- set cluster.shards = {shards}").ok();
     }
     if restored.is_rehashed {
-        text += "- every position has changed: consumers of /v1/events must drop their ids, and divide up \
-                 the new shards\n";
+        text += "- every position has changed: consumers of /v1/events must drop their ids of the last events \
+                 read, and divide the new shards among themselves\n";
     }
     for (key, url) in extra.store_urls(settings) {
         if matches!(StoreAddress::parse(url), Ok(StoreAddress::Postgres(_))) {
@@ -255,25 +258,27 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
         if !nodes.is_empty() && !nodes.contains(&id) {
             writeln!(
                 text,
-                "- add {id} to stores.{name}.nodes, or that store's views get 503 until one of {nodes:?} joins"
+                "- add {id} to stores.{name}.nodes, or queries of that store's views get 503 until one of the \
+                 nodes {nodes:?} joins"
             )
             .ok();
         }
     }
     if restored.drill {
         return text
-            + "- start it. It is a drill, so it never writes a backup\n\
+            + "- start it. It was restored with --drill, so it never writes a backup\n\
                - effects, subscriptions and sources are paused. If resumed, they reach the providers, sinks and \
                brokers that they are set up with\n";
     }
     if !settings.backup.url.trim().is_empty() {
-        text += "- it will write to its backup.url; for a drill, restore with --drill instead\n";
+        text += "- it will write to its backup.url; if this is only a test, restore with --drill instead\n";
     }
     text += "- start it, and add empty nodes with `phalanx cluster join`\n\
              - once the original cluster is stopped for good, resume effects (`phalanx effects resume`), \
              subscriptions (`phalanx subscriptions resume NAME`) and sources (`phalanx sources resume NAME`), \
              which are paused\n\
-             - calls that the original made after this point have already reached their providers. Repeated \
-             calls get the same idempotency keys only if commands are repeated in the same order\n";
+             - calls that the original cluster made after the restore point have already reached their \
+             providers. Repeated calls get the same idempotency keys only if commands are repeated in the same \
+             order\n";
     text
 }

@@ -16,14 +16,14 @@ use super::template::{Shape, Template};
 
 /// The default stored size of an order event.
 pub(crate) const EVENT_BYTES: usize = 100;
-/// Far below a node's size limit for one command.
+/// The largest `--event-bytes`. It is far below a node's size limit for one command.
 const MAX_EVENT_BYTES: usize = 60_000;
 /// Every quantity in this range has three digits in a request, and the same encoded size in a stored
 /// event.
 const QUANTITIES: (u64, u64) = (200, 999);
 /// The price is fixed, so that repeated additions merge into one order line.
 const UNIT_PRICE_CENTS: i64 = 100;
-/// Covers a billion transfers, so that none is rejected.
+/// An account's starting balance. It covers a billion transfers, so that none is rejected.
 const TRANSFER_FUNDS_CENTS: u64 = 1_000_000_000_000;
 
 /// A built-in workload.
@@ -121,7 +121,7 @@ pub(crate) fn product_bytes(event_bytes: usize) -> Result<usize, BenchError> {
             "--event-bytes must be from {shortest} to {MAX_EVENT_BYTES}"
         ));
     }
-    // The name's length prefix takes one to three bytes.
+    // Try several lengths for the product name, because its length prefix takes one to three bytes.
     for around in event_bytes.saturating_sub(shortest + 8)..=event_bytes {
         if around > 0 && stored_bytes(around)? == event_bytes {
             return Ok(around);

@@ -45,7 +45,7 @@ type Result<T> = std::result::Result<T, EffectsBenchError>;
 enum Until {
     Time(Duration),
     Requests(u64),
-    /// After this many requests, sent at a rate of [`TIMERS_PER_SECOND`].
+    /// The phase ends after this many requests, sent at a rate of [`TIMERS_PER_SECOND`].
     Paced(u64),
 }
 
@@ -101,7 +101,7 @@ pub(super) fn measure(args: &Args, idle_timers: u64) -> Result<String> {
     });
     writeln!(
         text,
-        "timers: {fired} fired beside {idle_timers} pending; p99 lateness {p99}"
+        "timers: {fired} fired while {idle_timers} others were pending; p99 lateness {p99}"
     )
     .ok();
     Ok(text)

@@ -83,7 +83,7 @@ pub struct Report {
 /// A measured node.
 #[derive(Debug, Clone, Serialize)]
 pub struct Node {
-    /// Where it listens.
+    /// The node's URL.
     pub url: String,
     /// Requests of the measured window that were sent to it.
     pub sent: u64,
@@ -107,9 +107,9 @@ pub struct Requests {
 /// Throughput and latency of one kind of request.
 #[derive(Debug, Clone, Serialize)]
 pub struct Part {
-    /// How many.
+    /// The number of requests.
     pub count: u64,
-    /// How many per second.
+    /// The number of requests per second.
     pub per_second: f64,
     /// In a closed loop, this is measured from when a request was sent. In an open loop, it is
     /// measured from the request's scheduled start.

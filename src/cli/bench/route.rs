@@ -22,13 +22,13 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 /// The candidate nodes for each shard's requests.
 #[derive(Debug)]
 pub(crate) struct Directory {
-    /// By shard: indexes into the URL list, never empty.
+    /// For each shard, the indexes of the URLs that may get its requests. Every shard has at least one.
     candidates: Vec<Vec<usize>>,
     /// Each shard's leader when the run began.
     leaders: Vec<u64>,
     /// The node id of each URL.
     nodes: Vec<u64>,
-    /// By shard: the URL index of its latest known leader. Empty unless the route is `leader`.
+    /// For each shard, the URL index of its latest known leader. Empty unless the route is `leader`.
     followed: Vec<AtomicUsize>,
     /// The shard of all aggregates, if their type is in a boundary.
     boundary_shard: Option<u32>,
@@ -161,9 +161,10 @@ impl Directory {
 /// Maps an aggregate's number to a URL index, for one client.
 #[derive(Debug)]
 pub(crate) struct TargetPicker {
-    /// `type NUL id`, with the number's digits at the end.
+    /// The aggregate's type and id, separated by a NUL byte. The id ends with the digits of the aggregate's
+    /// number.
     name: Vec<u8>,
-    /// The URL index under `--route any`.
+    /// The index of the URL that this client always uses under `--route any`.
     own: usize,
 }
 

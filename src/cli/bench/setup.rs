@@ -57,7 +57,7 @@ pub(crate) struct Setup {
 enum Attempt {
     /// The command took effect.
     Done,
-    /// The domain rejected the command, which means that it was applied earlier.
+    /// The domain rejected the setup command, which means that the aggregate was already prepared.
     DoneBefore,
     /// A retryable failure, with its reason.
     Again(String),

@@ -63,7 +63,7 @@ pub(crate) struct Stats {
     pub(super) commands: Histogram<u64>,
     /// Latencies of successful reads.
     pub(super) reads: Histogram<u64>,
-    /// Latencies of every other reply.
+    /// Latencies of unsuccessful replies.
     pub(super) refusals: Histogram<u64>,
     /// Open loop: how long after its intended start a request was sent.
     pub(super) lateness: Histogram<u64>,

@@ -118,7 +118,7 @@ impl Template {
         }
     }
 
-    /// Fills the holes and returns the request. `amount` must have three digits.
+    /// Fills in the placeholders and returns the request. `amount` must have three digits.
     pub(super) fn patch(&mut self, number: u64, amount: u64, counter: u64) -> &[u8] {
         put_decimal(self.bytes.get_mut(self.number.clone()), number);
         if let Some(hole) = &self.amount {

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::cli::client::{self, NodeUrl};
 use crate::cli::{output, refusal};
 
-/// Longer than a node waits for the other members.
+/// The request timeout, which is longer than the node itself waits for the other members.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_FINDINGS: u8 = 3;
 

@@ -155,7 +155,7 @@ fn describe_drain(drained: &Drained, url: &str) -> (String, bool) {
     if drained.draining {
         if !kept.is_empty() {
             text.push_str(
-                "it will hand these over automatically as soon as another member can lead them\n",
+                "it will hand these shards over automatically as soon as another member can lead them\n",
             );
         }
         writeln!(

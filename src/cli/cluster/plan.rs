@@ -123,14 +123,14 @@ fn warnings(planned: &Layout, current: &Layout, summary: &TypeSummary) -> Vec<St
     }
     for name in &summary.unresolved {
         warnings.push(format!(
-            "a pending `{name}` is left out, because the active code cannot determine its participants; see \
-             `phalanx effects list`"
+            "a pending `{name}` is left out of the plan, because the active code cannot determine its \
+             participants; see `phalanx effects list`"
         ));
     }
     if !planned.refines(current) {
         warnings.push(format!(
-            "this layout requires `phalanx restore --shards {}`; a standby needs a multiple of {} shards and \
-             the present boundaries, {}",
+            "this layout requires `phalanx restore --shards {}`; to switch to a standby instead, the layout \
+             needs a multiple of {} shards and the present boundaries, {}",
             planned.shards(),
             current.shards(),
             layout::describe(current.boundaries())

@@ -97,7 +97,12 @@ pub(crate) fn diff(answer: &Value) -> Option<String> {
     let is_cut = rows.len() >= MAX_EVENTS_BETWEEN && named < last;
     table(&mut text, &["SEQUENCE", "EVENT"], rows);
     if is_cut {
-        writeln!(text, "and more: history --from {}", named + 1).ok();
+        writeln!(
+            text,
+            "to list the remaining events, use history --from {}",
+            named + 1
+        )
+        .ok();
     }
     Some(text)
 }

@@ -35,10 +35,10 @@ enum Command {
     /// Release claims, so that other aggregates can take their values
     #[command(after_help = EXIT_CODES)]
     Release {
-        /// All claims of erased aggregates, even those that an `erase` hook has kept on purpose
+        /// Release all claims of erased aggregates, even those that an `erase` hook has kept on purpose
         #[arg(long, required = true)]
         erased: bool,
-        /// Release nothing; list the holders
+        /// Release nothing; list the erased aggregates that hold claims
         #[arg(long)]
         dry_run: bool,
     },
@@ -125,7 +125,7 @@ impl Batch {
         lines.extend(holders(&self.released));
         if !self.blocked.is_empty() {
             lines.push(
-                "blocked by their holders' effects (parked or paused? See `phalanx effects list`):"
+                "these claims are blocked by their holders' effects (parked or paused? See `phalanx effects list`):"
                     .to_owned(),
             );
             lines.extend(holders(&self.blocked));

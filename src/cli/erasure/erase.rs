@@ -23,7 +23,7 @@ pub(crate) struct Erase {
     /// The aggregate, as in customer/c-1
     #[arg(value_name = "TYPE/ID", value_parser = entity::stream)]
     stream: StreamName,
-    /// Only ask whether its type allows the erasure
+    /// Only check whether the aggregate's type allows the erasure
     #[arg(long, group = "mode")]
     dry_run: bool,
     /// Erase it at this time (RFC 3339), as in 2036-01-01T00:00:00Z

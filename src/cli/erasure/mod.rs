@@ -19,7 +19,8 @@ pub(super) use self::purge::Purge;
 use super::client::{self, NodeUrl, RequestError};
 use super::{output, refusal};
 
-/// Slightly above a node's default timeout, so that its response arrives.
+/// The request timeout. It is slightly above a node's default, so that the node's own timeout response
+/// still arrives.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Exit code for data that is erased and not purged yet.
 const EXIT_NOT_PURGED: u8 = 3;

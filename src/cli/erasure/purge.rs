@@ -16,7 +16,8 @@ use crate::cli::progress::{ProgressLine, WithoutTerminal};
 use crate::cli::refusal;
 
 const PROGRESS_PATH: &str = "/v1/erasures";
-/// Each poll makes every shard's leader ask all members and the backup.
+/// How often to poll the purge's progress. A poll is costly: every shard's leader asks all members and the
+/// backup.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls in a row that may fail, as they do while a node restarts or a shard elects a leader.
 const MAX_FAILURES: u32 = 60;
@@ -45,7 +46,7 @@ struct Started {
 
 #[derive(Deserialize)]
 struct Progress {
-    /// Aggregates that wait for the next purge.
+    /// The number of erased aggregates that are waiting for the next purge.
     erased: u64,
     shards: u32,
     shards_purged: u32,
@@ -161,7 +162,7 @@ impl Progress {
         names.any(|name| name == "backup" || name.starts_with("node-"))
     }
 
-    /// `idle` is what to say if no purge is running.
+    /// Describes the purge's progress. `idle` is the text to use if no purge is running.
     fn describe(&self, idle: &str) -> String {
         let purge = match self.waiting_for.is_empty() {
             true => idle.to_owned(),

@@ -46,7 +46,7 @@ enum Command {
     Resume {
         /// Name of the source
         name: String,
-        /// Give up the messages that the broker no longer has, and continue at its first offset
+        /// Skip the messages that the broker no longer has, and continue at its oldest remaining offset
         #[arg(long)]
         accept_gap: bool,
     },
@@ -57,7 +57,7 @@ enum Command {
     },
     /// Read one or all parked messages from the broker again, and apply them
     Retry(Selection),
-    /// Give up one or all parked messages
+    /// Skip one or all parked messages without applying them
     Skip(Selection),
 }
 

@@ -63,7 +63,7 @@ enum Command {
         /// Name of the subscription
         name: String,
     },
-    /// Move the checkpoints, and delete the dead letters of those shards
+    /// Make delivery continue from other positions, and delete the dead letters of the affected shards
     Seek {
         /// Name of the subscription
         name: String,
@@ -160,10 +160,10 @@ impl Arguments {
                         "failed messages skipped: {count}; each dead letter goes away once its \
                          aggregate's later messages are delivered\n"
                     ),
-                    1 => "delivering 1 aggregate again; its dead letter goes away once it has caught up\n".to_owned(),
+                    1 => "delivering 1 aggregate again; its dead letter goes away once its messages are delivered\n".to_owned(),
                     count => format!(
-                        "delivering {count} aggregates again; each dead letter goes away once its \
-                         aggregate has caught up\n"
+                        "delivering {count} aggregates again; each dead letter goes away once its aggregate's \
+                         messages are delivered\n"
                     ),
                 }
             }
@@ -173,7 +173,7 @@ impl Arguments {
                 output::printable(&aggregate(answer))
             ),
             Command::Retry(_) => format!(
-                "delivering {} again; its dead letter goes away once it has caught up\n",
+                "delivering {} again; its dead letter goes away once its messages are delivered\n",
                 output::printable(&aggregate(answer))
             ),
             _ => subscriptions(std::slice::from_ref(answer)),

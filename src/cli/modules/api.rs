@@ -12,7 +12,7 @@ use crate::cli::client::{self, RequestError};
 
 /// What is percent-encoded in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
-/// Long, because a deployment may have to search the whole log.
+/// The timeout for a deployment. It is long, because the node may have to search the whole log.
 const DEPLOY_TIMEOUT: Duration = Duration::from_secs(600);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a request is repeated while the answer is 503 or 504.
@@ -33,7 +33,7 @@ pub(super) struct Failure {
 #[derive(Debug, Clone, Copy, Default, Args)]
 #[command(about = None, long_about = None)]
 pub(super) struct DeployFlags {
-    /// Only check it, and show what it would change
+    /// Only check the module, and show what it would change
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Accept the loss of a field that stored events or pending commands have, or that another module reads

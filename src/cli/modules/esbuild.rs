@@ -21,7 +21,8 @@ use super::tool;
 const OPTIONS: [&str; 11] = [
     "--bundle",
     "--format=esm",
-    // The engine is neither Node.js nor a browser. This platform has no default main fields.
+    // The engine is neither Node.js nor a browser. The `neutral` platform has no default for
+    // `--main-fields`, so that is set too.
     "--platform=neutral",
     "--main-fields=module,main",
     "--define:process.env.NODE_ENV=\"production\"",

@@ -35,7 +35,7 @@ pub(super) fn lines(plan: &DeploymentPlan) -> Vec<String> {
             },
         };
         lines.push(format!(
-            "{subject}: {} pending, {} losing a field",
+            "{subject}: {} pending, {} losing a field under the new schema",
             pending.count, pending.losing
         ));
     }

@@ -241,7 +241,7 @@ impl Module {
 fn unique_fields(status: &UniqueStatus) -> Vec<(&'static str, String)> {
     let (kind, checked) = (&status.aggregate_type, status.checked);
     let state = match (status.takes_values, status.unfinished_shards.is_empty()) {
-        (false, _) => "unfinished, so claims of new values get 503",
+        (false, _) => "unfinished, so commands that claim a new unique value get 503",
         (true, false) => "running in the background",
         (true, true) => "done",
     };
@@ -263,7 +263,10 @@ fn unique_fields(status: &UniqueStatus) -> Vec<(&'static str, String)> {
         ));
     }
     if status.has_more {
-        fields.push(("", "more will be listed once these are fixed".to_owned()));
+        fields.push((
+            "",
+            "more problems will be listed once these are fixed".to_owned(),
+        ));
     }
     fields
 }

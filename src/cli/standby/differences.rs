@@ -14,7 +14,8 @@ pub(super) fn find(standby: &NodeFacts, source: &NodeFacts, elapsed: Duration) -
     for (skew_s, direction) in [(ahead_s, "ahead of"), (behind_s, "behind")] {
         if skew_s > MAX_CLOCK_SKEW_S {
             found.push(format!(
-                "its clock is {skew_s:.0} s {direction} the source's, and timers fire by it: synchronize the clocks"
+                "its clock is {skew_s:.0} s {direction} the source's, so timers would fire at different times: \
+                 synchronize the clocks"
             ));
         }
     }

@@ -81,7 +81,7 @@ impl Target {
     fn forget(&self, name: &str) -> ExitCode {
         if !is_point_name(name) {
             return output::unusable(
-                &"a standby's name is 1 to 100 of A-Z a-z 0-9 . _ : - and starts with a letter or digit",
+                &"a standby's name is 1 to 100 characters from A-Z a-z 0-9 . _ : - and starts with a letter or digit",
             );
         }
         match Node::new(&self.url).forget(name) {

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::cli::client::{self, RequestError};
 
-/// Over twice a node's default timeout, since the node makes a change and then reads the status.
+/// The request timeout is over twice a node's default, because the node first makes a change and then reads
+/// the status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Kept short, because neither cluster may be serving while a step of the switch is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

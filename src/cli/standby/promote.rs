@@ -35,7 +35,7 @@ pub(super) struct Promotion {
     /// Switch even if the standby's clock differs, or it lacks the source's authentication, sinks, endpoints or `[sources]`
     #[arg(long, conflicts_with = "source_lost")]
     accept_differences: bool,
-    /// Give up once a step has been repeated for this long
+    /// Give up once a step of the promotion has been retried for this long
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_argument)]
     timeout: Duration,
     #[command(flatten)]
@@ -86,7 +86,8 @@ impl Promotion {
         started: Instant,
     ) -> Result<SwitchStatus, ExitCode> {
         if found.source_timeline.is_none() {
-            // If the standby still has no source, the dry run's error explains why.
+            // The standby does not know its source's timeline yet. A dry run either returns it, or fails
+            // with the reason.
             found = self.dry_run(standby, Vec::new())?;
         }
         let of_source = self.checked(source, source.status())?;
@@ -103,7 +104,7 @@ impl Promotion {
             if !lines.is_empty() && !self.accept_differences {
                 return Err(output::failed(&format_args!(
                     "the standby differs from its source, so nothing was sealed\n{}\
-                     Next: correct that and retry, or pass --accept-differences if it is deliberate.",
+                     Next: correct these differences and retry, or pass --accept-differences if they are deliberate.",
                     status::lines("not ready for a switch", &lines)
                 )));
             }
@@ -119,7 +120,8 @@ impl Promotion {
         promoted.map_err(|error| self.interrupted(source, standby, &error))
     }
 
-    /// Waits for the standby to apply the backlog before sealing, so the downtime excludes the backup interval.
+    /// Lets the standby catch up before the source is sealed. Neither cluster serves during the switch, so
+    /// little should be left to copy by then.
     fn catch_up(
         &self,
         source: &Node<'_>,

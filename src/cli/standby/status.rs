@@ -62,14 +62,17 @@ pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> Stri
         .complete_until
         .map(|time| format!("at least {time:.0}"));
     let until = until.as_deref().unwrap_or("the last backup that it copied");
-    text += &format!("It has the source's data up to {until}. Repeat any later erasures.\n");
+    text += &format!(
+        "It has the source's data up to {until}. Repeat any later erasures on this cluster.\n"
+    );
     if is_repeat {
         text += "It was already promoted, so nothing has changed. Resume effects, subscriptions and sources if \
                  you have not done so.\n";
     } else {
-        text += "The promotion has paused effects and subscriptions, because the source may have sent more than its \
-                 backup shows.\nNext: check that, then run `phalanx effects resume` and `phalanx subscriptions \
-                 resume NAME`. Any `[sources]` are paused too: run `phalanx sources resume NAME`.\n";
+        text += "The promotion has paused effects and subscriptions, because the source may have sent more than \
+                 its backup shows.\nNext: check what the source has already sent, then run `phalanx effects \
+                 resume` and `phalanx subscriptions resume NAME`. Any `[sources]` are paused too: run `phalanx \
+                 sources resume NAME`.\n";
     }
     text
 }

@@ -144,7 +144,7 @@ pub struct Walk<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Edge<T> {
-    /// 1 for edges leaving the start node.
+    /// The number of hops from the start of the walk. It is 1 for edges that leave the start node.
     #[serde(rename = "_depth")]
     pub depth: u32,
     /// The row's columns.

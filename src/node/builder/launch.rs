@@ -155,7 +155,7 @@ impl NodeBuilder {
         app.switch = Some(switch);
         app.inboxes = inboxes;
         app.pools = Pools::new(&settings);
-        // Registers the fresh-read counters.
+        // This call registers the metrics that count fresh reads; its result is not needed.
         app.served();
         let app = Arc::new(app);
         phalanx_http::connect_sources(&app);
@@ -199,7 +199,8 @@ impl NodeBuilder {
         let Some(failure) = failure else {
             return Ok(node);
         };
-        // The node is already running, because the route factories need it, so shut it down gracefully.
+        // The application failed to start. The node is already running, because building the application's
+        // routes needs it, so shut it down gracefully.
         let _secondary = Box::pin(node.stop()).await;
         Err(failure.into())
     }
@@ -580,9 +581,11 @@ async fn open_journal(
             return Ok(journal);
         }
         tracing::info!(
-            "this node stored nothing while it ran alone, so it starts over with its peers"
+            "this node stored nothing while it ran alone, so it discards its single-node cluster and starts over \
+             with its peers"
         );
-        // Delete the views too: their offsets may count the event-shapes record that is being discarded.
+        // Delete the views too. The log that is being discarded may hold a record of event shapes, and the
+        // views' offsets may already be past it.
         read_side::remove_files(&options.data_dir).map_err(|source| OpenError::Io {
             path: options.data_dir.clone(),
             source: Arc::new(source),

@@ -44,7 +44,7 @@ pub(crate) fn release_if_needed(data_dir: &Path) {
     }
 }
 
-/// Grows the ballast until it has the size of the reserve.
+/// Grows the ballast file, which holds disk space for the next startup, until it reaches `reserve_bytes`.
 pub(crate) async fn keep(data_dir: PathBuf, reserve_bytes: u64) {
     let mut rounds = AlignedInterval::every(GROW_INTERVAL);
     while held_bytes(&data_dir) < reserve_bytes {
@@ -66,7 +66,7 @@ fn grow(data_dir: &Path, reserve_bytes: u64) -> io::Result<()> {
     let log_bytes: u64 = logs
         .filter_map(|file| Some(file.metadata().ok()?.len()))
         .sum();
-    // Doubled, because the log keeps growing until the next check.
+    // Allow for twice the write-ahead log's size, because the log keeps growing until the next check.
     let wanted = (BASE_BYTES + 2 * log_bytes).min(reserve_bytes);
     let missing = wanted.saturating_sub(held_bytes(data_dir));
     // Leave a margin. After the disk has filled up, commands resume only once the free space is somewhat

@@ -21,7 +21,10 @@ pub(crate) async fn await_earlier_grants(settings: &Settings) {
         return;
     }
     if let Some(wait_ms) = earlier_ms.checked_sub(lease_ms) {
-        tracing::info!(wait_ms, "waiting for the previous, longer lease to end");
+        tracing::info!(
+            wait_ms,
+            "waiting for the previous, longer lease to end, because raft.election_timeout_max_ms was lowered"
+        );
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
     }
     // A node must start on a full disk too.

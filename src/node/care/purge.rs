@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// Bytes per step. Each step's write delays the journal's writer.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Lets consecutive purge records share one scan.
+/// How long to wait before scanning the log, so that purges requested in quick succession share one scan.
 const GATHER_DELAY: Duration = Duration::from_millis(500);
-/// About one fsync.
+/// How often to check whether a write has finished. One fsync takes about this long.
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const ERROR_BACKOFF: Duration = Duration::from_secs(2);
@@ -29,7 +29,8 @@ const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A sample of the node's other work.
 struct Load {
-    /// The sum of the replicas' commit positions, which also advances on followers.
+    /// The sum of the local replicas' commit positions. It reveals write traffic even if this node is only
+    /// a follower.
     committed: u64,
     has_requests: bool,
 }

@@ -23,11 +23,12 @@ use tokio::time::{Instant, sleep};
 
 /// The pause after work, as a multiple of the time that it took: at most a quarter of one thread is used.
 const PAUSE_FACTOR: u32 = 3;
-/// Shorter pauses are added up, because timers are coarse.
+/// Pauses shorter than this are accumulated and taken together, because timers are coarse.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// Caps the pause. A very slow step was probably blocked, rather than busy.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// A busy stream is refreshed once per round, not per event.
+/// How often queued streams get new snapshots. A busy stream is thus refreshed once per interval, not after
+/// every event.
 const ROUND_INTERVAL: Duration = GRANULARITY;
 /// How long a sweep runs before yielding to streams queued for a snapshot.
 const SWEEP_SLICE: Duration = Duration::from_secs(2);
@@ -37,7 +38,7 @@ const MAX_FAILED: usize = 16_384;
 const SAMPLED_STREAMS: usize = 32;
 const SAMPLED_RECORDS: u64 = 256;
 
-/// A sweep's cursor.
+/// The position of a scan for streams that need new snapshots.
 #[derive(Debug, Default)]
 struct Sweep {
     shard: ShardId,
@@ -166,7 +167,7 @@ impl Snapshotter {
                 return self.model.unverified().add(&stream, sequence);
             }
             Err(RefreshError::Load(LoadError::Journal(error))) => {
-                tracing::debug!(shard, %stream, %error, "failed to read a stream for its snapshots");
+                tracing::debug!(shard, %stream, %error, "failed to read a stream while refreshing its snapshots");
             }
             Err(error) => {
                 let text = error.to_string();
@@ -197,7 +198,8 @@ impl Snapshotter {
         }
         let (revision, types) = (self.model.revisions().number(), self.model.current_types());
         let mut next = types.refresh_snapshots(shard, stream, sequence, self.interval);
-        // Stop after a deployment, which triggers a sweep with the new code.
+        // Stop if a module is deployed meanwhile. The deployment starts a new scan, which refreshes the
+        // snapshots with the new code.
         while let Some(mut refresh) = next.filter(|_| self.model.revisions().number() == revision) {
             let step =
                 move |journal: &Journal| refresh.step(journal).map(|more| more.then_some(refresh));

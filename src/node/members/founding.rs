@@ -15,21 +15,21 @@ use phalanx_cluster::membership::refusal::FoundingRefusal;
 use phalanx_journal::{Journal, OpenError};
 use phalanx_net::NodeId;
 
-/// Vetoes bootstrapping, based on the backup's contents and any refusal saved in the data
-/// directory.
+/// Keeps this node from bootstrapping a new cluster if the backup already holds a cluster's events, or if
+/// the data directory records an earlier reason not to bootstrap.
 #[derive(Debug)]
 struct Guard {
     me: NodeId,
     data_dir: PathBuf,
     store: Option<Store>,
     refusal: Mutex<FoundingRefusal>,
-    /// Objects that a cluster left in the backup store without ever being used, as found by the
-    /// last check.
+    /// The backup objects of an earlier cluster that was never used, as found by the last check of the
+    /// backup store.
     leftovers: Mutex<Leftovers>,
 }
 
-/// Creates the bootstrap guard. Returns `None` if the node has already been in a cluster, or if
-/// there is nothing to check: no peers, no backup and no saved refusal.
+/// Creates the check that can keep this node from bootstrapping a new cluster. Returns `None` if the node
+/// has already been in a cluster, or if it has no peers, no backup and no record of having refused before.
 pub(in crate::node) fn guard(
     settings: &Settings,
     journal: &Journal,
@@ -47,8 +47,8 @@ pub(in crate::node) fn guard(
         path,
         source: Arc::new(source),
     })?;
-    // A different `backup.url` clears the refusal. A missing URL does not: its variable may be
-    // unset by mistake.
+    // If the node refused to bootstrap because of a backup's contents, a different `backup.url` lifts that
+    // refusal. A missing URL does not, because its environment variable may be unset by mistake.
     (refusal.backup).take_if(|refused| store.is_some_and(|store| store.url() != refused));
     if store.is_none()
         && refusal == FoundingRefusal::default()
@@ -73,7 +73,7 @@ impl Guard {
         if *refusal != before
             && let Err(error) = refusal.write(&self.data_dir)
         {
-            tracing::warn!(%error, file = %self.file().display(), "failed to save the refusal to bootstrap");
+            tracing::warn!(%error, file = %self.file().display(), "failed to save the file that records why this node refuses to bootstrap a cluster");
         }
     }
 
@@ -88,8 +88,8 @@ impl Guard {
                 self.remembered_objection()
             }
             Err(error) => Some(format!(
-                "node {} will not bootstrap a cluster until it knows that its backup holds no history; retrying: \
-                 {error}. Repair the store, or set another backup.url",
+                "node {} will not bootstrap a cluster until it knows that its backup holds no history of an \
+                 earlier cluster; retrying: {error}. Repair the store, or set another backup.url",
                 self.me
             )),
         }
@@ -133,7 +133,8 @@ impl FoundingGuard for Guard {
     fn clear_backup(&self) -> BoxFuture<'_, ()> {
         let leftovers = std::mem::take(&mut *self.leftovers.lock());
         Box::pin(async move {
-            // Only warn: the backup itself reports any remaining objects that block it.
+            // A warning is enough. If the undeleted objects later block this cluster's backup, the backup
+            // reports that.
             if let Some(store) = &self.store
                 && let Err(error) = leftovers.delete(store).await
             {
@@ -144,7 +145,7 @@ impl FoundingGuard for Guard {
 
     fn forget(&self) {
         if let Err(error) = remove_if_present(&self.file()) {
-            tracing::warn!(%error, file = %self.file().display(), "failed to delete the saved refusal to bootstrap");
+            tracing::warn!(%error, file = %self.file().display(), "failed to delete the file that records why this node refused to bootstrap a cluster");
         }
     }
 }

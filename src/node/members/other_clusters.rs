@@ -113,7 +113,7 @@ impl NonMemberProbe {
             if self.members.members().len() == 1 {
                 return Err(other);
             }
-            // A stray peer entry must not stop a multi-node cluster.
+            // One wrong entry in `[[cluster.peers]]` must not stop a multi-node cluster, so only log it.
             tracing::error!("{other}");
             self.configured.remove(&other.peer);
         }

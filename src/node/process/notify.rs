@@ -37,7 +37,8 @@ pub(crate) enum Newcomer {
 }
 
 impl Newcomer {
-    /// Classifies this node, or returns `None` for an existing member. Call this before the node starts.
+    /// Returns which kind of new node this is, or `None` for an existing member. Call this before the node
+    /// starts.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         match MembershipCache::cached_in(&settings.node.data_dir) {
             Some(_) => None,

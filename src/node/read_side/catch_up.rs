@@ -28,7 +28,7 @@ pub(crate) fn begin(
     feed: Arc<dyn Feed>,
 ) -> impl Future<Output = ()> + Send {
     let shards = 0..router.shards();
-    // A node without peers commits all that it has logged.
+    // A node without peers will commit every entry in its log, so its views must catch up to the log's end.
     let logged = |shard| feed.logged_position(shard);
     let ends: Option<Vec<u64>> =
         (!router.has_peers()).then(|| shards.clone().map(logged).collect());
@@ -54,7 +54,8 @@ async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
     let logged = feed.logged_position(shard);
     let (mut applied, mut since) = (0, Instant::now());
     let mut backoff = BACKOFF;
-    // Six lease durations; the first election after a restart can take three.
+    // Wait at least six lease durations for a leader, because the first election after a restart can take
+    // three.
     let leader_timeout = MIN_LEADER_TIMEOUT.max(router.isolation_delay() * 3);
     loop {
         if router.has_peers() {

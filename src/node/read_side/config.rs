@@ -51,7 +51,8 @@ impl StoreConfig {
         all.filter(|store| !self.is_file(store))
     }
 
-    /// The name of a store's marker file, if it is in PostgreSQL.
+    /// For a PostgreSQL store, returns the name of the file that records that its database may hold rows to
+    /// purge.
     pub(super) fn marker(&self, store: &str) -> Option<String> {
         let address = StoreAddress::parse(self.url(store)).ok()?;
         Some(files::marker(store, address.database()?))
@@ -83,7 +84,8 @@ impl StoreConfig {
         } = &self.settings;
         let address = StoreAddress::parse(self.url(store));
         Ok(ProjectionOptions {
-            // Fails only for settings built in code: loading validates the URL.
+            // The URL can be invalid only in settings that were built in code, because loading settings
+            // validates it.
             address: address.map_err(|reason| StartError::Address { reason })?,
             // The database records this name as its owner. That keeps two stores from sharing one database, even
             // through different URLs.

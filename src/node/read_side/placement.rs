@@ -61,8 +61,9 @@ impl Placement {
         [view.store(), self.home(view), former]
     }
 
-    /// Adds new views, forgets removed ones, and switches moving views whose new store is ready. `members` holds
-    /// the peers' reports, if fetched.
+    /// Updates which store serves each view: adds new views, drops removed ones, and switches a view to its
+    /// new store once it has caught up there. `members` holds the state of the peers' views, if it was
+    /// fetched.
     pub(super) async fn update(
         &mut self,
         registry: &ProjectionRegistry,
@@ -93,7 +94,7 @@ impl Placement {
                     projection = view.name,
                     from,
                     to = home,
-                    "the view has moved"
+                    "the view has moved to another store"
                 );
                 self.left.insert(view.name, (from, Instant::now()));
             }
@@ -110,12 +111,13 @@ impl Placement {
         let (path, homes) = (self.path.clone(), self.homes.clone());
         let saved = blocking::run(move || replace_synced(&path, &serde_json::to_vec(&homes)?));
         if let Err(error) = saved.await {
-            tracing::warn!(%error, "failed to save which store answers for each view");
+            tracing::warn!(%error, "failed to save the file that records which store serves each view");
         }
     }
 }
 
-/// Whether all reports agree on the view's store, some node hosts it, and the view has caught up on every host.
+/// Whether the view can switch to the store that it declares. The members must agree on that store, at
+/// least one must host it, and the view must have caught up on each that does.
 fn is_ready_in_new_store<'r>(
     view: &ProjectionDefinition,
     reports: impl IntoIterator<Item = &'r StoreReport>,

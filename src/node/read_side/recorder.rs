@@ -21,7 +21,7 @@ impl RetryRecorder for Recorder {
             if !self.0.accepts_format(4).await {
                 return Ok(false);
             }
-            // A repeat after an unknown outcome does no harm.
+            // No precondition is needed, because recording the same retry twice does no harm.
             let (stream, command) = (
                 retry.log_stream(self.0.layout()),
                 RetryEvent::Retried(retry.clone()),
@@ -33,7 +33,9 @@ impl RetryRecorder for Recorder {
             {
                 Answer::Accepted(_) => Ok(true),
                 Answer::Failed(failure) => Err(failure),
-                _ => Err(internal("the request to record the retry was refused")),
+                _ => Err(internal(
+                    "the request to record a dead letter's retry was refused",
+                )),
             }
         })
     }

@@ -27,7 +27,7 @@ use super::store::Store;
 use super::stores::Stores;
 use super::{ReadSideDeps, files};
 
-/// How often to check moving views and retry slow or failed stores.
+/// How often to check whether a view can switch to its new store, and to retry slow or failed stores.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -159,12 +159,12 @@ impl ReadSide {
                 && let Err(error) = this.reconcile(&mut state, members.as_deref()).await
                 && this.log.should_log("reconcile")
             {
-                tracing::error!(%error, "failed to change the views of a store; trying again");
+                tracing::error!(%error, "failed to update the set of views that a store serves; trying again");
             }
         }
     }
 
-    /// Fetches the store reports of reachable members.
+    /// Asks each reachable member for the state of its views and view stores.
     async fn member_reports(&self) -> Vec<StoreReport> {
         let since = Instant::now();
         let query = &Query {
@@ -218,7 +218,8 @@ impl ReadSide {
         let mut markers = blocking::run(move || files::markers(&data_dir)).await?;
         let config = &self.deps.config;
         markers.extend(config.named.keys().filter_map(|it| config.marker(it)));
-        // A member on 0.3.0 purges the default store without reporting it.
+        // A member on release 0.3.0 purges the default store without reporting it. So expect such a report
+        // only once the cluster accepts data format 4.
         if let Some(marker) = config.marker(DEFAULT_STORE)
             && !config.hosts(DEFAULT_STORE)
             && self.deps.router.accepts_format(4).await

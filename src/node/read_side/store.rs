@@ -23,7 +23,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Store {
     name: String,
     deps: Arc<ReadSideDeps>,
-    /// The marker file's name, for a PostgreSQL store.
+    /// For a PostgreSQL store, the name of the file that records that its database may hold rows to purge.
     pub(super) marker: Option<String>,
     is_marked: bool,
     projections: Option<Projections>,
@@ -43,7 +43,7 @@ type Changed = Result<Option<Projections>, StartError>;
 #[derive(Debug)]
 struct Change {
     task: JoinHandle<Changed>,
-    /// The views to serve after the change; `None` for `withdraw`.
+    /// The views to serve after the change, or `None` if the change only stops views (see `withdraw`).
     next: Option<ProjectionRegistry>,
     /// When to stop waiting, or `None` if the node cannot continue without this change.
     deadline: Option<Instant>,
@@ -130,8 +130,8 @@ impl Store {
         work: impl Future<Output = Changed> + Send + 'static,
     ) {
         let is_required = match self.marker {
-            // Opening a PostgreSQL store does not connect yet, so it is safe to wait for. It fails only
-            // if a definition is invalid.
+            // Opening a PostgreSQL store does not connect to the database, so waiting for it cannot hang.
+            // It fails only if a view's definition is invalid.
             Some(_) => self.projections.is_none(),
             None => self.name == DEFAULT_STORE,
         };

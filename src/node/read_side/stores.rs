@@ -44,8 +44,8 @@ impl Stores {
         join_all(changes).await;
     }
 
-    /// Assigns views to their stores, and switches moving views whose new store is ready. The returned
-    /// `StoreDirectory` is valid even after an error.
+    /// Assigns views to their stores. A view that is moving to another store switches once it has caught up
+    /// there. The returned `StoreDirectory` is valid even after an error.
     pub(super) async fn reconcile(
         &mut self,
         members: Option<&[StoreReport]>,
@@ -102,7 +102,8 @@ impl Stores {
         elsewhere
     }
 
-    /// Writes marker files for other members' stores, so purges still know of them if those members leave.
+    /// Records in marker files which PostgreSQL stores other members host, so that purges still know of
+    /// those databases if the members leave.
     async fn mark_others(&mut self) {
         let config = &self.deps.config;
         for store in config.named.keys() {

@@ -78,7 +78,7 @@ impl Repair {
             match self.discard(shard, hint, end).await {
                 Ok(()) => tracing::info!(shard, "discarded a replica that moved to another node"),
                 Err(reason) => {
-                    tracing::error!(shard, %reason, "failed to discard a replica that moved");
+                    tracing::error!(shard, %reason, "failed to discard a replica that moved to another node");
                     self.journal.abort_release(shard);
                 }
             }
@@ -94,7 +94,8 @@ impl Repair {
 
     fn last_index_if_unused(&self, shard: ShardId) -> Option<u64> {
         let is_unused = !self.groups.get(shard)?.has_replica();
-        // Discard nothing from a copied data directory while its voting is still restricted.
+        // If the data directory was copied, discard nothing until its replicas have caught up and may vote
+        // again.
         if !is_unused || self.journal.is_damaged(shard) || self.journal.is_copy() {
             return None;
         }

@@ -39,7 +39,8 @@ impl<T: ?Sized> Held<T> {
 }
 
 impl Held<dyn Feed> {
-    /// Truncates `records` at the first unreadable one and rewinds the cursor. Returns whether any were withheld.
+    /// Truncates `records` at the first one that this node cannot decode yet, and rewinds the cursor to it.
+    /// Returns whether any records were removed.
     fn withhold(&self, records: &mut Vec<Record>, cursor: &mut FeedCursor, before: u64) -> bool {
         let revisions = self.model.revisions();
         let Some(first) = records

@@ -76,16 +76,17 @@ impl Aggregate for ShapeLog {
 pub(super) enum LogError {
     #[error(transparent)]
     Request(#[from] RequestError),
-    #[error("the catalog cannot be read: {0}")]
+    #[error("the catalog of event shapes cannot be read: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("another node has changed the catalog")]
+    #[error("another node has changed the catalog of event shapes")]
     Outdated,
     #[error(
         "event shapes are recorded only once every member is known to run a release that reads data format 3"
     )]
     FormatGate,
     #[error(
-        "this standby has not copied them yet; its source must have recorded this build's event shapes"
+        "this standby has not copied the event shapes yet; its source cluster must have recorded this build's \
+         event shapes"
     )]
     NotCopied,
 }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::CompareError;
 
-/// Longer than a node's own `http.request_timeout_ms`.
+/// The request timeout, which is longer than a node's own `http.request_timeout_ms`.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A client of one server. It connects when it has to.

@@ -454,7 +454,8 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
         });
         return Ok(command);
     }
-    // The peers support only accounts, and store 100 bytes per event.
+    // The other systems support only accounts, and store 100 bytes per event. Phalanx gets orders, whose
+    // events can be padded to that size.
     match running.contestant {
         _ if load.only_deposits => command.args(DEPOSITS),
         Contestant::Phalanx | Contestant::Phalanx3 => command.args(ORDERS),
@@ -478,7 +479,8 @@ const FUNDS: [&str; 4] = [
     r#"{"amount_cents":1000000000}"#,
 ];
 
-/// Without withdrawals an account needs no first deposit, which halves the preparation.
+/// The generator's options for sending only deposits. Without withdrawals an account needs no starting
+/// balance, which halves the setup.
 const DEPOSITS: [&str; 6] = [
     "--withdrawals",
     "0",

@@ -91,7 +91,8 @@ pub(super) fn svg(all: &[Series<'_>], unit: &str) -> String {
     svg + "</svg>\n"
 }
 
-/// The smallest of 1, 2 or 5 times a power of ten that reaches `highest` in six steps.
+/// Returns the spacing of the grid lines: the smallest round number (1, 2 or 5 times a power of ten) that
+/// reaches `highest` in six steps.
 fn grid_step(highest: f64) -> f64 {
     let power = 10_f64.powi((highest / 6.0).log10().floor() as i32);
     let mut steps = [1.0, 2.0, 5.0].into_iter().map(|factor| factor * power);

@@ -21,8 +21,8 @@ const GRACE: Duration = Duration::from_secs(40);
 /// The interval for polling a process.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Below the ephemeral range. Otherwise a client that connects before the server listens could be
-/// assigned the server's port.
+/// The lowest port for servers. It is below the ephemeral range, or else a client that connects before the
+/// server listens could be assigned the server's port.
 const FIRST_PORT: u16 = 20_000;
 const PORTS: u16 = 12_000;
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);

@@ -22,9 +22,9 @@ static NEXT_TRANSFER: AtomicU64 = AtomicU64::new(0);
 /// When a client starts its next saga.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sagas {
-    /// Once the first command is stored.
+    /// The client starts its next saga once the previous saga's first command is stored.
     Unawaited,
-    /// Once the previous saga has finished, using `?wait=`.
+    /// The client starts its next saga once the previous one has finished, using `?wait=`.
     Awaited,
 }
 
@@ -118,7 +118,9 @@ async fn start_sagas(mut client: Client, phase: Phase) -> Result<Vec<Duration>, 
         let began = Instant::now();
         let started: Started = client.json(request).await?;
         if is_awaited && started.settled != Some(true) {
-            return Err(CompareError::Measure(format!("{id} did not settle")));
+            return Err(CompareError::Measure(format!(
+                "the transfer {id} did not finish in time"
+            )));
         }
         latencies.push(began.elapsed());
     }

@@ -190,7 +190,7 @@ fn median(samples: &[Sample]) -> Option<Sample> {
     })
 }
 
-/// `None` without values.
+/// Returns the median, or `None` if there are no values.
 pub(super) fn median_of(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

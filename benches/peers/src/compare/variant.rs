@@ -23,7 +23,7 @@ pub(super) struct Variant {
     pub(super) binary: Option<PathBuf>,
     /// Overrides `--aggregates`.
     pub(super) aggregates: Option<u64>,
-    /// The contestant's node count, except under `--growth`.
+    /// The number of nodes to start. It is the contestant's usual number, unless `--growth` varies it.
     pub(super) nodes: usize,
     /// How many nodes host views, if not all.
     pub(super) query_nodes: Option<usize>,
@@ -40,7 +40,7 @@ pub(super) struct Features {
     pub(super) keys: bool,
     /// Each request has an API token.
     pub(super) token: bool,
-    /// A backup to a directory.
+    /// The nodes write a backup to a directory.
     pub(super) backup: bool,
     /// A second generator reads a view while the load runs.
     pub(super) reader: bool,

@@ -68,7 +68,7 @@ struct Turn {
     sample: Sample,
     /// CPU time per request, summed over all servers.
     processor_us: f64,
-    /// Summed over all servers, when the load ended.
+    /// The resident memory of all servers together, when the load ended.
     resident_bytes: u64,
 }
 
@@ -177,7 +177,7 @@ async fn wait_until_idle(running: &Running) -> Result<Duration, CompareError> {
         if Instant::now() >= give_up {
             let name = running.contestant.name();
             eprintln!(
-                "compare: {name} is still busy after {IDLE_TIMEOUT:?} and slows the next turn"
+                "compare: {name} is still busy after {IDLE_TIMEOUT:?} and will slow the next measurement"
             );
             return Ok(now);
         }

@@ -177,8 +177,8 @@ impl Client {
             let known = self.known.get(number);
             let known = known.ok_or(ClientError::Missing(number))?;
             let Some(account) = known.account.changed(delta_cents) else {
-                // The cached state may be stale, so a rejection must include the cost of a
-                // linearizable read.
+                // The cached balance is too low, but it may be stale. A real server would have to read the
+                // account before rejecting the command, so measure that read too.
                 return self.read(number).await;
             };
             match self

@@ -9,7 +9,7 @@ use super::DemoError;
 use super::traffic::PRINCIPAL_HEADER;
 use crate::cli::cluster::local::{LocalCluster, LocalError, ignore_overrides, say};
 
-/// Long enough to see a node missing in the console.
+/// How long an exited node stays down: long enough for the user to see it missing in the console.
 pub(super) const RESTART_DELAY: Duration = Duration::from_secs(15);
 const PREFERRED_PORT: u16 = 8080;
 

@@ -43,7 +43,7 @@ struct Message {
 
 #[derive(Debug)]
 pub(super) struct Traffic {
-    /// The unsent commands of each story in progress.
+    /// The unsent commands of each sample command sequence that is in progress.
     stories: Vec<Story>,
     stories_begun: u64,
     pulled_at: Instant,
@@ -71,7 +71,7 @@ impl Traffic {
         })
     }
 
-    /// Sends the next command of some story to one of the nodes.
+    /// Sends the next command of one of the sample sequences to one of the nodes.
     pub(super) fn step(&mut self, urls: &[String]) {
         let Some(url) = urls.choose(&mut rand::rng()) else {
             return;
@@ -85,7 +85,7 @@ impl Traffic {
             .swap_remove(rand::random_range(0..CONCURRENT_STORIES));
         let key = Uuid::new_v4().to_string();
         let outcome = story.pop_front().map(|step| send(url, &step, &key));
-        // A rejection or an outage ends a story.
+        // If a command is rejected or fails, drop the rest of its sequence.
         if matches!(outcome, Some(Ok(_))) && !story.is_empty() {
             self.stories.push(story);
         }

@@ -16,7 +16,8 @@ const NODE: usize = 4;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// `source` is a node's URL, and `backup` is its cluster's backup URL.
+/// Switches the cluster to a standby with more shards. `source` is a node's URL, and `backup` is its
+/// cluster's backup URL.
 pub(super) fn grow(cluster: &LocalCluster, source: &str, backup: &str) -> Result<(), TourError> {
     let shards = parse(&get(source, "/v1/cluster", REQUEST_TIMEOUT)?)?["shards"].as_u64();
     let shards = 2 * shards.ok_or(TourError::Answer("the number of shards"))?;

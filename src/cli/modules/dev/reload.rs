@@ -58,7 +58,8 @@ impl Reloader {
                 && self.deploy(url, &module, saved_at)
                 && let Some(deployments) = &deployments
             {
-                // If the channel is full, the types are about to be written anyway.
+                // Ask for the client types to be regenerated. If the channel is full, such a request is
+                // already waiting.
                 deployments.try_send(()).ok();
             }
             timeout = (!matches!(self.last, Built::Text(_))).then_some(RETRY_INTERVAL);

@@ -19,7 +19,7 @@ use crate::compare::{Args, CompareError};
 
 /// The shard count, unless the variant sets `cluster.shards`.
 const SHARDS: &str = "24";
-/// Divides evenly over 3, 6 and 9 nodes.
+/// The number of clients, chosen to divide evenly over 3, 6 and 9 nodes.
 const CLIENTS: usize = 72;
 /// Longer than `projections.unread_interval_ms`, so that views have folded the last events.
 const SETTLE_TIME: Duration = Duration::from_millis(1_500);
@@ -84,7 +84,7 @@ pub(super) async fn compare(args: &Args, variants: &[Variant], outcome: &mut Out
     let (rate, seconds, rounds) = (options.growth_rate, options.growth_seconds, args.rounds);
     let mut text = format!(
         "\ngrowth: a node's work for each deposit, at {rate} a second for {seconds} s; medians of \
-         {rounds} rounds (of the first size)\n"
+         {rounds} rounds (in parentheses: relative to the first cluster size)\n"
     );
     text.extend(results.chunks(options.growth_nodes.len()).map(table));
     let samples = json!({"rate": rate, "seconds": seconds, "variants": results});

@@ -16,7 +16,7 @@ pub(super) struct Sockets(BTreeMap<[SocketAddr; 2], Socket>);
 #[derive(Debug, Clone, Copy, Default)]
 struct Socket {
     process: u64,
-    /// Segments with data. One may hold several messages.
+    /// The number of TCP segments that carried data. A segment may hold several messages.
     packets: u64,
     bytes: u64,
 }
@@ -66,7 +66,7 @@ impl Sockets {
 }
 
 fn socket(line: &str) -> Option<([SocketAddr; 2], Socket)> {
-    // The first two columns are the queues.
+    // Skip the first two columns, which hold the sizes of the receive and send queues.
     let mut columns = line.split_whitespace().skip(2);
     let local: SocketAddr = columns.next()?.parse().ok()?;
     let remote: SocketAddr = columns.next()?.parse().ok()?;
