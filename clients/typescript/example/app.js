@@ -52,7 +52,7 @@ function queueItem(entry) {
   if (entry.problem) {
     item.append(
       button("Skip", () => queue.resolve(entry, "continue")),
-      button("Drop with later ones", () => queue.resolve(entry, "drop")),
+      button("Drop this and later commands", () => queue.resolve(entry, "drop")),
       element("small", entry.problem.detail),
     );
   }

@@ -30,7 +30,7 @@ export interface SendOptions extends WriteOptions {
    * command of the same name and has not been sent yet, that write fails with `superseded`.
    */
   latest?: boolean | undefined;
-  /** Adds `state`, as of this command, to the result. */
+  /** If true, the result includes `state`, the aggregate's state right after this command. */
   state?: boolean | undefined;
 }
 

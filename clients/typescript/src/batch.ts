@@ -38,7 +38,7 @@ export interface Item {
 export interface BatchSettings extends CallSettings {
   lasting?: boolean | undefined;
   resend?: boolean | undefined;
-  /** Sent by the queue, so the application may never see the replies' sequence numbers. */
+  /** Whether the offline queue sends this batch. If so, the application may never see the replies' sequence numbers. */
   isQueued?: boolean;
   turn?: Turn;
 }
@@ -85,7 +85,8 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
   const isInDoubt = (item: Item): boolean => settings.resend === true || transport.session.isInDoubt(item.key);
   const slots = items.map((item): Slot<R> => ({ item, text: itemText(item), isUncertain: isInDoubt(item) }));
   const fail = (slot: Slot<R>, error: PhalanxError): void => {
-    // A non-expiring idempotency key stores these outcomes, so no earlier attempt can still succeed.
+    // These outcomes are stored under a non-expiring idempotency key. An earlier attempt that arrives late gets the
+    // same outcome, so it cannot succeed.
     const isFinal = settings.lasting && (error.code === "command-rejected" || error.code === "sequence-mismatch");
     const { key } = slot.item;
     const outcome = unaccepted<R>(transport, key, error, !isFinal && (slot.isUncertain || call.isUncertain));
@@ -135,7 +136,7 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
     if (isUnavailable) transport.leave(reply.url);
     const [cause] = again.values();
     open = cause && (await call.pause(cause)) ? [...again.keys()] : [];
-    // Classify again: giving up may have set `call.isUncertain`.
+    // When `pause` gives up, it may set `call.isUncertain`, so compute the failed commands' results again.
     if (open.length === 0) for (const [slot, error] of again) fail(slot, error);
   }
   return slots.flatMap((slot) => slot.result ?? []);

@@ -29,13 +29,16 @@ import { type Accepted, type CommandReply, type Rejected, type WriteOptions, bod
 export interface BatchOptions extends CallOptions {
   /** Makes the idempotency keys permanent, and stores rejections under them. */
   lasting?: boolean | undefined;
-  /** Another client or process may have sent these keys, so only an acceptance is certain. */
+  /**
+   * Set this if another client or process may already have sent these keys. A failure then does not prove that nothing
+   * was stored.
+   */
   resend?: boolean | undefined;
   /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
   ordered?: boolean | undefined;
 }
 
-/** A command, or only a condition. */
+/** One item of a transaction: either a command, or a check of an aggregate's version. */
 export type TransactionItem<Api = unknown> =
   | (Command<Api> & { ifMatch?: Condition | undefined })
   | { type: AggregateType<Api>; id: string; ifMatch: Condition; command?: never; body?: never };

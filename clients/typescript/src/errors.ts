@@ -42,7 +42,10 @@ export class PhalanxError extends Error {
   }
 }
 
-/** No attempt of this call has stored anything, and none will. The client knows of no earlier in-doubt call with this key. */
+/**
+ * The write failed: none of its attempts has stored anything, and none will. As far as this client knows, no earlier
+ * call with the same key has an unknown outcome.
+ */
 export class NotAppliedError extends PhalanxError {
   override name = "NotAppliedError";
   readonly key: string;
@@ -59,7 +62,7 @@ export class UnknownOutcomeError extends PhalanxError {
   readonly key: string;
 
   constructor(key: string, last: PhalanxError) {
-    super(last.code, `outcome unknown, send it again with the key ${key}: ${last.message}`, last);
+    super(last.code, `outcome unknown; to find out, send the request again with the key ${key}: ${last.message}`, last);
     this.key = key;
   }
 }

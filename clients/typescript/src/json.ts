@@ -50,7 +50,7 @@ export function hidesContent(value: unknown): boolean {
   return Symbol.iterator in value || kind === "Error" || (kind !== "Object" && Object.keys(value).length === 0);
 }
 
-/** Unlike `instanceof`, this works across frames. */
+/** Returns a value's built-in type name, such as `Date`. Unlike `instanceof`, this also works for values from an iframe. */
 export function kindOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }

@@ -21,7 +21,7 @@ export interface ClientOptions {
   ordered?: boolean | undefined;
   /** Sends writes and fresh reads to their shard's leader, if it is among `urls`. Default true. */
   followLeaders?: boolean | undefined;
-  /** No attempt starts later than this after the call. Default 30,000. */
+  /** How long a call keeps retrying. No new attempt starts after this time. Default 30,000. */
   retryForMs?: number | undefined;
   /** How long one attempt may take, apart from the time that it asks the node to wait. Default 15,000. */
   timeoutMs?: number | undefined;

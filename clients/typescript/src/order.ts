@@ -18,7 +18,7 @@ export interface Turn {
   end(): void;
 }
 
-/** Waits for the commands currently queued for these aggregates, and throws if they stay queued. */
+/** Waits until an offline queue has sent its current commands for these aggregates. Throws if they stay in the queue. */
 export type Backlog = (aggregates: string[], signal: AbortSignal) => Promise<void>;
 
 interface Tail {
@@ -33,7 +33,7 @@ export function aggregateOf({ type, id }: Address): string {
 }
 
 export class Order {
-  /** One for each open queue. */
+  /** Each open offline queue registers a function here, so that ordered writes can wait for its commands. */
   readonly backlogs = new Set<Backlog>();
   readonly #tails = new Map<string, Tail>();
   #inDoubt: { name: string; key: string }[] = [];

@@ -13,16 +13,19 @@ export interface Outgoing {
 
 export interface Pending {
   readonly command: Outgoing;
-  /** `Credentials.user` when it was added. */
+  /** The value of `Credentials.user` when the command was added. */
   readonly user: number;
-  /** `Date.now()` before its first attempt, or 0 if that time is unknown. Rows that came earlier cannot include it. */
+  /**
+   * `Date.now()` before the command's first attempt, or 0 if that time is unknown. Rows received before then cannot
+   * include the command.
+   */
   sentAt?: number | undefined;
-  /** Set when it is accepted. */
+  /** The command's log position, which is set once the command is accepted. */
   position?: string | undefined;
 }
 
 export class PendingCommands {
-  /** The oldest first. */
+  /** The commands that have no outcome yet, oldest first. */
   readonly open = new Set<Pending>();
   readonly listeners = new Set<() => void>();
   readonly #credentials: Credentials;

@@ -1,4 +1,5 @@
-// What a client remembers: the positions of its writes, its keys in doubt, and the timelines of its sequence numbers.
+// What a client remembers: the positions of its writes, the idempotency keys whose outcome is unknown, and the
+// timelines of its sequence numbers.
 //
 // A restore starts a new timeline, which uses sequence numbers again. So a condition is sent with the timeline on
 // which its number was read, never merely with the newest one that the client has seen.
@@ -46,7 +47,7 @@ export function refusesPositions(error: unknown): boolean {
 export class Positions {
   readonly #numbers = new Map<string, bigint>();
 
-  /** Takes a comma-separated list. */
+  /** Merges in a comma-separated list of positions, keeping the highest one for each shard. */
   add(positions: string): this {
     for (const position of positions.split(",").filter(Boolean)) {
       if (!POSITION.test(position)) throw new TypeError(`"${position}" is not a position`);
@@ -74,7 +75,7 @@ export class Session {
   #previous: string | undefined;
   /** The positions of this client's writes. Keyed by timeline, so that those lost in a restore can be dropped separately. */
   readonly #positions = new Map<string, Positions>();
-  /** By `type/id`, the least recently used first. */
+  /** What the client knows about each aggregate, keyed by `type/id`. The least recently used entry comes first. */
   readonly #aggregates = new Map<string, Known>();
   readonly #rowTimelines = new WeakMap<object, string>();
   /** Idempotency keys with unknown outcomes, oldest first. Kept after a success, because another aggregate may use the same key. */
@@ -105,8 +106,8 @@ export class Session {
   }
 
   /**
-   * Records a sequence number returned to the application. The application may still hold the same number from before a
-   * restore; only a fresh read is assumed to replace it.
+   * Remembers the timeline of a sequence number that is returned to the application. After a restore, the application
+   * may still hold the same number from the old timeline, so only a higher number or a fresh read replaces the entry.
    */
   gave(aggregate: string, sequenceNumber: number, timeline: string, isFreshRead = false): Version {
     const known = this.#touch(aggregate);
@@ -155,7 +156,8 @@ export class Session {
       return await read();
     } catch (error) {
       if (after && refusesPositions(error)) {
-        // If all positions are on the current timeline, this is another cluster or a copied data directory.
+        // Positions from an earlier timeline may have been lost in a restore. If there are none, the client must have
+        // reached another cluster or a copied data directory, so drop all positions.
         if (timelines.some((timeline) => timeline !== this.#timeline)) this.dropOldPositions();
         else this.#drop(() => true);
       }
@@ -176,14 +178,17 @@ export class Session {
     return { sequenceNumber, timeline: exact ?? this.#timelineOf(aggregate, sequenceNumber) };
   }
 
-  /** The oldest timeline among the conditions, so that the node refuses all if any is outdated. */
+  /**
+   * Returns the oldest timeline of these `ifMatch` conditions. Sending that one makes the node refuse the whole request
+   * if any condition is outdated.
+   */
   timelineFor(conditions: (Expected | undefined)[]): string | undefined {
     const timelines = conditions.flatMap((expected) => expected?.timeline ?? []);
     // Timeline numbers increase with each restore.
     return timelines.reduce<string | undefined>((a, b) => (a !== undefined && BigInt(a) <= BigInt(b) ? a : b), undefined);
   }
 
-  /** Base64url, so that it fits in a cookie. */
+  /** Serializes the session as base64url, so that it can be stored in a cookie. */
   export(): string {
     const aggregates: [string, Known][] = [];
     let chars = 0;
@@ -227,7 +232,8 @@ export class Session {
   #timelineOf(aggregate: string, sequenceNumber: number): string {
     const current = (this.#timeline ??= "0");
     const given = this.#aggregates.get(aggregate)?.given;
-    // A lower number is safe on this timeline too, because the aggregate has moved past it and the condition will fail.
+    // A number below `given` may come from another timeline. A wrong guess is harmless, because the aggregate is
+    // already past that number, so the condition fails anyway.
     if (given && sequenceNumber <= given.sequenceNumber) return given.timeline;
     return this.#previous ?? current;
   }

@@ -4,7 +4,7 @@ export interface Message {
   /** `message` unless the server names another. */
   event: string;
   id: string | undefined;
-  /** Absent if the message only moves the id. */
+  /** The message's payload. It is absent if the message only updates the last event id. */
   data: string | undefined;
 }
 

@@ -52,7 +52,7 @@ export class ResumingStream<T> extends Handle implements Stream<T> {
 
   constructor(transport: Transport, source: Source<T>, options: StreamOptions) {
     super();
-    if (options.cursor !== undefined && !/^[!-~]+$/.test(options.cursor)) throw new TypeError("cursor must come from a stream");
+    if (options.cursor !== undefined && !/^[!-~]+$/.test(options.cursor)) throw new TypeError("the cursor option must be the cursor of an earlier stream");
     this.cursor = options.cursor;
     this.#transport = transport;
     this.#source = source;
@@ -178,7 +178,8 @@ export async function* messagesOf(
       }
     }
     if (cause === "wake" || signal.aborted) return;
-    // An immediate close is the node's fault, even if the token looks expired.
+    // A node closes a stream when its token expires. A close within the first second counts as a node failure instead,
+    // even if the token looks expired.
     const isExpiry = !cause && hasExpired(reply.token) && performance.now() - openedAt > 1000;
     if (isExpiry || cause === "crowding") onRoutineEnd?.();
     else transport.leave(reply.url);

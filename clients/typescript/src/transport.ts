@@ -181,7 +181,8 @@ export class Call {
   async waitFor({ ready }: Turn): Promise<void> {
     if (!ready) return;
     const since = performance.now();
-    // Pins the JWT subject now. Any error recurs in the first attempt.
+    // Get the token before waiting, so that the write is tied to the user who is signed in now. Errors are ignored
+    // here, because the first attempt reports them.
     this.#nextToken().catch(() => {});
     this.#refusal = await abortable(ready, this.#settings.signal).catch(() => undefined);
     this.#deadline += performance.now() - since;
@@ -225,7 +226,8 @@ export class Call {
       if (pauseMs > 0) await sleep(Math.min(pauseMs, leftMs), signal, retryAfterMs === 0);
       if (!signal?.aborted) return true;
     }
-    // A browser silently resends a request when a reused connection breaks, so an outage may hide a lost reply.
+    // A browser silently resends a request when a reused connection breaks. The first copy may have been applied even
+    // though the client saw only failures.
     this.isUncertain ||= IS_BROWSER && this.#hasSent;
     return false;
   }
@@ -335,7 +337,8 @@ export class Call {
       const failure = { error: problemError(body, status), isUncertain: body.outcome !== "not_applied" };
       if (isNotServing(body)) return { ...failure, movesOn: true };
       if (isStandby) return { ...failure, movesOn: true, retryAfterMs };
-      // A missing header does not always mean timeline 0, because a node omits it when it refuses a request's headers.
+      // A missing timeline header usually means timeline 0. But a node also omits it when it refuses a request's
+      // headers, so most errors without it say nothing about the timeline.
       if (named !== null || body.code === "position-unknown") this.#transport.session.observe(timeline, before);
       return { ...failure, movesOn: isGateway, retryAfterMs };
     }

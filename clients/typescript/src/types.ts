@@ -80,7 +80,10 @@ export interface CloudEvent {
 }
 
 type History<Api, T extends string> = Ok<Api, `${AggregatePath<T>}/events`, "get", "application/cloudevents-batch+json">;
-/** A union on `type`. A newer deployment may send others, so give a `switch` a default. */
+/**
+ * The events of an aggregate type, discriminated by `type`. A newer deployment may add event types, so give a `switch`
+ * a default case.
+ */
 export type EventOf<Api, T extends string> = Typed<Api, Numbers<Api, At<History<Api, T>, [number]>>, CloudEvent>;
 
 /** A domain rejection. Its own fields accompany `code` and `detail`. */
@@ -101,7 +104,7 @@ type Named<P> = P extends { code: "command-rejected"; rejection: infer Code }
   : never;
 type Rejections<Api, Path> = Numbers<Api, Named<Refusals<Api, Path>>>;
 
-/** A union on `code`. A newer deployment may send others. */
+/** The rejections of an aggregate type, discriminated by `code`. A newer deployment may add codes. */
 export type RejectionOf<Api, T extends string> = Typed<
   Api,
   T extends unknown ? Rejections<Api, CommandPath<T, CommandName<Api, T>>> : never,

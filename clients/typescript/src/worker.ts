@@ -212,13 +212,13 @@ class Delivery {
     const { signal } = this.#lease;
     const name = `event ${event.id} of ${event.source}`;
     for (let attempt = 1; this.#lease.isHeld(); attempt++) {
-      const stopTimer = startTimer(handlerTimeoutMs, () => this.#lease.end(`the handler is still busy with ${name}`));
+      const stopTimer = startTimer(handlerTimeoutMs, () => this.#lease.end(`the handler is still busy with ${name} after handlerTimeoutMs`));
       try {
         await this.#handler(event, { signal, attempt });
         return "handled";
       } catch (cause) {
         if (cause instanceof Refusal) return "refused";
-        const next = attempt < attempts ? "" : "; its batch waits for the lease to expire";
+        const next = attempt < attempts ? "" : "; its batch will be delivered again once the lease expires";
         const message = `the handler failed on ${name} (attempt ${attempt} of ${attempts}${next}): ${messageOf(cause)}`;
         this.#transport.report(new PhalanxError("handler-failed", message, { cause, retryable: true }));
       } finally {

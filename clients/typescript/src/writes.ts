@@ -14,7 +14,10 @@ import { type Query, timestamp, withQuery } from "./url.js";
 export interface WriteOptions extends CallOptions {
   /** The idempotency key; random by default. Reuse an `UnknownOutcomeError`'s key to learn the outcome. */
   key?: string | undefined;
-  /** Another client or process may have sent this `key`, so only an acceptance is certain. */
+  /**
+   * Set this if another client or process may already have sent this `key`. A failure then does not prove that nothing
+   * was stored.
+   */
   resend?: boolean | undefined;
   /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
   ordered?: boolean | undefined;
@@ -72,7 +75,7 @@ export interface Write {
   aggregates: readonly { type: string; id: string }[];
   /** The commands to show as optimistic rows. Scheduled commands are excluded. */
   commands?: Omit<Outgoing, "key">[];
-  /** Of consecutive waiting writes in one series, only the last is sent. */
+  /** Names a series of writes that overwrite each other. If several of them wait in a row, only the last one is sent. */
   series?: string | undefined;
 }
 

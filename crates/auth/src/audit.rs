@@ -28,7 +28,7 @@ pub struct Entry {
     /// The node that received it.
     pub node: u64,
     pub method: String,
-    /// With the query, unless the request was refused.
+    /// The request's path. It includes the query string unless the request was refused.
     pub path: String,
     /// The request's JSON, if it had a small one and was not refused.
     pub body: Option<String>,

@@ -95,10 +95,10 @@ pub struct Caller {
     view_claims: Vec<ViewClaim>,
     /// The token's original `Caller`, if this one came from `with_claim`.
     token: Option<Weak<Self>>,
-    /// Per view claim, a derived `Caller` with the newest cached values.
+    /// For each claim that is read from a view, a copy of this caller that has the claim's newest cached values.
     derived: Mutex<BTreeMap<String, Arc<Self>>>,
     is_personal: bool,
-    /// Built on the first aggregate state read.
+    /// Caches the result of `identity()`, which is first needed when the caller reads an aggregate's state.
     pub(super) identity: OnceLock<Arc<Identity>>,
     pub(super) expires: Option<Timestamp>,
     pub(super) credential: Credential,

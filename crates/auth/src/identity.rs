@@ -33,8 +33,8 @@ impl Caller {
 }
 
 impl Authenticator {
-    /// [`Caller::identity`] under the current policy. It can change during an open stream, which survives losing a
-    /// redundant role.
+    /// Returns [`Caller::identity`] under the current policy. The result can change while a stream is open, because the
+    /// stream stays open if the caller loses a role but keeps all permissions.
     pub fn current_identity(&self, caller: &Caller) -> Arc<Identity> {
         let snapshot = self.snapshot();
         match &caller.credential {

@@ -193,7 +193,9 @@ impl Issuer {
         let issuer = settings.name();
         let mut warnings: Vec<String> = undefined
             .map(|role| {
-                format!("the issuer {issuer} names the role {role:?}, which the policy lacks")
+                format!(
+                    "the issuer {issuer} is configured with the role {role:?}, which the policy lacks"
+                )
             })
             .collect();
         let keys = self.keys.read();
@@ -286,7 +288,8 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Loads keys cached on disk. Only used after a failed fetch, since they may have been withdrawn.
+    /// Loads the keys that are cached on disk. This happens only after a failed fetch, because the issuer may have
+    /// withdrawn them since.
     async fn restore(&self, cache: &KeyCache) {
         if self.issuer.keys.read().is_some() {
             return;

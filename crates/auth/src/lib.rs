@@ -322,7 +322,10 @@ impl Authenticator {
             warnings.push("there are warnings about API tokens".to_owned());
         }
         if self.is_file_refused.load(Ordering::Relaxed) {
-            warnings.push("the policy file was refused, so an earlier one is in use".to_owned());
+            warnings.push(
+                "the changed policy file could not be loaded, so an earlier one is in use"
+                    .to_owned(),
+            );
         }
         PolicyReview {
             digest: policy.digest,
@@ -352,7 +355,7 @@ impl Authenticator {
     }
 
     async fn reload_policy(&self, catalog: impl Fn() -> Catalog) {
-        describe_counter!(POLICY_LOADS, "Changed policy files, loaded or refused");
+        describe_counter!(POLICY_LOADS, "Attempts to reload the policy file");
         describe_gauge!(POLICY_DIGEST, "The first 32 bits of the policy's SHA-256");
         let [loaded, refused] =
             ["loaded", "refused"].map(|outcome| counter!(POLICY_LOADS, "outcome" => outcome));

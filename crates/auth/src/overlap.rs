@@ -37,7 +37,8 @@ impl<'a> Selector<'a> {
             Grant::Subscription(name) => (Space::Subscriptions, None, name),
             _ => return None,
         };
-        // Skip a pattern that is just one claim: the issuer granted those ids deliberately.
+        // Skip an id pattern that consists of a single claim. The claim then lists the ids explicitly, so any overlap
+        // is deliberate.
         let lists_ids = pattern.is_one_claim() && matches!(space, Space::Ids | Space::Column("id"));
         (pattern.has_placeholder() && !lists_ids).then_some(Self {
             space,

@@ -97,7 +97,9 @@ pub(super) enum BindError {
         placeholder: String,
         separator: char,
     },
-    #[error("the value of {0} contains `!`, which would name a partition")]
+    #[error(
+        "the value of {0} contains `!`, which is reserved for separating a partition from the rest of an id"
+    )]
     Partition(String),
     #[error(transparent)]
     TooManyValues(TooManyValues),

@@ -180,7 +180,7 @@ impl Policy {
         }))
     }
 
-    /// The claims from views that these roles name.
+    /// Returns the `[claims.NAME]` definitions that these roles' permissions refer to.
     pub(super) fn claims_of(&self, roles: &[Arc<Role>]) -> Vec<Arc<ClaimSource>> {
         let grants = || roles.iter().flat_map(|role| &role.grants);
         let sources = self.claims.values().map(|(_, source)| source);

@@ -44,7 +44,7 @@ impl FromIterator<Match> for Scope {
 }
 
 impl Scope {
-    /// Disjoint, and in ascending order of their texts.
+    /// Returns the scope's alternatives. They do not overlap, and are sorted by their text.
     pub fn matches(&self) -> &[Match] {
         &self.0
     }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::policy::{digest, hex};
 use super::usage::{Exhausted, Holder, Permit, Pools, Resource};
 
-/// Deliberately lacks `Debug`, so it cannot be logged.
+/// A short-lived stand-in for a bearer token. It does not implement `Debug`, so that it cannot be logged.
 pub struct StreamTicket {
     /// The node that issued it.
     pub node: u64,

@@ -77,14 +77,14 @@ impl Usage {
     }
 }
 
-/// A caller's identity and limits for fair sharing.
+/// What is needed to compute a caller's fair share of the node's resources: its principal, usage and limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Holder<'a> {
     pub(super) principal: &'a str,
     pub(super) usage: &'a Arc<Usage>,
     /// Whether the caller's grants use `{subject}` or a claim, marking it as one customer among many.
     pub(super) is_personal: bool,
-    /// Overrides the fair share of streams.
+    /// The limit on open streams that the caller's roles set. If present, it applies instead of the fair share.
     pub(super) max_streams: Option<u32>,
 }
 

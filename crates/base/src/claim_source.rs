@@ -23,7 +23,9 @@ pub struct ClaimSource {
 pub enum UnfitView {
     #[error("there is no such view")]
     Missing,
-    #[error("the view is not scoped, so a dead letter could hide a removal")]
+    #[error(
+        "the view is not scoped by aggregate, so a caller could keep access if the revoking event became a dead letter"
+    )]
     Unscoped,
     #[error("the view is computed on demand, so it has no rows to search")]
     OnDemand,

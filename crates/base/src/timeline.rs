@@ -29,12 +29,14 @@ use crate::util::files::{open_and_restore, replace_with_backup};
 /// The aggregate type of gap records. They count positions but hold no events.
 pub const GAP_TYPE: &str = "_timeline";
 
-/// Id prefix of gaps that replace records omitted by a restore.
+/// Gap records fill log positions that hold no events. Their stream id starts with this prefix if they replace records
+/// that a restore omitted.
 const LEFT_OUT_PREFIX: &str = "left-out-";
 const FILE: &str = "timeline";
-/// Id prefix of gaps that follow imported events.
+/// The stream id of a gap record starts with this prefix if the gap follows imported events.
 const IMPORT_PREFIX: &str = "import-";
-/// Id prefix of gaps in a timeline with undone erasures. A timestamp follows.
+/// The stream id of a gap record starts with this prefix if a restore has brought erased aggregates back. The prefix is
+/// followed by the time of the newest erasure that was undone.
 const UNDO_PREFIX: &str = "undo-";
 /// Marks a timeline from `restore --drill`. Release 0.3.0 cannot parse the suffix, so it neither serves nor joins a
 /// drill.
@@ -79,7 +81,7 @@ impl fmt::Display for TimelineName {
     }
 }
 
-/// A node's timeline, shared by clones. The default stays on timeline 0.
+/// The timeline that a node is on. Clones share their state. `Timeline::default()` always stays on timeline 0.
 #[derive(Debug, Clone, Default)]
 pub struct Timeline(Arc<Inner>);
 
@@ -92,7 +94,7 @@ struct Inner {
     role: SharedRole,
 }
 
-/// A data directory without a stored timeline. It can adopt any timeline until it has a history.
+/// A data directory that has no stored timeline yet. It can adopt any timeline for as long as `is_blank` returns true.
 struct Undecided {
     data_dir: PathBuf,
     is_blank: Box<dyn Fn() -> bool + Send>,
@@ -136,7 +138,8 @@ impl Timeline {
         self.0.is_drill.load(Ordering::Acquire)
     }
 
-    /// Set once the timeline's start is at least `STANDBY_GAP`. On such a timeline, only a standby has empty logs.
+    /// Returns a flag that is set once the timeline starts at `STANDBY_GAP` or later. If a cluster on such a timeline
+    /// has empty logs, it must be a standby.
     #[doc(hidden)]
     pub fn may_be_standby(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0.may_be_standby)
@@ -237,8 +240,8 @@ pub fn undo_gap_records(
     )
 }
 
-/// The time of the newest erasure undone by a restore, if `record` is from [`undo_gap_records`]. Later restores of
-/// this timeline skip other timelines' erasures up to that time.
+/// If `record` is from [`undo_gap_records`], returns the time of the newest erasure that a restore has undone. When
+/// this timeline is restored later, the erasures that other timelines made up to that time are not applied again.
 pub fn undone_until_us(record: &Record) -> Option<i64> {
     let id = is_gap(record).then(|| record.stream.id())?;
     let (time_us, _) = id.strip_prefix(UNDO_PREFIX)?.split_once('.')?;

@@ -96,8 +96,8 @@ async fn exchange(
     {
         return Err(ExchangeError::Deferred(status, wait));
     }
-    // These statuses are not final: an earlier attempt may have succeeded before the credentials
-    // expired or the service moved.
+    // These statuses leave the call's outcome unknown. Even after a 401 or a redirect, an earlier attempt may have
+    // succeeded before the credentials expired or the service moved.
     if matches!(status, 100..=199 | 300..=399 | 401 | 407 | 408 | 429 | 500..) {
         return Err(ExchangeError::Status(status));
     }

@@ -42,7 +42,7 @@ pub(super) struct Message {
     pub(super) id: String,
     pub(super) event_type: Option<&'static str>,
     pub(super) body: Bytes,
-    /// Why the message cannot be sent. Its aggregate is parked when its turn comes.
+    /// Why the message cannot be sent, if that is so. The aggregate is parked once this message is next in its queue.
     pub(super) defect: Option<String>,
     /// A lower bound on the module revision that mapped this message.
     pub(super) revision: u64,

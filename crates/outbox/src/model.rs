@@ -36,11 +36,11 @@ pub(crate) struct Definition {
     /// Random, to distinguish subscriptions that reuse a name.
     pub(super) id: u64,
     pub(super) publication: String,
-    /// `None` for a pull consumer.
+    /// The name of the sink, or `None` if consumers pull the messages.
     pub(super) sink: Option<String>,
     /// The reason, if paused.
     pub(super) paused: Option<String>,
-    /// Indexed by shard.
+    /// Where delivery begins in each shard, indexed by shard.
     pub(super) starts: Vec<Start>,
 }
 
@@ -59,7 +59,7 @@ impl Definition {
 /// Where delivery begins in one shard, as set by the creation or the last seek.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Start {
-    /// Random, so a repeated seek to one position counts as a change.
+    /// A random id, so that a second seek to the same position is recognized as a new seek.
     pub(super) id: u64,
     /// Delivery starts after this position.
     pub(super) after: u64,
@@ -83,14 +83,15 @@ pub(super) struct Delivered {
 }
 
 impl Delivered {
-    /// Returns `stored` if it still applies. Release 0.2.0 does not remove it on a seek.
+    /// Returns `stored`, or an empty value if the subscription has had a seek since the restore. The check is needed
+    /// because release 0.2.0 does not remove the stored value on a seek.
     pub(super) fn of(assignment: &Assignment, stored: Option<Self>) -> Self {
         let start = assignment.start;
         let applies = start == Start::restored(start.after);
         stored.filter(|_| applies).unwrap_or_default()
     }
 
-    /// The last delivered position for this shard hash, or 0.
+    /// Returns the position up to which aggregates with this shard hash were delivered before resharding, or 0.
     pub(super) fn until(&self, hash: u64) -> u64 {
         let until = self.until.get(&(hash % self.groups.max(1)));
         until.copied().unwrap_or(0)
@@ -100,7 +101,7 @@ impl Delivered {
         self.until.insert(hash % self.groups.max(1), position);
     }
 
-    /// The highest position of any group.
+    /// The position of the last event that was delivered before resharding.
     pub(super) fn end(&self) -> u64 {
         self.until.values().copied().max().unwrap_or(0)
     }
@@ -122,7 +123,7 @@ impl Assignment {
         self.id == earlier.id && self.start == earlier.start
     }
 
-    /// Changes with each creation and seek.
+    /// Returns an id that changes whenever the subscription is created again or moved by a seek.
     pub(super) fn start_id(&self) -> u64 {
         self.id ^ self.start.id
     }
@@ -134,7 +135,8 @@ pub(super) type Place = (u64, usize);
 /// An aggregate's acknowledged progress beyond the checkpoint.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Ahead {
-    /// See [`Assignment::start_id`]. Earlier releases do not remove these keys on a seek.
+    /// The [`Assignment::start_id`] under which this entry was written. It reveals stale entries, which earlier
+    /// releases leave behind after a seek.
     pub(super) start_id: u64,
     /// The entry is obsolete once the checkpoint reaches this position.
     pub(super) position: u64,

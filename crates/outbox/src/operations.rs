@@ -431,7 +431,7 @@ impl Operations {
         }
     }
 
-    /// Commits a batch. Each id in `refused` parks its aggregate from that event on.
+    /// Acknowledges a pulled batch. For each event id in `refused`, the event's aggregate is parked from that event on.
     pub async fn acknowledge(
         &self,
         name: &str,

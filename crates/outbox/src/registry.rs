@@ -31,7 +31,7 @@ struct Revision {
 #[derive(Debug)]
 pub(super) struct Registry {
     current: watch::Sender<Revision>,
-    /// The revision that each shard has confirmed in this term.
+    /// For each shard, the revision of the subscription definitions that it has confirmed in this term.
     copied: watch::Sender<Vec<u64>>,
 }
 

@@ -67,7 +67,7 @@ struct OldShard {
     /// Positions below `head` that the restore omitted, ascending.
     left_out: Vec<Range<u64>>,
     generation: u64,
-    /// Earlier store generations that the restore omitted.
+    /// The earlier generations (streams) of the subscription store whose records the restore omitted.
     missing_generations: Vec<u64>,
     content: Content,
 }
@@ -84,7 +84,8 @@ impl OldShard {
         position <= self.head && !range.is_some_and(|range| range.contains(&position))
     }
 
-    /// A restore may leave a definition and its shard's assignment out of sync. The definition wins.
+    /// Reads a subscription's delivery progress in this shard. After a restore, the shard's copy of the subscription
+    /// may disagree with the registry's definition, `wanted`. In that case `wanted` applies.
     fn cursor(&self, name: &str, wanted: &Assignment) -> Result<Cursor, StoreError> {
         let content = &self.content;
         let mut cursor = Cursor {
@@ -207,7 +208,8 @@ impl Carryover {
         let mut records = Vec::new();
         for (shard, changes) in (0..).zip(stores(definitions, cursors, sources, new_shards)) {
             let old = self.old.remove(&shard).unwrap_or_default();
-            // A leader finds the newest generation only if all earlier ones exist.
+            // Also write the store generations that the restore omitted. A leader finds the newest generation by binary
+            // search, which requires all earlier ones to exist.
             let generations = old.missing_generations.into_iter();
             for generation in generations.chain([old.generation + 1]) {
                 let stream = stream_of(generation, shard, new_shards);

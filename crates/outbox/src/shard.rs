@@ -138,7 +138,8 @@ impl LedShard {
 
     fn registry(&self) -> Result<&Registry, OutboxError> {
         let registry = self.registry.as_ref();
-        registry.ok_or_else(|| OutboxError::internal("this is not the registry shard"))
+        registry
+            .ok_or_else(|| OutboxError::internal("only shard 0 stores subscription definitions"))
     }
 
     async fn change(&self, name: &str, change: Change) -> Result<bool, OutboxError> {
@@ -312,7 +313,8 @@ impl LedShard {
         }
     }
 
-    /// Clears erased aggregates' dead-letter reasons. Workers go first, so none writes one back.
+    /// Clears the failure reasons in the dead letters of erased aggregates. The workers are told first, so that none of
+    /// them writes a reason back to the store afterwards.
     async fn prepare_purge(&self) -> Result<(), OutboxError> {
         self.ask_workers(Control::PreparePurge).await;
         let mut store = self.store.lock().await;

@@ -174,7 +174,8 @@ impl Sources {
         .await
     }
 
-    /// Without announcements, a leader whose settings lack a source could not report that nobody reads it.
+    /// Periodically tells the leader which sources this node has in its settings. If the leader's own settings lack one
+    /// of them, it can then report that nobody reads that source.
     async fn keep_announcing(self: Arc<Self>) {
         while self.deps.context.router.has_peers() {
             drop(self.announce().await);
@@ -269,7 +270,7 @@ impl Sources {
                     .or_insert_with(|| theirs.clone());
                 let reason = if !workers.contains_key(&theirs.name) {
                     format!(
-                        "node {leader} leads shard 0 and should read this source, but its settings lack it"
+                        "node {leader} leads shard 0 and should read this source, but has no settings for it"
                     )
                 } else if (&ours.kind, &ours.topic, &ours.inbox)
                     != (&theirs.kind, &theirs.topic, &theirs.inbox)

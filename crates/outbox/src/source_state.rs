@@ -30,7 +30,7 @@ pub(crate) const MAX_PARKED: usize = 1000;
 const START_SLOT: &str = "start";
 const LAST_SLOT: u32 = 15;
 
-/// A log position for each of some shards.
+/// Log positions by shard. Not every shard needs an entry.
 pub type ShardPositions = BTreeMap<ShardId, u64>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,7 +203,8 @@ impl StoredSource {
                 phalanx_base::warn!(
                     partition = oldest.0,
                     offset = oldest.1,
-                    "a source has no room to remember a skipped or retried message, and may read it again"
+                    "a source's list of parked messages is full; a skipped or retried message was removed from \
+                     it and may be read again"
                 );
             }
             self.evict(oldest.0, oldest.1);
@@ -222,8 +223,8 @@ impl StoredSource {
         true
     }
 
-    /// Removes a resolved entry. The checkpoints after a retried message then depend on its outcomes, so a restore
-    /// that loses them reads the message again.
+    /// Removes the entry of a message that was retried or skipped. If it was retried, the later checkpoints take over
+    /// the log positions of its outcomes, so that the message is read again if a restore loses them.
     fn evict(&mut self, partition: u32, offset: u64) {
         let entry = self.entries.remove(&(partition, offset));
         let Some(positions) = entry.and_then(|it| it.retried).filter(|it| !it.is_empty()) else {
@@ -235,7 +236,8 @@ impl StoredSource {
                 continue;
             }
             if slot == START_SLOT {
-                // An earlier restore put this checkpoint after the message. It must survive every restore.
+                // The start checkpoint is the fallback for every restore, so it must not depend on any log position. An
+                // earlier restore placed it after this message, so move it back instead.
                 checkpoint.offsets.insert(partition, offset);
             } else {
                 checkpoint.depend_on(&positions);
@@ -250,8 +252,8 @@ impl StoredSource {
         }
     }
 
-    /// Goes back to the newest checkpoint whose outcomes have all survived. `complete` has, for each shard, the
-    /// position up to which no record was lost. Afterwards the state refers to no log positions.
+    /// Moves the offsets back to the newest checkpoint for which no message's outcome was lost. For each shard,
+    /// `complete` is the position up to which the log is intact. All stored log positions are then cleared.
     pub(crate) fn rewind(&mut self, complete: &[u64]) {
         let has_survived = |positions: &ShardPositions| {
             let mut positions = positions.iter();

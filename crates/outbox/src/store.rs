@@ -164,15 +164,15 @@ pub(super) struct Store {
     model: CommandModel,
     shard: ShardId,
     term: u64,
-    /// 0 until something is stored.
+    /// The number of the stream that currently holds the store, or 0 until something is stored.
     generation: u64,
-    /// The generation's remaining capacity in records.
+    /// How many more records may be written to the current stream before the store moves to a new one.
     room: u64,
     pub(super) content: Content,
 }
 
 impl Store {
-    /// Reads the newest generation. The index must cover all earlier terms.
+    /// Loads the store from its newest stream. The journal must already have indexed the records of all earlier terms.
     pub(super) async fn load(
         journal: &dyn Journal,
         model: CommandModel,

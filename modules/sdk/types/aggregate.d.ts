@@ -116,13 +116,16 @@ export interface SentTransaction {
   command?: never;
 }
 
-/** Any effect except transactions. Separate from `Effect`, whose users rely on every timer having `at`. */
+/**
+ * Any effect except transactions. `Effect` is kept narrower, because existing code expects each of its timers to have
+ * `at`.
+ */
 export type AnyEffect<Bodies = Untyped> =
   | Effect<Bodies>
   | (Only<"timer"> & Cron & OneCommand<Bodies>)
   | (Only<"call"> & { body?: AnyBody } & CallReplies<Bodies>);
 
-/** Any effect. Separate from `AnyEffect`, whose users rely on every timer having `command`. */
+/** Any effect. `AnyEffect` is kept narrower, because existing code expects each of its timers to have `command`. */
 export type DeclaredEffect<Bodies = Untyped> =
   | AnyEffect<Bodies>
   | (Only<"timer"> & ({ at: number; cron?: never; zone?: never } | Cron) & SentTransaction)

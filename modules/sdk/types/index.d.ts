@@ -13,8 +13,9 @@ export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
 /**
- * Leave `Defining` unset: handlers then accept plain `Rows`, so test doubles need no `getMany`. `defineModule` passes
- * `any`, which gives handlers `ManyRows` and keeps both forms mutually assignable, even in generic code.
+ * A module's definition. Leave the type parameter `Defining` unset. View handlers then accept plain `Rows`, so test
+ * doubles need no `getMany`. Only `defineModule` sets it, to `any`, which gives handlers `ManyRows` while the two
+ * `Module` types stay assignable to each other, even in generic code.
  */
 export interface Module<
   Aggregates,
@@ -26,10 +27,10 @@ export interface Module<
   Transactions = {},
   in out Defining = false,
 > {
-  /** Use 2, which has a clock and time zones. */
+  /** The version of the module API. Use 2, which adds a clock and time zones. */
   api: 1 | 2;
   description?: string;
-  /** By type: 1 to 64 of a-z, 0-9 and _. Each comes from `defineAggregate`. */
+  /** The results of `defineAggregate`, keyed by type name. A name has 1 to 64 characters of a-z, 0-9 and _. */
   aggregates?: Aggregates;
   views?: {
     [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>, Defining> &

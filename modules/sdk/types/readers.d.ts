@@ -44,7 +44,8 @@ export type Column =
   | { type: keyof ColumnValues; description?: string; nullable?: boolean; hidden?: boolean; searchable?: boolean };
 export type Columns = Record<string, Column>;
 
-// Not `C extends {nullable: true}`: an inferred column is still a literal, whose other keys would count as excess.
+// Reads one option of a column. A test such as `C extends {nullable: true}` would fail, because TypeScript treats an
+// inferred column as an object literal and rejects its other keys as excess properties.
 type Option<C, Key> = Key extends keyof C ? C[Key] : never;
 type Value<C> = C extends keyof ColumnValues
   ? ColumnValues[C]
@@ -83,7 +84,7 @@ export interface PrivateTables<Tables> {
   tables?: { [Name in keyof Tables]: { columns: Tables[Name] & Columns; key: NoInfer<keyof Tables[Name]> } };
 }
 
-/** See `Module` for `Defining`. */
+/** A view's definition. The type parameter `Defining` is explained at `Module`. */
 export type View<From, Cs, Tables = {}, Defining = false> = ViewWith<
   From,
   Cs,
@@ -115,7 +116,7 @@ interface ViewWith<From, Cs, HandlerRows> {
   onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: HandlerRows) => void }>;
 }
 
-/** The key may be left out. */
+/** A row that is computed from an aggregate's state. Its key column may be left out. */
 type RowOfState<Cs> = { [Key in keyof Cs]: Omit<NewRow<Cs>, Key> & Partial<Pick<Row<Cs>, Key>> }[keyof Cs];
 
 interface OfState<Type, State, Cs> {

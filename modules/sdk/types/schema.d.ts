@@ -40,7 +40,7 @@ type Side<Schema, Name extends "input" | "output"> = unknown extends Schema
       : any
     : Record<string, any>;
 
-/** Before defaults are filled in. */
+/** The type that a schema accepts, before defaults are filled in. */
 export type Input<Schema> = Side<Schema, "input">;
 export type Output<Schema> = Side<Schema, "output">;
 

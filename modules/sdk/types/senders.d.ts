@@ -23,7 +23,7 @@ export interface CloudEvent<Data = any> {
   readonly [extension: string]: unknown;
 }
 
-/** By lower-case name, without credentials and signatures. */
+/** The request's headers, keyed by lower-case name. Headers with credentials or signatures are left out. */
 type Headers = Readonly<Record<string, string>>;
 
 interface Retryable {

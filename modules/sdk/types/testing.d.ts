@@ -30,10 +30,10 @@ export interface Given<T extends AggregateTypes> {
   thenPresented(expected: unknown, caller?: Identity): this;
 }
 
-/** Anonymous by default. */
+/** The caller for whom a state is presented. By default the caller is anonymous. */
 export type Identity = Partial<Omit<Caller, "id">>;
 
-/** By default `now` is 0, and the others are `null`. */
+/** The context in which a test runs a command. `now` defaults to 0, and `principal` and `occurredAt` to `null`. */
 export type Circumstances = Partial<Pick<Context, "now" | "principal" | "occurredAt">> & FixedRandom;
 
 /** Fixed results for `context.uuid()` and `context.randomHex()`. Omitted ones stay random. */
@@ -45,13 +45,13 @@ export interface FixedRandom {
 /** The aggregate after a command. If the command was refused, call `thenRejected` or `thenInvalid` before continuing. */
 export interface Outcome<T extends AggregateTypes> extends Given<T> {
   readonly events: readonly OneEvent<T["events"]>[];
-  /** Assign this to `readonly DeclaredEffect[]` to read calls, cron timers or transactions. */
+  /** The command's effects. To inspect calls, cron timers or transactions, assign this to a `readonly DeclaredEffect[]`. */
   readonly effects: readonly Effect<T["commands"]>[];
   /** The command is accepted with exactly these events. */
   thenEvents(...events: OneEvent<T["events"]>[]): this;
   /** The command is accepted with exactly these effects. */
   thenEffects(...effects: DeclaredEffect<T["commands"]>[]): this;
-  /** `fields` are compared if they are given. */
+  /** Asserts that the command is rejected with this code, and with these `fields` if they are given. */
   thenRejected<Code extends keyof T["rejections"]>(code: Code, fields?: Frozen<T["rejections"][Code]>): this;
   /** The body violates its schema, at this JSON pointer if one is given. */
   thenInvalid(pointer?: string): this;
@@ -70,11 +70,11 @@ export interface Reader<From> {
   givenErased(type: keyof From, id: string, meta?: Recorded): this;
 }
 
-/** By default `time` is 0, and the others are `null`. */
+/** The metadata of a test's stored events. `time` defaults to 0, and `principal` and `occurredAt` to `null`. */
 export type Recorded = Partial<Pick<Meta, "time" | "principal" | "occurredAt">> & { state?: unknown };
 
 export interface ViewTest<From, Cs, Tables = {}> extends Reader<From> {
-  /** In the order of their keys, with hidden columns. */
+  /** The view's rows, sorted by key and including hidden columns. */
   readonly rows: readonly Row<Cs>[];
   /** The rows of a private table, in the order of their keys. */
   table<Name extends keyof Tables>(name: Name): readonly Row<Tables[Name]>[];

@@ -9,7 +9,7 @@ import type { FixedRandom, Identity, PublicationTest, ViewTest } from "./testing
 
 /** Epoch milliseconds, or RFC 3339 text. */
 export type Time = number | string | Date;
-/** Both are `null` by default. Effects keep the principal. */
+/** Who sends a request, and when it occurred. Both default to `null`. The request's effects run as the same principal. */
 export type Sender = Partial<Pick<Context, "principal" | "occurredAt">>;
 
 /** A request's outcome. If the test does not check a refusal, the next use of the world throws. */
@@ -21,7 +21,7 @@ export interface Answer<Event, Rejections> {
   thenAccepted(): this;
   /** Asserts acceptance with exactly these events. */
   thenEvents(...events: Event[]): this;
-  /** `fields` are compared if they are given. */
+  /** Asserts that the request is rejected with this code, and with these `fields` if they are given. */
   thenRejected<C extends Code<Rejections>>(code: C, fields?: Frozen<Member<Rejections, C>>): this;
   /** Asserts a schema violation (at `pointer`, if given) or an inbox's refusal. */
   thenInvalid(pointer?: string): this;
@@ -32,12 +32,12 @@ export interface EndpointRequest {
   /** Relative to the endpoint's URL, percent-encoded. */
   readonly path: string;
   readonly query: Readonly<Record<string, string>>;
-  /** By lower-case name, with `idempotency-key`. */
+  /** The request's headers, including `idempotency-key`, keyed by lower-case name. */
   readonly headers: Readonly<Record<string, string>>;
   readonly text: string;
-  /** `undefined` for another kind of body. */
+  /** The parsed body, or `undefined` if the body is not JSON. */
   readonly json: any;
-  /** With names as they are sent, such as `items[0][price]`. */
+  /** The fields of a form body, keyed by their names as sent, such as `items[0][price]`. */
   readonly form: Readonly<Record<string, string>>;
 }
 

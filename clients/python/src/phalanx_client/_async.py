@@ -212,7 +212,8 @@ class AsyncAggregate:
 
         `if_match` is a `version`, a `sequence_number` from this library, or 0 for "does not exist". `wait` waits
         that many seconds for the command's effects. `state` adds the state after the command to the result.
-        `resend` says that another client or process may have sent this `key`, so only an acceptance is certain.
+        `resend` says that another client or process may have sent this `key`. A failure then does not prove
+        that nothing was stored.
 
         Raises `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if something may be. After a
         cancellation or `KeyboardInterrupt`, ask `unknown_outcome`.

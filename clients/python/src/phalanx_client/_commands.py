@@ -35,7 +35,8 @@ T = TypeVar("T")
 BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
 
-# A non-expiring idempotency key stores these outcomes, so no earlier attempt can still succeed.
+# These outcomes are stored under a non-expiring idempotency key. An earlier attempt that arrives late gets the same
+# outcome, so it cannot succeed.
 _LASTING_CODES = ("command-rejected", "sequence-mismatch")
 _PROBLEM_MEMBERS = frozenset(
     ("type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection")
@@ -53,9 +54,9 @@ def make_key(given: str | None, resend: bool) -> str:
 
 
 def timelines_of(conditions: Iterable[int | str | None]) -> list[int]:
-    """The timelines of these `if_match` values, except 0 ("does not exist"), which needs none.
+    """Returns the timelines of these `if_match` values. The value 0 ("does not exist") needs no timeline.
 
-    After a planned switch, the cluster accepts several.
+    There may be several, because a cluster also accepts the earlier timeline after a planned switch to a standby.
     """
     return sorted({number.timeline for it in conditions if it is not None and (number := condition(it))})
 
@@ -167,7 +168,7 @@ def _refused(
 
 def _unknown_message(keys: Sequence[str], cause: str) -> str:
     named = f"the key {keys[0]}" if len(keys) == 1 else f"{len(keys)} keys, starting with {keys[0]},"
-    return f"the outcome under {named} is unknown ({cause}); resend the same request to find out"
+    return f"the outcome of the request with {named} is unknown ({cause}); resend the same request to find out"
 
 
 @contextmanager

@@ -40,9 +40,10 @@ class NotAppliedError(PhalanxError):
 
 
 class PositionUnknownError(NotAppliedError):
-    """A position, stream id or sequence number is from another history, as after a restore.
+    """The cluster does not recognise a position, stream id or sequence number, for example after a restore.
 
-    Earlier writes may be lost; read the current state again. A read or a write drops the positions concerned.
+    Earlier writes may be lost, so read the current state again. When a read or a write raises this error, the client
+    forgets the affected positions.
     """
 
 

@@ -54,7 +54,7 @@ class Subscriber:
 
     def show_result(self, reply: Reply) -> None:
         lag = reply.body["lag"]
-        # A `status` message follows when the view catches up, and clears `behind`.
+        # If this sets the status to `behind`, the node's `status` message resets it once the view catches up.
         lacks_events = lag["seconds"] >= _BEHIND_S and lag["events"] > 0
         status = "live" if self.is_following and not lacks_events else "behind"
         self.show(status=status, lag=lag, result=self.parse(reply), error=None)
@@ -132,7 +132,8 @@ class Feed:
         return not self._active() or self.is_ended or self._cluster.io.is_closed
 
     def _should_reopen(self) -> bool:
-        # Reopen only once all queries are answered, so that new ones cannot starve them.
+        # Adding a query requires a new connection. Wait until the current queries have been answered, so that frequent
+        # additions cannot keep them from getting a result.
         return self._is_over() or (self._is_outdated and not self._unanswered)
 
     def _has_user_of(self, call: Call) -> bool:

@@ -36,7 +36,11 @@ def _subject(token: str) -> object:
 
 
 class Identity:
-    """A session's token source. `generation` counts replacements; `changes` counts user changes between calls."""
+    """A session's token, or the function that returns it.
+
+    `generation` counts how often `source` was replaced. `changes` counts how often a call's token belonged to a
+    different user than the previous call's.
+    """
 
     def __init__(self, source: Token, on_unauthorized: Callable[[], object] | None) -> None:
         self.source = source

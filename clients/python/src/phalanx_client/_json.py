@@ -57,7 +57,7 @@ def _from_pydantic(dumped: Any, original: Any, given: Any) -> object:
     if all(isinstance(it, list | tuple) and len(it) == len(dumped) for it in (dumped, original, given)):
         return list(map(_from_pydantic, dumped, original, given))
     if hasattr(original, "get_secret_value") and dumped == "**********":
-        raise TypeError("a secret would be sent as asterisks; give its field a serializer")
+        raise TypeError("a pydantic secret would be sent as asterisks; give its field a serializer that reveals it")
     # False if a custom serializer has handled the value.
     is_default_form = (
         (isinstance(original, Decimal) and dumped == str(original))

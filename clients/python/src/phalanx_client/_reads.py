@@ -263,7 +263,10 @@ def _having(conditions: str | Sequence[str]) -> list[tuple[str, str]]:
 
 
 async def read_at(positions: Positions, request: Request, after: str, send: _Send[T]) -> T | Failure:
-    """Reads at `after`. Raises `PositionUnknownError` for positions of another history, and drops them."""
+    """Sends a read that must include the log positions in `after`.
+
+    If the cluster refuses them, as after a restore, forgets the lost ones and raises `PositionUnknownError`.
+    """
     if _positions.parse(after):
         request = replace(request, query=[*request.query, ("after", after)])
     result = await send(request)

@@ -131,7 +131,7 @@ class AsyncWorker:
         if given_up:
             log.error(
                 "subscription %s: the handler keeps failing for %s. All aggregates of this batch wait for its lease "
-                "to end; after two such leases, the node delivers their events singly",
+                "to end; after the lease has expired twice, the node delivers their events one at a time",
                 *(self._name, ", ".join(sorted(given_up))),
             )
         return not given_up
@@ -175,4 +175,6 @@ class AsyncWorker:
         request = Request("POST", f"{self._path}/ack", body=encode(body))
         failure = await Call(self._cluster).fetch(request, lambda _: None)
         if failure:
-            log.warning("subscription %s: a handled batch may be delivered again: %s", self._name, failure.message)
+            log.warning(
+                "subscription %s: failed to acknowledge a batch; it may be redelivered: %s", self._name, failure.message
+            )

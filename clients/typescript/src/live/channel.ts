@@ -76,7 +76,8 @@ export class Channel {
 
   async #run(signal: AbortSignal): Promise<void> {
     for (let failures = 0; !signal.aborted; ) {
-      // Backoff starts at about three seconds.
+      // The node lacks `/v1/live`, so wait before trying that route again. Adding 5 makes the first wait about three
+      // seconds.
       if (this.#refetching.size > 0) await sleep(backoffMs(failures + 5, MAX_ROUTE_CHECK_INTERVAL_MS), signal);
       const slots = this.#entries.map((entry): Slot => {
         const after = entry.cursor ? this.#floors.own() : String(this.#floors.of(entry.spec.view));
@@ -104,7 +105,8 @@ export class Channel {
     const body = JSON.stringify({ queries, cursors: byName(({ entry }) => entry.cursor) });
     const { timeoutMs, liveSilenceMs, urls } = this.#transport.settings;
     const settings = { signal, timeoutMs: Math.min(timeoutMs, liveSilenceMs) };
-    // Older nodes fail the CORS preflight, which looks like an outage unless another route answers.
+    // A node without `/v1/live` fails the CORS preflight. The browser reports that like an outage, so only a request to
+    // another route can tell the two apart.
     const mayBePreflight = (error: unknown): boolean => hasCode(error, "unreachable") && urls.some(isCrossOrigin);
     for (let suspicions = 0; suspicions < 3; suspicions++) {
       const call = new Call(this.#transport, settings);
@@ -188,7 +190,10 @@ export class Channel {
     for (const entry of this.#entries) if (entry.state.status !== "failed" || error.status === 401) entry.interrupt(error);
   }
 
-  /** Refetches exactly these entries. New ones start first, so that a view's change stream stays open. */
+  /**
+   * Sets which queries are kept current by refetching. New queries start before old ones stop, so that a change stream
+   * that they share stays open.
+   */
   #refetch(entries: Entry[]): void {
     for (const entry of entries.filter((it) => !this.#refetching.has(it))) {
       const following = new AbortController();

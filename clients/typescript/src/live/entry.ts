@@ -43,8 +43,8 @@ export class Floors {
   readonly #session: Session;
   readonly #seen = new Map<string, Positions>();
   /**
-   * The session's positions that a node last refused. Live queries stop sending them. The session still has them, so its
-   * next read reports the lost writes.
+   * The positions of this client's writes, if a node has refused them, as after a restore. Live queries stop sending
+   * them. The session keeps them, so that the next ordinary read fails and tells the application about the lost writes.
    */
   #refused: string | undefined;
 

@@ -64,7 +64,7 @@ export class Refetcher {
     const onChange = (): void => void refresh().catch(fail);
     const onConnection = (): void => {
       showConnection();
-      // Refetch rows that a 401 cleared; the resumed stream will not trigger that.
+      // If a 401 has cleared the rows, fetch them again now, because resuming the stream does not report a change.
       if (entry.state.result === null && !entry.state.error) onChange();
     };
 
@@ -97,7 +97,8 @@ export class Refetcher {
       } catch (error) {
         if (refusesPositions(error)) this.#floors.forget();
         else if (!this.#transport.isTransient(error)) throw error;
-        // If the refused positions came from the stream, its `reset` will replace them.
+        // Refused positions may also have come from a change stream. That stream's next `reset` message replaces them,
+        // so a retry can succeed.
         onRetry(error as PhalanxError);
         this.#transport.report(error as PhalanxError);
         await this.#transport.pause(++failures, signal);

@@ -127,7 +127,10 @@ function failureOf(command: StoredCommand, result: Exclude<BatchResult, { status
   return { problem: stringify(problem ?? { code, detail: message }, false), uncertain };
 }
 
-/** The client's tokens, each checked with the node, so that no command is sent in another user's name. */
+/**
+ * Returns a token source that asks the node whether each new token belongs to `principal`, so that no command is sent
+ * in another user's name.
+ */
 function tokenOf(transport: Transport, principal: string, signal: AbortSignal): TokenSource {
   const { credentials } = transport;
   let checked: { token: string | undefined } | undefined;

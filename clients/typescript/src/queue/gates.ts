@@ -4,7 +4,10 @@
 import { abortable } from "../time.js";
 import { withLock } from "./lock.js";
 
-/** By `entryId`. A gate outlives its queue, which may be closed and opened again. */
+/**
+ * The promise that each queued command must wait for, keyed by `entryId`. The map is global, because the command's
+ * queue may be closed and opened again meanwhile.
+ */
 const gates = new Map<string, Promise<unknown>>();
 
 export function closeGate(entryId: string, until: Promise<unknown>): void {

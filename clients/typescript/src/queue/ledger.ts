@@ -14,7 +14,7 @@ export class Ledger {
   readonly #transport: Transport;
   readonly #store: QueueStore;
   readonly #principal: string;
-  /** By `entryId`. A command that has failed or is held is not pending. */
+  /** The queue's commands, keyed by `entryId`. `pending` is unset if the command has failed or waits behind a failed one. */
   readonly #known = new Map<string, { aggregate: string; pending?: Pending | undefined }>();
   #loaded: Promise<unknown> = Promise.resolve();
   #hasReportedForeign = false;

@@ -182,7 +182,7 @@ export class Queue<Api = unknown> extends Handle {
       };
       const check = (entries: readonly QueueEntry<Api>[]): void => {
         const statuses = new Set(entries.filter((it) => earlier.has(it.entryId)).map((it) => it.status));
-        if (statuses.has("held")) refuse("held in the queue; resolve the entry before it");
+        if (statuses.has("held")) refuse("held in the queue behind a rejected or failed entry; call resolve() on that entry");
         else if (!statuses.has("pending")) resolve();
       };
       const stops = [

@@ -16,7 +16,7 @@ export interface StoredCommand {
   type: string;
   id: string;
   command: string;
-  /** JSON text, so that every attempt sends the same. */
+  /** The body is stored as JSON text, so that every attempt sends the same bytes. */
   body: string;
   key: string;
   occurredAt: string;

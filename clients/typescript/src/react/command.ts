@@ -43,7 +43,7 @@ export function useCommand<Api, T extends AggregateType<Api>, C extends CommandN
   const send = useCallback(
     async (id: string, body?: unknown, options?: SendOptions): Promise<SendResult<Api, T> | undefined> => {
       const sender = { client, user: credentials.user };
-      // The token function may already have switched users; the command is then the new user's.
+      // The token function may already return another user's token. In that case, attribute the command to that user.
       const { source } = credentials;
       void credentials.check().then(() => {
         if (credentials.source !== source || credentials.user === sender.user) return;

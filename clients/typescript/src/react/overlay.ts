@@ -45,7 +45,7 @@ export class Overlay<R> {
   readonly #isOptimistic: boolean;
   #base: Base<R>;
   #held: { base: Base<R>; awaited: Pending[]; stopTimer: () => void } | undefined;
-  /** The commands that `#base` is not known to include. */
+  /** The commands whose changes may still be missing from the rows in `#base`. */
   #uncovered: Pending[] = [];
   #snapshot: Overlaid<R>;
 

@@ -54,7 +54,10 @@ export interface CsvQuery<Api, V extends string> extends Omit<GroupQuery<Api, V>
 }
 
 type Cell<Api, V extends string, C> = C extends keyof Row<Api, V> ? Row<Api, V>[C] : LinkedCell<LinkFilters<Api, V>, C> | null;
-/** A column of a link has the type of its equality filter. Only a list of strings has no such filter. */
+/**
+ * The type of a linked view's column, taken from the column's equality filter. A column without that filter is a list
+ * of strings.
+ */
 type LinkedCell<F, C> = C extends keyof F ? NonNullable<F[C]> : string[];
 /** A list column groups by item; empty lists group under `null`. */
 type Item<T> = T extends readonly (infer I)[] ? I | null : T;

@@ -22,7 +22,7 @@ export interface ViewOptions extends CallOptions {
   after?: string | undefined;
   /** Does not wait for the client's own writes. */
   allowStale?: boolean | undefined;
-  /** Fails with `view-behind` rather than return an answer that may be older. The other nodes are tried first. */
+  /** The read fails with `view-behind` if the view may lag by more than this. The other nodes are tried first. */
   maxLagMs?: number | undefined;
 }
 

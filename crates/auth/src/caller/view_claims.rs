@@ -19,10 +19,10 @@ use crate::scope::{Match, Scope};
 /// A principal's claim values, reflecting every change committed before `as_of`.
 #[derive(Debug)]
 pub struct Reading {
-    /// Sorted.
+    /// The claim's values, sorted.
     pub values: Vec<String>,
     pub as_of: Instant,
-    /// Lower bounds of the view's offsets, by shard.
+    /// For each shard, a position that the view had already reached when the values were read.
     pub heads: Arc<[Position]>,
     /// Whether a refresh is scheduled.
     pub has_successor: AtomicBool,
@@ -62,7 +62,7 @@ impl ViewClaim {
         self.reading().map(|it| it.values.as_slice())
     }
 
-    /// Whether a lookup could still change this request's permissions.
+    /// Whether reading the claim from its view could still change this request's permissions.
     pub fn is_pending(&self) -> bool {
         matches!(self.state, ClaimState::Unread | ClaimState::Recent(_))
     }
@@ -73,7 +73,8 @@ impl ViewClaim {
             .iter()
             .any(|grant| match (grant, need) {
                 (_, Need::Command(..) | Need::Transaction(_)) => grant.conditions(need).is_some(),
-                // The routes that ask for these `Need`s are also open to callers with these narrower or related grants.
+                // These grants do not satisfy the `Need` itself, but the routes that ask for it also admit callers who
+                // have them.
                 (Grant::Read(_) | Grant::Erase(_), Need::AnyCommand)
                 | (Grant::Events(_), Need::Events(None)) => true,
                 (Grant::Rows(names, _), Need::View(name))

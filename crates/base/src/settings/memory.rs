@@ -25,7 +25,7 @@ pub(super) struct Fitted {
 struct Size<'a> {
     key: &'static str,
     value: &'a mut usize,
-    /// Maximum bytes per unit of the value.
+    /// The most memory that each unit of `value` can use, in bytes.
     weight: usize,
     /// The minimum for a lowered default.
     floor: usize,
@@ -45,14 +45,14 @@ fn sizes(settings: &mut Settings) -> [Size<'_>; 10] {
     let least_bodies = http.max_body_bytes.max(2 * MIB);
     [
         ("actors.max_resident", &mut actors.max_resident, 10 * KIB, least_resident),
-        // A state in memory is larger than its encoding.
+        // The weight is 2, because the limit counts encoded bytes and a state takes more space in memory.
         ("actors.max_resident_bytes", &mut actors.max_resident_bytes, 2, 2 * MIB),
         ("actors.state_cache_bytes", &mut actors.state_cache_bytes, 1, 2 * MIB),
         // Weight 2: the limit applies separately to request bodies and to states being sent.
         ("actors.max_in_flight_bytes", &mut actors.max_in_flight_bytes, 2, least_bodies),
         ("http.max_buffered_bytes", &mut http.max_buffered_bytes, 1, least_bodies),
         ("journal.block_cache_bytes", &mut journal.block_cache_bytes, 1, 4 * MIB),
-        // A table has up to three write buffers.
+        // The weight is 3, because up to three write buffers of each kind can be in memory at once.
         ("journal.write_buffer_bytes", &mut journal.write_buffer_bytes, 3, 2 * MIB),
         ("journal.index_write_buffer_bytes", &mut journal.index_write_buffer_bytes, 3, MIB),
         ("journal.log_cache_bytes_per_shard", &mut journal.log_cache_bytes_per_shard, shards, 64 * KIB),

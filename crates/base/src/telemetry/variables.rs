@@ -27,7 +27,7 @@ const FIXED: [(&str, &str); 7] = [
     ("OTEL_LOGS_EXPORTER", "none"),
 ];
 
-/// The variables, combined with the settings.
+/// The tracing configuration that results from the `OTEL_*` variables and the `[tracing]` settings.
 #[derive(Debug)]
 pub struct OtelVariables {
     /// `None` if no traces are exported.

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 
 use super::Timeline;
 
-/// Positions reserved for the source cluster's future events, before a standby's own timeline
-/// starts.
+/// How many log positions a standby leaves free before the start of its own timeline, as room for the source cluster's
+/// future events.
 pub const STANDBY_GAP: u64 = 1 << 40;
 
 /// Whether a cluster serves clients.

@@ -1,4 +1,4 @@
-//! Runs blocking work for a task without losing its panic.
+//! Runs blocking work on another thread, and passes any panic on to the calling task.
 
 /// Runs `work` on a blocking thread. Panics propagate to the caller and its supervisor.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -21,8 +21,9 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner of the directory or its nearest existing ancestor. If that is root, uses the format file's
-    /// owner. `None` unless this process is root and the owner is not.
+    /// Finds the user who owns the data directory, or its nearest existing ancestor. If that user is root, the owner of
+    /// the directory's format file is used instead. Returns `None` unless this process runs as root and the owner is
+    /// another user.
     pub fn of(data_dir: &Path) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             return None;

@@ -65,7 +65,8 @@ impl Acknowledged {
         self.entries.get(stream).map_or((0, 0), |it| it.ahead.next)
     }
 
-    /// Records that the aggregate needs no delivery before `next`, as of `position`.
+    /// Records that the aggregate's messages before `next` need no more delivery. The entry is needed until the
+    /// checkpoint reaches `position`.
     pub(super) fn insert(&mut self, stream: &StreamName, position: u64, next: Place) {
         let is_stored = match self.entries.get(stream) {
             Some(known) if known.ahead.next >= next => return,

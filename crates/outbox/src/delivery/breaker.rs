@@ -85,7 +85,7 @@ impl Breaker {
     /// Called when an operator resumes the subscription.
     pub(super) fn reset(&self) {
         self.step(Policy::reset);
-        // Workers may be waiting on `Retry-After` despite a closed breaker.
+        // Wake the workers even if the breaker was already closed, because they may be waiting out a `Retry-After`.
         self.closed.send_replace(());
     }
 
@@ -99,7 +99,7 @@ impl Breaker {
         self.policy.lock().forget_error(&format!("{stream}: "));
     }
 
-    /// The retry delay for an earlier leader's provisional dead letter.
+    /// How long to wait before retrying a message that an earlier leader parked provisionally.
     pub(super) fn provisional_delay(&self) -> Duration {
         self.policy.lock().provisional_delay(&Attempts::default())
     }

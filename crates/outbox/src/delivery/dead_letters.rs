@@ -31,7 +31,7 @@ struct Letter {
     parked: Parked,
     /// Where the retry resumes once its queued messages are acknowledged.
     read_to: Option<Place>,
-    /// Whether later events come from the feed again.
+    /// Whether the retry has caught up with the shard's feed, which then supplies the aggregate's later events.
     has_caught_up: bool,
     probe_at: Option<Instant>,
     is_probing: bool,

@@ -93,19 +93,20 @@ pub(super) struct Permit {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Attempts {
     pub(super) count: u32,
-    /// Failures attributable to this message.
+    /// The number of failed attempts that reached the receiver, and so may have been caused by this message.
     reached: u32,
     /// Whether another message was accepted since this one's first attempt.
     is_suspect: bool,
     /// How many times other messages were sent and accepted between two consecutive failures of this one.
     rounds: u32,
-    /// Failures while `is_suspect` was set and the breaker was closed.
+    /// The number of failures that count against this message, because they happened while `is_suspect` was set and the
+    /// breaker was closed.
     strikes: u32,
     /// How often the message was parked provisionally.
     parkings: u32,
-    /// The totals at the message's first attempt.
+    /// The subscription's success and failure counts at this message's first attempt.
     before: Counts,
-    /// The totals after the message's last failure.
+    /// The subscription's success and failure counts after this message's last failure.
     last: Counts,
     /// [`Policy::epoch`] at the message's last failure.
     epoch: u64,
@@ -144,9 +145,9 @@ impl Attempts {
 pub(super) struct Policy {
     is_pulled: bool,
     counts: Counts,
-    /// Changes with each success, and when an operator steps in.
+    /// Increases whenever `failing` is reset, which happens after a success or an operator's action.
     epoch: u64,
-    /// How many messages have failed in this `epoch`.
+    /// The number of distinct messages that have failed since `epoch` last changed.
     failing: u32,
     /// The value of [`Counts::failed`] when the latest successful request was sent.
     passed_after: u64,
@@ -155,7 +156,8 @@ pub(super) struct Policy {
     /// The value of [`Counts::failed`] when the current failure streak began.
     failing_since: u64,
     next_first_attempt: Option<Instant>,
-    /// From `Retry-After`. The success of a request that was already in flight does not lift it.
+    /// No request is sent before this time, which the sink set with `Retry-After`. This holds even if a request that
+    /// was already in flight succeeds.
     held_until: Option<Instant>,
     last_error: Option<String>,
 }
@@ -231,7 +233,7 @@ impl Policy {
         self.close(now);
     }
 
-    /// Stops counting earlier failed messages against the sink.
+    /// Resets the count of failing messages, so that earlier failures no longer suggest that the sink is at fault.
     pub(super) fn forget_failing(&mut self) {
         self.epoch += 1;
         self.failing = 0;
@@ -283,7 +285,8 @@ impl Policy {
             if is_at_fault && attempts.rounds >= ROUNDS_TO_PARK {
                 return Verdict::Park;
             }
-            // With no other message for comparison, the refusal is the only evidence.
+            // If the sink keeps refusing this message and there is no other traffic to compare it with, assume that the
+            // message is at fault and the sink is healthy.
             let is_lone_refusal = failure == Failure::Refused
                 && has_failed_enough
                 && !attempts.is_suspect
@@ -308,7 +311,8 @@ impl Policy {
             let alone = attempts.count >= EXPIRIES_TO_SPLIT;
             return Verdict::LeaseAgain { alone };
         }
-        // New evidence restarts the backoff, to reach a verdict sooner.
+        // Once failures count against the message itself, the backoff starts over, so that a bad message is parked
+        // sooner.
         let failures = match is_strike {
             true => attempts.strikes,
             false => attempts.count,

@@ -25,7 +25,8 @@ use crate::model::Place;
 const FULL: Size = Size::new(2048, 4 << 20);
 /// Below this window size, any aggregate's queue may grow.
 const HALF: Size = Size::new(1024, 2 << 20);
-/// The higher limit for backlog and dead-letter reads, so the feed cannot starve them.
+/// Reads of backlogs and dead letters may fill the window up to this size. It exceeds `FULL`, so that new events cannot
+/// take all the room.
 const RESERVE: Size = Size::new(3072, 6 << 20);
 /// Once the window reaches `HALF`, the queue of an aggregate without failures may only grow to this size.
 const STREAM_SHARE: Size = Size::new(64, 128 << 10);

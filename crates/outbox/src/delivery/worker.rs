@@ -194,8 +194,8 @@ impl<'a> Worker<'a> {
     async fn fill_window(&mut self) -> Result<bool, WorkerError> {
         self.reader.read_backlogs(&mut self.window).await?;
         self.reader.fetch(&self.window).await?;
-        // This must run between `fetch` and `read_feed`. Otherwise, a dead letter could hold back its aggregate's
-        // tombstone.
+        // This must run between `fetch` and `read_feed`. Otherwise, an erased aggregate could still be parked when its
+        // erasure record is read, and that record would be skipped.
         self.drop_erased().await?;
         let (reader, window) = (&mut self.reader, &mut self.window);
         let read = reader.read_feed(window, &self.letters, &self.acknowledged);
@@ -250,7 +250,7 @@ impl<'a> Worker<'a> {
         let sink = self.sink.clone().filter(|_| self.is_active())?;
         let limits = sink.limits();
         while self.tasks.len() < limits.batches_in_flight {
-            // Retries may hang the receiver, so reserve capacity for first attempts.
+            // A retried message may make the receiver hang again, so keep half of the capacity for first attempts.
             let may_retry = self.retries_in_flight < (limits.batches_in_flight / 2).max(1);
             let (queue, permit) = match self.admit(may_retry) {
                 Ok(admitted) => admitted,

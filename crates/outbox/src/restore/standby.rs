@@ -29,13 +29,14 @@ pub struct Location {
 /// A standby shard's copy of its source shard's subscription store.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Mirror {
-    /// 0 if nothing is stored.
+    /// The number of the stream that currently holds the store, or 0 if nothing is stored.
     generation: u64,
     content: Content,
 }
 
 impl Mirror {
-    /// Returns a source stream's store generation, and its name in standby shard `shard`.
+    /// Takes a stream of the source cluster's subscription store. Returns its generation number, and the name that the
+    /// stream has in the standby's `shard`.
     pub fn stream(old: &StreamName, shard: ShardId, shards: u32) -> Option<(u64, StreamName)> {
         let generation = generation_of(old)?;
         Some((generation, stream_of(generation, shard, shards)))
@@ -90,9 +91,10 @@ impl Mirror {
 #[derive(Debug)]
 pub struct Handover {
     definitions: BTreeMap<String, Definition>,
-    /// Indexed by subscription, then standby shard. Holds source positions.
+    /// The delivery progress, indexed by subscription and then by standby shard. Its positions are still those of the
+    /// source cluster.
     cursors: Vec<Vec<Cursor>>,
-    /// The mirrored generation of each new shard.
+    /// For each standby shard, the generation number of its copy of the subscription store.
     generations: Vec<u64>,
     /// The mirror of shard 0, which holds the offsets of Kafka and NATS sources.
     registry: Content,
@@ -110,7 +112,8 @@ impl Handover {
         let generations = mirrors.iter().map(|it| it.generation).collect();
         let mut cursors: Vec<Vec<Cursor>> = vec![Vec::new(); definitions.len()];
         for (shard, mirror) in (0_u32..).zip(mirrors) {
-            // Assume all events exist; `translate` handles missing ones.
+            // Assume for now that the standby has copied every event. `translate` later drops references to missing
+            // ones.
             let old = OldShard {
                 head: u64::MAX,
                 content: mirror.content,
@@ -151,8 +154,8 @@ impl Handover {
         }
     }
 
-    /// The record to append to each new shard; none if the stores were never used. `locations` has each shard's
-    /// [positions](Self::positions).
+    /// Returns the record that sets up each new shard's subscription store, or no records if the stores were never
+    /// used. For each shard, `locations` maps the source [positions](Self::positions) to the standby's log.
     pub fn finish(
         mut self,
         locations: &[BTreeMap<u64, Location>],

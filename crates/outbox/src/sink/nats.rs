@@ -94,7 +94,9 @@ fn classify(error: PublishError) -> DeliveryError {
         .source()
         .is_some_and(|it| it.is::<serde_json::Error>())
     {
-        DeliveryError::unavailable("the responding subscriber is not a JetStream stream")
+        DeliveryError::unavailable(
+            "the subscriber that answered on this subject is not a JetStream stream",
+        )
     } else {
         DeliveryError::unavailable(error.to_string())
     }

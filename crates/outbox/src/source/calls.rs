@@ -65,7 +65,7 @@ pub enum SourceRefusal {
     #[error("the source has no such parked message")]
     UnknownMessage,
     #[error(
-        "the source is stopped: {0}. To go on without messages that are lost, resume with `accept_gap=true` (`--accept-gap`)"
+        "the source is stopped: {0}. To continue and accept that messages may be lost, resume with `accept_gap=true` (`--accept-gap`)"
     )]
     Stopped(String),
     #[error("the message stays parked: {0}")]

@@ -67,7 +67,7 @@ pub enum MessageOutcome {
         reason: String,
         detail: String,
     },
-    /// An aggregate gave a retryable rejection. `reason` may be stored too.
+    /// An aggregate gave a retryable rejection. `reason` may be stored, so it must not quote the message.
     Retryable {
         reason: String,
         detail: String,

@@ -18,7 +18,7 @@ use super::reader::{Fetched, ReadError, Topic};
 use super::status::{Blocker, SourcePartition, SourceState, SourceStatus, message_counter};
 use crate::source_state::{MAX_PARKED, StoredSource};
 
-/// A batch is taken from this many messages, counted from the partition's offset.
+/// How many messages, starting at the partition's current offset, are considered for the next batch.
 const WINDOW_MESSAGES: usize = 1000;
 /// The broker's description of the topic is trusted for this long.
 const MAX_DESCRIPTION_AGE: Duration = Duration::from_secs(5);
@@ -78,7 +78,8 @@ impl Progress {
         self.mismatch.as_ref().or(truncated).cloned()
     }
 
-    /// The reason for a stop that an operator can end by accepting a gap.
+    /// Returns why the source is stopped, if the broker has lost messages or the topic was replaced. An operator can
+    /// resume such a source with `accept_gap`.
     pub(super) fn gap(&self) -> Option<String> {
         self.replaced().or_else(|| {
             let mut partitions = self.partitions.iter();
@@ -125,7 +126,8 @@ impl Progress {
         let header = &mut self.stored.header;
         let identities = header.identity.as_ref().zip(topic.identity.as_ref());
         if header.topic.as_ref() == Some(&name) {
-            // Only the original identity proves that the offsets apply again, as after a wrong broker address.
+            // `recreated` is cleared only if the broker reports the original topic id again, for example after a wrong
+            // broker address was corrected.
             header.recreated = identities.map_or(header.recreated, |(old, new)| old != new)
                 || topic.partitions.len() < self.stored.current.offsets.len();
         }
@@ -141,7 +143,8 @@ impl Progress {
         if self.mismatch.is_some() {
             return;
         }
-        // An unknown identity replaces the stored one too, because the same stream may report another one later.
+        // Forget the stored topic id if the broker reports none. The same NATS stream may report a different id later,
+        // which must not look as if it had been recreated.
         self.stored.header.identity.clone_from(&topic.identity);
         for bounds in &topic.partitions {
             self.partitions.entry(bounds.partition).or_default().end = bounds.end;
@@ -197,7 +200,7 @@ impl Progress {
             self.partitions.entry(partition).or_default().dropped_before = *first;
         }
         let blocker = match error {
-            // An operator may have accepted the gap during the fetch.
+            // Check the offset again, because an operator may have skipped the dropped messages during the fetch.
             ReadError::Dropped { first } => (offset < first).then(|| {
                 let last = first - 1;
                 let reason = format!(

@@ -33,8 +33,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A call that took longer than this to fail is not repeated.
 const RETRY_WITHIN: Duration = Duration::from_secs(3);
 
-/// Changes when a topic is deleted and created again. `None` means that it is unknown, and never indicates a change.
-/// A stream that has reported `None` may later report another identity than before, although it is the same stream.
+/// A topic's id, which changes when the topic is deleted and created again. `None` means that the id is unknown, not
+/// that it has changed. After reporting `None`, a NATS stream may report a new id although it was not recreated.
 type Identity = Option<String>;
 
 /// A Kafka topic or a JetStream stream.

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// Messages that a source has finished with: `handled`, `ignored` or `parked`. Those that are read again after a crash
 /// count again. Labels: `source`, `outcome`.
 const MESSAGES: &str = "phalanx_source_messages_total";
-/// Offsets that the source has yet to pass, or NaN if that is unknown. Only the node that reads the source reports its
-/// gauges, and the others report 0. Labels: `source`.
+/// How many offsets the source is behind the broker, or NaN if that is unknown. Only the node that reads the source
+/// reports its gauges, and the others report 0. Labels: `source`.
 const LAG: &str = "phalanx_source_lag_messages";
 /// Parked messages; alert above 0. Labels: `source`.
 const PARKED: &str = "phalanx_source_parked";
@@ -18,8 +18,9 @@ const FAILING: &str = "phalanx_source_failing";
 /// 1 while the source is paused. Labels: `source`.
 const PAUSED: &str = "phalanx_source_paused";
 
-/// `waiting` retries a retryable rejection, `failing` retries by itself, and `stopped` needs an operator. `held` means
-/// that the cluster is a standby or sealed. If several states apply, the later one is shown.
+/// The state of a source. `waiting`: a message got a retryable rejection and will be tried again. `failing`: an error
+/// occurred, and the source retries by itself. `stopped`: an operator must act. `held`: the cluster is a standby or is
+/// sealed. If several states apply, the last one in the list of values is shown.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -52,7 +53,7 @@ pub struct SourceStatus {
     pub reason: Option<String>,
     /// The member that reads the source.
     pub node: Option<u64>,
-    /// The number of offsets still to be passed, or null if it is unknown.
+    /// How many offsets the source is behind the broker, or null if that is unknown.
     pub lag: Option<u64>,
     /// The number of parked messages.
     pub parked: u64,
@@ -105,7 +106,7 @@ pub(super) fn message_counter(source: &str, outcome: &'static str) -> Counter {
 
 /// Sets a source's gauges. Without a status, it resets them.
 pub(super) fn set_gauges(source: &str, status: Option<&SourceStatus>) {
-    describe_gauge!(LAG, "Offsets that the source has yet to pass");
+    describe_gauge!(LAG, "How many offsets the source is behind the broker");
     describe_gauge!(PARKED, "Messages that are parked");
     describe_gauge!(FAILING, "Whether the source is failing or stopped");
     describe_gauge!(PAUSED, "Whether the source is paused");

@@ -56,7 +56,8 @@ pub(super) struct Worker {
     pub(super) progress: Mutex<Progress>,
     /// A partition holds a permit from its fetch until it has recorded the outcomes.
     permits: Semaphore,
-    /// Wakes the partitions after each refresh and each request. It becomes `true` with the first refresh.
+    /// Wakes the partitions' tasks after each refresh of the topic's metadata, and after each operator request. The
+    /// value is `false` until the first refresh.
     pub(super) refreshed: watch::Sender<bool>,
 }
 
@@ -68,7 +69,8 @@ impl Worker {
         stored: Option<StoredSource>,
     ) -> Self {
         let timeline = deps.timeline.start();
-        // An import drops the inbox's idempotency keys with the offsets, so reading could apply messages twice.
+        // This cluster may come from an import, which keeps neither the offsets nor the inbox's idempotency keys.
+        // Reading from the start could then apply messages twice.
         let may_repeat = stored.is_none() && timeline != 0;
         let mut stored = stored.unwrap_or_default();
         if *stored.header.timeline.get_or_insert(timeline) != timeline {
@@ -114,7 +116,8 @@ impl Worker {
         router.require_format(5, "a source").await?;
         Box::pin(self.rewind_after_recovery()).await?;
         let described = self.describe().await;
-        // Reading starts only after this write, so that `start = "latest"` cannot apply a second time.
+        // Store the starting offsets before reading. Otherwise, a restart would evaluate `start = "latest"` again and
+        // skip messages.
         self.save().await?;
         self.progress.lock().described_at = described.is_ok().then(Instant::now);
         described?;
@@ -127,7 +130,8 @@ impl Worker {
         Ok(())
     }
 
-    /// A recovery leaves the store as it is, but may lose the end of any shard. Lost positions then lie in a gap.
+    /// Moves the offsets back after a recovery from a lost quorum. A recovery keeps the stored offsets, but may lose
+    /// the end of any shard's log, and with it the outcomes of messages. Gap records then fill the lost positions.
     async fn rewind_after_recovery(&self) -> Result<(), Failure> {
         let (context, current) = (&self.deps.context, Some(self.deps.timeline.start()));
         if self.progress.lock().stored.header.timeline == current {
@@ -245,8 +249,9 @@ impl Worker {
         }
         loop {
             let batch = self.progress.lock().advance(partition, fetched);
-            // After a failed command, the aggregate's later messages run only once the parking is stored. A message
-            // that cannot be mapped has no known aggregate, so the rest of its batch has already run.
+            // Store a newly parked message before applying the next batch, which may hold later messages for the same
+            // aggregate. If the message was parked because it cannot be mapped, its aggregate is unknown, so the rest
+            // of its own batch has already run.
             if *must_save && let Err(failure) = self.save().await {
                 let blocker = (SourceState::Failing, failure.detail);
                 self.progress.lock().set_blocker(partition, Some(blocker));
@@ -301,7 +306,7 @@ impl Worker {
             }
         }
         self.refreshed.send_modify(|_| {});
-        // If this write fails, the next refresh may still store the change.
+        // If this write fails, the outcome is unknown, because the next periodic save may still store the change.
         let saved = self.save().await;
         saved.map_err(|it| Failure::new(FailureKind::OutcomeUnknown, it.detail).into())
     }
@@ -313,7 +318,7 @@ impl Worker {
             let replaced = self.progress.lock().replaced();
             if let Some(reason) = replaced {
                 let _drained = self.permits.acquire_many(CONCURRENT_PARTITIONS).await;
-                phalanx_base::warn!(source = self.source.name, %reason, "an operator restarted a source at its first offsets");
+                phalanx_base::warn!(source = self.source.name, %reason, "an operator restarted a source from the beginning of its topic");
                 self.progress.lock().restart(&topic);
             }
             self.progress.lock().skip_dropped(&topic);
@@ -336,7 +341,8 @@ impl Worker {
 
     async fn retry(&self, id: &str) -> Result<(), SourceError> {
         let (partition, offset) = self.find_parked(id)?;
-        // A position in the new timeline would hide the lost ones from `rewind_after_recovery`.
+        // Refuse until `rewind_after_recovery` has run. It checks only the highest stored position of each shard, so
+        // the position that a retry adds would hide the lost ones.
         if self.progress.lock().stored.header.timeline != Some(self.deps.timeline.start()) {
             return Err(
                 not_ready("the source is still checking its offsets after a recovery").into(),

@@ -69,7 +69,7 @@ function regex(text) {
 }
 
 /**
- * A node ignores any other format.
+ * The check for each string format that a node validates. A node ignores any other format.
  * @type {Record<string, Check>}
  */
 export const formats = {

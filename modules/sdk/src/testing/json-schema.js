@@ -10,7 +10,8 @@ import { compilePattern } from "./patterns.js";
 
 const regExp = Object.assign(compilePattern, { code: "new RegExp" });
 const ajv = new Ajv2020({ strict: false, logger: false, addUsedSchema: false, formats, code: { regExp } });
-// Like `actors/src/runtime/types/validation.rs`, this tolerates rounding except under `not` and `if`, which produce no errors.
+// Replace `multipleOf` with a check that tolerates rounding errors, as `actors/src/runtime/types/validation.rs` does.
+// Inside `not` and `if`, where `createErrors` is false, the check stays exact.
 ajv.removeKeyword("multipleOf").addKeyword({
   keyword: "multipleOf",
   type: "number",

@@ -22,7 +22,7 @@ const WEB_GLOBALS = (
 ).split(" ");
 
 /**
- * By `api`.
+ * The engine's globals, indexed by the version of the module API.
  * @type {Property[][]}
  */
 const engineProperties = [];

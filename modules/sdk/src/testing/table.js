@@ -122,10 +122,10 @@ export function checkLinks(module, view) {
     const refusal = (/** @type {string} */ why) => new ContractError(`the link \`${link.name}\` of ${view.subject} ${why}`);
     const { type, isHidden } = view.column(link.column);
     if (columns.some((/** @type {Described} */ it) => it.name === link.name)) throw refusal("has the same name as a column");
-    if (isHidden || !KEY_TYPES.includes(type)) throw refusal("needs a visible column that can hold a key");
+    if (isHidden || !KEY_TYPES.includes(type)) throw refusal("needs a visible column whose type is valid for a key");
     if (!module.has(link.view, "views")) continue;
     const target = module.described("views", link.view);
-    if (target.isOnDemand || (target.store ?? "default") !== store) throw refusal("needs a view with rows in the same store");
+    if (target.isOnDemand || (target.store ?? "default") !== store) throw refusal("must lead to a view that keeps its rows in the same store");
     if (new Table(target, `the view ${link.view}`).key.type !== type) throw refusal("leads to a view whose key has a different type");
   }
 }

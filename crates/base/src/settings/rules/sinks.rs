@@ -22,7 +22,7 @@ struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    /// Starts by checking the name.
+    /// Begins the validation of a section, and records a violation if its name is invalid.
     fn new(
         noun: &'static str,
         name: &'a str,

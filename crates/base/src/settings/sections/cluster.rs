@@ -86,7 +86,7 @@ impl ClusterSettings {
 /// The maximum number of subscription pulls that may be waiting on one node.
 #[must_use]
 pub fn max_waiting_pulls(shards: u32) -> usize {
-    /// The total call budget. Each waiting pull needs one call per shard.
+    /// The most calls to shard leaders that all waiting pulls may have open. Each pull needs one call per shard.
     const MAX_PULL_CALLS: usize = 2048;
     (MAX_PULL_CALLS / shards.max(1) as usize).max(2)
 }

@@ -113,7 +113,7 @@ impl<T: AsyncRead + AsyncWrite + Debug + Send + Unpin> Socket for T {}
 /// A broker's response to batches.
 #[derive(Debug)]
 pub(super) struct Produced {
-    /// By partition: `None` if its batch is stored.
+    /// Each partition's error, or `None` if the broker stored the partition's batch.
     pub(super) errors: BTreeMap<usize, Option<ErrorCode>>,
     /// How long the broker will read nothing more from this connection, because of a quota.
     pub(super) throttle: Duration,

@@ -21,7 +21,7 @@ const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(300);
 pub(crate) struct Discovery {
     /// Whether brokers may create the topic if it does not exist.
     may_create: bool,
-    /// From the last metadata response.
+    /// The brokers that hold a partition of the topic, according to the last metadata response.
     replicas: Mutex<BTreeSet<Address>>,
     /// Leaders that have failed, and the brokers that named them.
     suspects: Mutex<BTreeSet<Address>>,

@@ -25,7 +25,8 @@ use crate::sink::kafka::discovery::Discovery;
 use crate::sink::kafka::failed;
 use crate::sink::{DeliveryError, SetupError, within};
 
-/// A leader that is cut off from its cluster looks like an idle one, so another broker is asked this often.
+/// How often the metadata is fetched again from another broker. Without that, a partition leader that is cut off from
+/// its cluster would just seem to have no new messages.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -193,7 +194,8 @@ impl Backend for Kafka {
             };
             let (batches, identity) = self.call(&metadata, leader, exchange).await?;
             let Some(mut batches) = batches else {
-                // A former leader with a shorter log gives the same answer.
+                // The broker says that the offset is out of range. It may be a former leader with a shorter log, so
+                // look up the leader again on the next attempt.
                 metadata.invalidate();
                 for bounds in self.bounds(&metadata, leader, vec![partition]).await? {
                     bounds.check(offset)?;

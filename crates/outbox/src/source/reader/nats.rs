@@ -90,12 +90,14 @@ impl Backend for Nats {
             bounds.check(offset)?;
             let mut messages = Box::pin(self.pull(offset, bounds.end)).await?;
             if let Some(last) = messages.last() {
-                // If one of these messages has to wait, the caller fetches it again and needs the later ones too.
+                // The caller may fetch again from any of these messages to retry it. Let that fetch create a consumer,
+                // because it needs the later messages too.
                 *self.consumer_starts.lock() = offset..last.offset + 1;
             } else if offset < bounds.end
                 && let Some(message) = self.api.message_from(offset).await?
             {
-                // No consumer can continue after this message, so the range includes the next offset.
+                // This message was read without a consumer. Include the following offset in the range, so that the next
+                // fetch may create one there.
                 *self.consumer_starts.lock() = offset..message.offset + 2;
                 messages.push(message);
             }

@@ -85,7 +85,7 @@ export class Agenda {
   *until(end) {
     for (let next; (next = this.#queue.shift() ?? this.#fire(end)); ) {
       if (next.depth > MAX_DEPTH || this.#queue.length > MAX_QUEUED) {
-        const place = `an effect of ${next.source.type}/${next.source.id} is number ${next.depth} in a row`;
+        const place = `an effect of ${next.source.type}/${next.source.id} is step ${next.depth} of a chain`;
         throw new ContractError(`the effects keep triggering each other, which looks like a loop: ${place}, and ${this.#queue.length} more are waiting`);
       }
       yield next;

@@ -88,7 +88,7 @@ const UNENFORCED: [Unenforced; 11] = [
         name: "gssencmode",
         variable: Some("PGGSSENCMODE"),
         satisfied: &["disable", "prefer"],
-        instead: "the driver has no GSSAPI; TLS encrypts instead, unless sslmode is disable",
+        instead: "the driver has no GSSAPI; sslmode decides whether the connection is encrypted with TLS",
     },
     Unenforced {
         name: "pgbouncer",
@@ -130,7 +130,7 @@ const UNENFORCED: [Unenforced; 11] = [
         name: "sslsni",
         variable: Some("PGSSLSNI"),
         satisfied: &["1"],
-        instead: "the host name is always sent",
+        instead: "the host name is always sent in the TLS handshake",
     },
     Unenforced {
         name: "target_session_attrs",

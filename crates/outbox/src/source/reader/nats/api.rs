@@ -111,8 +111,9 @@ struct Cluster {
 }
 
 impl StreamInfo {
-    /// The creation time, unless the stream holds an older message. Some servers move that time forward when a stream
-    /// is updated between two restarts, which must not look like a new stream.
+    /// Identifies the stream by its creation time. Returns `None` if the stream holds a message older than that time:
+    /// some servers move the creation time forward when a stream is updated between two restarts, and that must not
+    /// look like a new stream.
     pub(super) fn identity(&self) -> Identity {
         let is_clustered = self.cluster.as_ref().is_some_and(|it| it.name.is_some());
         let skew_ms = if is_clustered { MAX_CLOCK_SKEW_MS } else { 0 };
