@@ -43,7 +43,7 @@ async function drawStandby() {
       cause && notice("bad", cause),
       state === "following" && status.blockers.map((blocker) => notice("warn", `Not ready for a switch: ${blocker}`)),
       status.source_lost && notice("info", "This cluster was promoted after its source cluster was lost."),
-      status.left_out.map((text) => notice("warn", text)),
+      status.left_out.map((text) => notice("warn", `Left out: ${text}`)),
     ],
     successor !== null && notice("warn", `Timeline ${successor} has taken over.`),
     successor === null && seal !== null && notice("warn", "A switch has begun. Finish it with ", h("code", {}, "phalanx standby promote"),
