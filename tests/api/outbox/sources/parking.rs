@@ -82,6 +82,36 @@ fn a_retryable_rejection_delays_only_its_aggregate_and_keeps_the_order() {
 }
 
 #[test]
+fn waiting_messages_that_are_deleted_during_a_restart_are_parked() {
+    let Some(mut bus) = Bus::nats("a source whose waiting messages are deleted") else {
+        return;
+    };
+    let mut site = reading(&(bus.source("plain") + "retry_for_s = 3600\n"));
+    bus.send([
+        plain("a", 1),
+        plain("late", 1),
+        plain("late", 2),
+        plain("a", 2),
+        plain("late", 3),
+    ]);
+    site.wait_state("waiting", "account-not-open");
+    site.wait_counted("handled", 2);
+    site.store_progress();
+    site.kill();
+
+    // The first message stays, so the start of the stream does not move. Message 4 was handled and is not a loss.
+    for offset in [2, 3, 4] {
+        bus.request("remove", json!({"offset": offset}));
+    }
+    let site = site.serving();
+    site.ok(&client::open("late"));
+    site.wait_deposits("late", [3]);
+    assert_eq!(site.wait_caught_up()["parked"], 2);
+    site.wait_parked(&["0-2", "0-3"]);
+    site.wait_deposits("a", [1, 2]);
+}
+
+#[test]
 fn a_retryable_rejection_is_parked_when_its_time_is_up() {
     let Some(mut bus) = Bus::nats("a source that stops waiting") else {
         return;
