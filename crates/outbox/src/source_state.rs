@@ -8,7 +8,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
@@ -23,9 +23,13 @@ const HEADER: &str = "source/";
 const CHECKPOINT: &str = "source-checkpoint/";
 /// `source-parked/<name>/<id>` is a [`ParkedEntry`].
 const PARKED: &str = "source-parked/";
+/// `source-waiting/<name>/<partition>` is the partition with the offsets of its waiting messages.
+const WAITING: &str = "source-waiting/";
 
 /// The most parked messages of one source. The whole store must fit into one record.
 pub(crate) const MAX_PARKED: usize = 1000;
+/// The most offsets of waiting messages that are stored for one source, for the same reason.
+const MAX_STORED_WAITING: usize = 16_000;
 /// The slot of the checkpoint at which reading started. No later checkpoint replaces it.
 const START_SLOT: &str = "start";
 const LAST_SLOT: u32 = 15;
@@ -97,6 +101,9 @@ pub(crate) struct StoredSource {
     history: BTreeMap<String, Checkpoint>,
     /// Indexed by partition and offset.
     pub(crate) entries: BTreeMap<(u32, u64), ParkedEntry>,
+    /// The partitions and offsets of the messages that were read but could not be applied yet. Without this, a message
+    /// that the broker deletes would look like any other unused offset.
+    pub(crate) waiting: BTreeSet<(u32, u64)>,
 }
 
 impl StoredSource {
@@ -108,20 +115,30 @@ impl StoredSource {
         let current = history.values().max_by_key(|it| it.number).cloned();
         let entries = content.all::<ParkedEntry>(&format!("{PARKED}{name}/"))?;
         let with_key = |it: ParkedEntry| ((it.message.partition, it.message.offset), it);
+        let lists = content.all::<(u32, Vec<u64>)>(&format!("{WAITING}{name}/"))?;
+        let mut waiting = BTreeSet::new();
+        for (partition, offsets) in lists.into_values() {
+            waiting.extend(offsets.into_iter().map(|offset| (partition, offset)));
+        }
         Ok(Some(Self {
             header,
             current: current.unwrap_or_default(),
             history,
             entries: entries.into_values().map(with_key).collect(),
+            waiting,
         }))
     }
 
     /// The changes that make `content` hold this state.
     pub(crate) fn changes(&self, name: &str, content: &Content) -> Changes {
         let (checkpoints, parked) = (format!("{CHECKPOINT}{name}/"), format!("{PARKED}{name}/"));
+        let waiting = format!("{WAITING}{name}/");
         let mut changes = Changes::from([(format!("{HEADER}{name}"), encode(&self.header))]);
         for key in content.keys() {
-            if key.starts_with(&checkpoints) || key.starts_with(&parked) {
+            if key.starts_with(&checkpoints)
+                || key.starts_with(&parked)
+                || key.starts_with(&waiting)
+            {
                 changes.insert(key.to_owned(), None);
             }
         }
@@ -131,7 +148,23 @@ impl StoredSource {
         for entry in self.entries.values() {
             changes.insert(format!("{parked}{}", entry.message.id), encode(entry));
         }
+        for list in self.waiting_to_store() {
+            changes.insert(format!("{waiting}{}", list.0), encode(&list));
+        }
         changes
+    }
+
+    /// The waiting offsets by partition. Each partition gets an equal share of [`MAX_STORED_WAITING`].
+    fn waiting_to_store(&self) -> BTreeMap<u32, Vec<u64>> {
+        let mut lists: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+        for &(partition, offset) in &self.waiting {
+            lists.entry(partition).or_default().push(offset);
+        }
+        let share = MAX_STORED_WAITING / lists.len().max(1);
+        for offsets in lists.values_mut() {
+            offsets.truncate(share);
+        }
+        lists
     }
 
     /// Adds the current offsets to the history if they have moved. Each slot is overwritten half as often as the one
@@ -163,6 +196,8 @@ impl StoredSource {
     pub(crate) fn advance(&mut self, partition: u32, offset: u64) {
         if offset > self.offset(partition) {
             self.current.offsets.insert(partition, offset);
+            self.waiting
+                .retain(|it| it.0 != partition || it.1 >= offset);
         }
     }
 
@@ -272,7 +307,10 @@ impl StoredSource {
                 return !is_passed;
             }
             let is_applied = entry.retried.take().is_some_and(|it| has_survived(&it));
-            // A message at or after the offset is read again, and parked again if it still fails.
+            // A message at or after the offset is read again, and parked again if it still fails or is gone.
+            if !is_applied && !is_passed {
+                self.waiting.insert((*partition, *offset));
+            }
             !is_applied && is_passed
         });
         self.start_at(offsets);

@@ -33,8 +33,6 @@ pub(super) struct Partition {
     finished: BTreeSet<u64>,
     /// When each waiting message was first rejected.
     rejected_at: BTreeMap<u64, Instant>,
-    /// The messages that were rejected or postponed, and must be fetched again.
-    waiting: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -158,6 +156,7 @@ impl Progress {
         });
         self.stored.start_at(offsets.collect());
         self.stored.entries.clear();
+        self.stored.waiting.clear();
         self.stored.header.topic = Some(self.topic_name());
         self.stored.header.identity.clone_from(&topic.identity);
         self.stored.header.recreated = false;
@@ -220,6 +219,16 @@ impl Progress {
         self.set_blocker(partition, blocker);
     }
 
+    /// Marks the unfinished messages of a blocked batch as waiting, and returns whether any was not marked before.
+    pub(super) fn mark_waiting(&mut self, partition: u32, batch: &[SourceMessage]) -> bool {
+        let finished = &self.partitions.entry(partition).or_default().finished;
+        let mut has_added = false;
+        for message in batch.iter().filter(|it| !finished.contains(&it.offset)) {
+            has_added |= self.stored.waiting.insert((partition, message.offset));
+        }
+        has_added
+    }
+
     /// Parks the waiting messages that the broker has deleted, and returns whether there were any. This must succeed
     /// before `advance` gets `fetched`, or the offset would pass them.
     pub(super) fn park_deleted(
@@ -229,12 +238,8 @@ impl Progress {
         now: Timestamp,
     ) -> Result<bool, Blocker> {
         let covered = self.stored.offset(partition)..fetched.next;
-        let mut deleted = self
-            .partitions
-            .entry(partition)
-            .or_default()
-            .waiting
-            .clone();
+        let waiting = self.stored.waiting.iter().filter(|it| it.0 == partition);
+        let mut deleted: BTreeSet<u64> = waiting.map(|it| it.1).collect();
         deleted.retain(|at| covered.contains(at));
         for message in &fetched.messages {
             deleted.remove(&message.offset);
@@ -271,7 +276,6 @@ impl Progress {
         let next = batch.first().map_or(fetched.next, |it| it.offset);
         state.finished.retain(|at| *at >= next);
         state.rejected_at.retain(|at, _| *at >= next);
-        state.waiting.retain(|at| *at >= next);
         if batch.is_empty() {
             state.blocker = None;
         }
@@ -307,17 +311,13 @@ impl Progress {
             MessageOutcome::Handled => self.handled.increment(1),
             MessageOutcome::Invalid { reason, .. } => park_reason = Some(reason),
             MessageOutcome::Retryable { reason, .. } => {
-                state.waiting.insert(offset);
                 let since = state.rejected_at.entry(offset).or_insert_with(Instant::now);
                 if since.elapsed() < self.settings.retry_for() {
                     return Err(blocker(SourceState::Waiting, &reason));
                 }
                 park_reason = Some(reason);
             }
-            MessageOutcome::Postponed => {
-                state.waiting.insert(offset);
-                return Ok(false);
-            }
+            MessageOutcome::Postponed => return Ok(false),
             MessageOutcome::Unavailable(reason) => {
                 return Err(blocker(SourceState::Failing, &reason));
             }
@@ -332,7 +332,7 @@ impl Progress {
             phalanx_base::warn!(source = self.name, partition, offset, %reason, "parked a message");
             self.parked.increment(1);
         }
-        state.waiting.remove(&offset);
+        self.stored.waiting.remove(&(partition, offset));
         state.finished.insert(offset);
         Ok(park_reason.is_some())
     }

@@ -162,7 +162,7 @@ impl Worker {
         Ok(topic)
     }
 
-    /// Stores the offsets and the parked messages in one record, if anything has changed.
+    /// Stores the offsets and the parked and waiting messages in one record, if anything has changed.
     pub(super) async fn save(&self) -> Result<(), Failure> {
         self.deps.context.model.require_format(5, "a source")?;
         let mut store = self.store.lock().await;
@@ -271,6 +271,9 @@ impl Worker {
                     Ok(is_parked) => *must_save |= is_parked,
                     Err(blocker) => blockers.push(blocker),
                 }
+            }
+            if !blockers.is_empty() {
+                *must_save |= progress.mark_waiting(partition, &batch);
             }
             is_blocked = !blockers.is_empty() || progress.blocker().is_some();
             let first_of_worst = blockers.into_iter().rev().max_by_key(|it| it.0);

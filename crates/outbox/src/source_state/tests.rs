@@ -79,6 +79,7 @@ fn an_idle_source_takes_no_checkpoint() {
 fn a_new_start_removes_the_old_keys() {
     let mut source = after(5);
     assert!(source.park(0, 1, "r", NOW));
+    source.waiting.extend([(0, 5), (0, 7), (1, 0)]);
     let mut content = content_of(&source);
     assert_eq!(StoredSource::load(&content, "s").unwrap(), Some(source));
     let changes = after(0).changes("s", &content);
@@ -90,6 +91,7 @@ fn a_new_start_removes_the_old_keys() {
 fn stored_values_keep_their_bytes() {
     let mut source = after(1);
     assert!(source.park(0, 0, "r", NOW));
+    source.waiting.extend([(0, 1), (0, 3)]);
     let changes = source.changes("s", &Content::default()).into_iter();
     let lines: Vec<String> = changes
         .map(|(key, value)| format!("{key} {}", value.unwrap()))
@@ -101,6 +103,7 @@ fn stored_values_keep_their_bytes() {
             r#"source-parked/s/0-0 {"message":{"id":"0-0","partition":0,"offset":0,"reason":"r","#,
             r#""parked_at":"1970-01-01T00:00:00Z"},"retried":null}"#,
         ),
+        "source-waiting/s/0 [0,[1,3]]",
         r#"source/s {"topic":null,"identity":null,"paused":null,"truncated":null,"timeline":null}"#,
     ];
     assert_eq!(lines, expected);
@@ -131,4 +134,30 @@ fn a_restore_reads_an_evicted_message_again_if_its_retry_was_lost() {
         assert_eq!(restored(&source, 11).offset(0), 10);
         assert_eq!(restored(&source, 10).offset(0), expected);
     }
+}
+
+#[test]
+fn a_restore_waits_for_the_unapplied_messages_that_it_reads_again() {
+    let mut source = after(10);
+    source.waiting.insert((0, 10));
+    for offset in [1, 9] {
+        assert!(source.park(0, offset, "r", NOW));
+    }
+    assert_eq!(
+        restored(&source, 8).waiting,
+        BTreeSet::from([(0, 9), (0, 10)])
+    );
+}
+
+#[test]
+fn the_stored_waiting_offsets_are_bounded_and_cover_every_partition() {
+    let mut source = after(0);
+    for partition in 0..32_u32 {
+        source
+            .waiting
+            .extend((0..1000_u64).map(|offset| (partition, offset)));
+    }
+    let waiting = restored(&source, 0).waiting;
+    assert_eq!(waiting.len(), MAX_STORED_WAITING);
+    assert_eq!(waiting.last(), Some(&(31, 499)));
 }

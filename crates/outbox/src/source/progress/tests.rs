@@ -199,6 +199,8 @@ fn waiting_messages_that_the_broker_deletes_are_parked() {
     progress
         .record(&batch[2], MessageOutcome::Handled, NOW)
         .unwrap();
+    assert!(progress.mark_waiting(0, &batch));
+    assert!(!progress.mark_waiting(0, &batch));
     let mut fetched = Fetched {
         messages: vec![message(0)],
         next: 1,
@@ -218,4 +220,15 @@ fn waiting_messages_that_the_broker_deletes_are_parked() {
     assert!(progress.advance(0, &fetched).is_empty());
     let parked: Vec<u64> = progress.stored.parked().map(|it| it.offset).collect();
     assert_eq!((parked, progress.stored.offset(0)), (vec![0, 1], 4));
+}
+
+#[test]
+fn accepting_a_gap_forgets_the_waiting_messages_in_it() {
+    let mut progress = started(SourceStart::Earliest);
+    let batch = next_batch(&mut progress);
+    assert!(progress.mark_waiting(0, &batch));
+    progress.skip_dropped(&topic("a", 1, 2, 4));
+    assert_eq!(progress.stored.waiting, BTreeSet::from([(0, 2)]));
+    progress.restart(&topic("b", 1, 0, 4));
+    assert!(progress.stored.waiting.is_empty());
 }
