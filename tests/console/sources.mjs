@@ -14,7 +14,7 @@ function answer(method, path) {
   if (path.endsWith("/pause")) progress = { state: "paused", reason: "an operator paused it", lag: 0 };
   if (path.includes("/resume")) progress = { state: "running", reason: null, lag: 0 };
   parked = parked.filter(({ id }) => !path.includes(id));
-  const partitions = [{ partition: 0, offset: 9, end: null, ...progress }];
+  const partitions = [{ partition: 0, offset: 9, end: null, has_gap: false, ...progress }];
   const source = { name: "bank", kind: "kafka", topic: "payments", inbox: "payments", node: 1, parked: parked.length, partitions, ...progress };
   return { json: { "": { sources: [source] }, "/bank/parked": { parked } }[path] ?? source };
 }
@@ -28,12 +28,12 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
   await see("unknown", card("All sources"));
   await look("sources");
 
-  progress = { state: "stopped", reason: "message 0-9: 1000 messages are parked already", lag: 1 };
+  progress = { state: "stopped", reason: "message 0-9: the parked list is full", lag: 1 };
   await follow("bank");
-  await see(/parked already/, card("Status"));
+  await see(/list is full/, card("Status"));
   assert.equal(await page.getByRole("button", { name: "Accept the gap" }).count(), 0);
 
-  progress = { state: "stopped", reason: "the broker has dropped the offsets 9 to 19", lag: 31 };
+  progress = { state: "stopped", reason: "the broker has dropped the offsets 9 to 19", lag: 31, has_gap: true };
   await see("31 messages", card("Partitions"));
   await see("<b>0-3</b> is not JSON", card("Parked messages"));
   await look("source");

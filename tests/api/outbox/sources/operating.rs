@@ -51,7 +51,9 @@ fn a_pause_survives_a_crash_and_the_lag_stays_visible() {
     let expected = json!({
         "name": "bank", "kind": "nats", "topic": "deposits", "inbox": "payments",
         "state": "running", "reason": null, "node": 1, "lag": 0, "parked": 0,
-        "partitions": [{"partition": 0, "offset": 2, "end": 2, "lag": 0, "state": "running", "reason": null}],
+        "partitions": [
+            {"partition": 0, "offset": 2, "end": 2, "lag": 0, "state": "running", "reason": null, "has_gap": false},
+        ],
     });
     assert_eq!(status, expected);
     let listed: Value = site.cli(&["sources", "--json"]).ok().parse().unwrap();

@@ -139,7 +139,8 @@ fn a_full_list_of_parked_messages_stops_the_source_until_there_is_room() {
     let site = reading(&bus.source("plain"));
     bus.send(vec![message("a", "not JSON"); 1_001]);
     site.wait_source(|it| it["state"] == "stopped" && it["parked"] == 1_000);
-    site.wait_state("stopped", "parked already");
+    let status = site.wait_state("stopped", "parked already");
+    assert_eq!(status["partitions"][0]["has_gap"], false);
     let refused = site.send(&post("resume"));
     assert_problem(&refused, 409, "source-conflict");
     assert!(refused.text().contains("too many messages are parked"));

@@ -151,7 +151,7 @@ fn an_imported_cluster_does_not_read_until_it_is_resumed() {
     let site = configured(1, 2, &section);
     Ran::of(site.cluster.setups[0].subcommand(&["import", file.to_str().unwrap()])).ok();
     let site = site.serving();
-    site.wait_state("paused", "");
+    site.wait_state("paused", "may apply messages twice");
     site.act("resume");
     site.wait_caught_up();
     bus.send([structured("a", 2)]);

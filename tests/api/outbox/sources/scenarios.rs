@@ -122,7 +122,8 @@ pub(super) fn dropped_offsets_stop_the_source(bus: &mut Bus) {
     let site = site.serving();
     site.act("resume");
     let gap = format!("offsets {} to {}", first + 2, first + 3);
-    site.wait_state("stopped", &gap);
+    let status = site.wait_state("stopped", &gap);
+    assert_eq!(status["partitions"][0]["has_gap"], true);
     site.wait_finding("source-stopped");
     site.wait_gauge("failing", 1);
     assert_problem(&site.send(&post("resume")), 409, "source-conflict");
@@ -156,7 +157,8 @@ pub(super) fn a_recreated_topic_stops_the_source(bus: &mut Bus) {
         if is_node_down {
             site = site.serving();
         }
-        site.wait_state("stopped", "");
+        let status = site.wait_state("stopped", "");
+        assert_eq!(status["partitions"][0]["has_gap"], true);
         site.wait_deposits("a", expected.clone());
         site.act("resume?accept_gap=true");
         expected.extend(1..=count);
