@@ -324,7 +324,6 @@ impl Progress {
         }
         if let Some(reason) = &park_reason {
             if !self.stored.park(partition, offset, reason, now) {
-                // The console recognizes this reason by the words "parked already".
                 let reason =
                     format!("{MAX_PARKED} messages are parked already; retry or skip some of them");
                 return Err(blocker(SourceState::Stopped, &reason));
@@ -350,6 +349,7 @@ impl Progress {
             let (state, reason) = common.clone().max(progress.blocker.clone()).unzip();
             let state = state.unwrap_or(SourceState::Running);
             status.report(state, reason.clone().unwrap_or_default());
+            let is_missing = self.replaced().is_some() || offset < progress.dropped_before;
             status.partitions.push(SourcePartition {
                 partition,
                 offset,
@@ -357,6 +357,7 @@ impl Progress {
                 lag: end.map(|end| end - offset),
                 state,
                 reason,
+                has_gap: state == SourceState::Stopped && is_missing,
             });
         }
         let lag: u64 = status.partitions.iter().filter_map(|it| it.lag).sum();

@@ -72,6 +72,8 @@ pub struct SourcePartition {
     pub lag: Option<u64>,
     pub state: SourceState,
     pub reason: Option<String>,
+    /// Whether the partition is stopped until an operator resumes the source with `accept_gap`.
+    pub has_gap: bool,
 }
 
 impl SourceStatus {

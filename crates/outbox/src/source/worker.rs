@@ -29,8 +29,9 @@ const CONCURRENT_PARTITIONS: u32 = 16;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), REFRESH_INTERVAL);
 /// How long a pause waits for the batches in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-const NO_OFFSETS: &str = "this cluster continues the history of another one, but has no offsets for this source; \
-    resume it if the inbox should get all messages from `start` on";
+const NO_OFFSETS: &str = "this source had no stored offsets, and the cluster's data comes from an import, a restore, \
+    a recovery or a standby, so reading may apply messages twice; resume the source to read from the position that \
+    its `start` setting selected";
 
 /// What all sources of a node share.
 #[derive(Debug)]

@@ -35,19 +35,14 @@ async function list() {
     stateBadge(one), lagText(one), alarm(one.parked)]));
 }
 
-/** Whether `accept_gap` can restart a stopped source. It can, unless too many messages are parked. @param {Pick<SourceProgress, "state" | "reason">} progress */
-function hasGap({ state, reason }) {
-  return state === "stopped" && !reason?.includes("parked already");
-}
-
 /** @param {string} target @param {Source} source */
-function controls(target, { name, state, reason, partitions }) {
+function controls(target, { name, state, partitions }) {
   if (state === "held") return null;
   const resume = (/** @type {string} */ query) => () => post(`${target}/resume${query}`).then(() => `Source ${name} was resumed.`);
-  const gaps = partitions.filter(hasGap).map((one) => one.reason);
-  const text = `Messages that the broker no longer has will never be applied. The source stopped for this reason: ${gaps.join("; ") || reason}`;
+  const gaps = [...new Set(partitions.filter((one) => one.has_gap).map((one) => one.reason))];
+  const text = `Messages that the broker no longer has will never be applied. The source stopped for this reason: ${gaps.join("; ")}`;
   return [
-    (hasGap({ state, reason }) || gaps.length > 0) && action("Accept the gap", resume("?accept_gap=true"), { ask: { title: "Give up the missing messages?", text, verb: "Accept" } }),
+    gaps.length > 0 && action("Accept the gap", resume("?accept_gap=true"), { ask: { title: "Give up the missing messages?", text, verb: "Accept" } }),
     state === "paused" ? action("Resume", resume("")) : action("Pause", () => post(`${target}/pause`).then(() => `Source ${name} is paused.`)),
   ];
 }
