@@ -266,7 +266,7 @@ fn an_export_imports_unchanged_under_a_stricter_schema_and_foreign_events_do_not
 }
 
 #[test]
-fn export_and_import_run_modules_under_the_configured_limits() {
+fn export_import_and_verify_run_modules_under_the_configured_limits() {
     // Loading this version exceeds the default heap, and the export needs its upcaster.
     let large = format!("{SECOND} new ArrayBuffer(160 << 20);");
     let directory = temp_dir();
@@ -288,4 +288,15 @@ fn export_and_import_run_modules_under_the_configured_limits() {
     let import = ["import", file.to_str().unwrap(), "--module", &module];
     Ran::of(setup(directory.path(), "default").subcommand(&import)).fails(2, "modules.heap_bytes");
     Ran::of(with_large_heap("target").subcommand(&import)).ok();
+
+    drop(node);
+    // A copy of a data directory is often read on a machine that lacks the files which the settings name.
+    let source = source.set(
+        "AUTH__POLICY_FILE",
+        directory.path().join("absent.toml").display(),
+    );
+    let data = source.data_dir.to_str().unwrap();
+    let exported = Ran::of(source.subcommand(&["export", "--data-dir", data])).ok();
+    assert!(exported.contains(r#""by":1"#), "{exported}");
+    Ran::of(source.subcommand(&["verify", "--data-dir", data, "--module", &module])).ok();
 }
