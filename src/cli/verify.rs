@@ -34,6 +34,9 @@ pub(crate) struct Arguments {
     /// Data directory of a stopped node, or a copy of one
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
+    /// Settings file, for the module limits
+    #[arg(long, short, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Try this module instead of the stored module with the same name; repeatable
     #[arg(long = "module", value_name = "[NAME=]FILE")]
     modules: Vec<PathBuf>,
@@ -49,7 +52,10 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn run(self, node: NodeBuilder) -> ExitCode {
+    pub(super) fn run(self, mut node: NodeBuilder) -> ExitCode {
+        if let Err(code) = code::apply_limits_from(&mut node, self.config.as_deref()) {
+            return code;
+        }
         let types = match code::load(node, code::stored_in(&self.data_dir), &self.modules) {
             Ok((types, _)) => types,
             Err(code) => return code,

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use phalanx_base::settings::ModuleSettings;
+use phalanx_base::settings::{LoadedSettings, ModuleSettings};
 use phalanx_journal::Journal;
 use phalanx_modules::offline::{OfflineModules, OfflineTypes, Stored};
 use phalanx_modules::{LoadError, check_name};
@@ -24,6 +24,19 @@ pub(in crate::cli) fn stored_in(data_dir: &Path) -> Option<Stored> {
 pub(super) fn apply_limits(node: &mut NodeBuilder, mut settings: ModuleSettings) {
     settings.samples = node.extra.modules.samples;
     node.extra.modules = settings;
+}
+
+/// Applies the module limits of a settings file, if one is given. The certificates and keys that it names need not exist,
+/// because a data directory may be read on another machine.
+pub(in crate::cli) fn apply_limits_from(
+    node: &mut NodeBuilder,
+    config: Option<&Path>,
+) -> Result<(), ExitCode> {
+    if config.is_some() {
+        let loaded = LoadedSettings::load(config).map_err(|error| output::unusable(&error))?;
+        apply_limits(node, loaded.extra.modules);
+    }
+    Ok(())
 }
 
 /// Loads the stored modules. Each file replaces the module of the same name.

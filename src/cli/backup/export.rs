@@ -47,7 +47,8 @@ pub(crate) struct Arguments {
     /// Read a backup instead of a node: file:///directory, s3://bucket/prefix or an Azure container's URL
     #[arg(long, value_name = "URL", conflicts_with_all = ["url", "data_dir"])]
     from: Option<String>,
-    /// Settings file, for the S3 or Azure credentials of --from
+    /// Settings file, for the module limits of --from or --data-dir, and for S3 or Azure credentials
+    // clap waives this requirement for --data-dir, which conflicts with --from.
     #[arg(long, short, value_name = "FILE", requires = "from")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -207,6 +208,8 @@ impl Arguments {
         if self.from.is_some() {
             let loaded = offline::load_all_settings(self.config.as_deref())?;
             code::apply_limits(&mut node, loaded.extra.modules);
+        } else {
+            code::apply_limits_from(&mut node, self.config.as_deref())?;
         }
         let (types, _) = code::load(node, stored, &[])?;
         let (url, shapes) = (PublicUrl::default(), types.get().shapes());
