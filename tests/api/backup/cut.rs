@@ -200,11 +200,12 @@ harness::on_each_cloud!(verify_waits_for_a_cause_that_a_running_cluster_is_about
 fn verify_waits_for_a_cause_that_a_running_cluster_is_about_to_copy(cloud: Cloud) {
     let Stalled { site, whole, .. } = Stalled::new();
     let store = TestStore::serve_as(cloud, &site.store);
-    let reads = AtomicUsize::new(0);
+    let (reads, upload) = (AtomicUsize::new(0), store.uploader());
     store.before_each(move |method, key| {
         let is_head = (method, key) == ("GET", "timeline-0/shard-1/head");
         if is_head && reads.fetch_add(1, Ordering::SeqCst) == 2 {
             whole.put_back();
+            upload();
         }
         None
     });

@@ -294,7 +294,11 @@ fn schedules_do_not_count_as_aggregates_after_a_restore_into_more_shards() {
     assert_eq!(progress.json()["erased"], 1);
 }
 
-harness::on_each_cloud!(a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired);
+harness::on_each_cloud!(
+    a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired,
+    on_s3: S3,
+    on_azure_mock: Azure
+);
 fn a_bucket_with_versions_is_purged_only_when_the_old_ones_have_expired(cloud: Cloud) {
     let site = BackupSite::new();
     let store = TestStore::serve_as(cloud, &site.store);
@@ -353,7 +357,11 @@ fn refuse_version_lists(store: &TestStore) {
     });
 }
 
-harness::on_each_cloud!(a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired);
+harness::on_each_cloud!(
+    a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired,
+    on_s3: S3,
+    on_azure_mock: Azure
+);
 fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired(cloud: Cloud) {
     let site = BackupSite::new();
     let store = TestStore::serve_as(cloud, &site.store);
@@ -378,7 +386,7 @@ fn a_deleted_timeline_holds_the_purge_back_until_its_versions_have_expired(cloud
     wait_for_only(&mut http, &["backup"]);
     let words = match cloud {
         Cloud::S3 => "s3:ListBucketVersions",
-        Cloud::Azure => "listing its versions, snapshots and soft-deleted blobs",
+        Cloud::Azurite | Cloud::Azure => "listing its versions, snapshots and soft-deleted blobs",
     };
     wait::until("the log names the permission", SOON, || {
         node.log().contains(words).then_some(())

@@ -13,7 +13,7 @@ use harness::node::{Node, NodeSetup};
 use harness::store::{Cloud, Fault, TestStore};
 use harness::{client, repository, wait};
 
-use super::{BackupSite, files, phalanx};
+use super::{BackupSite, phalanx};
 
 const SOON: Duration = Duration::from_secs(90);
 /// Enough segments to merge into one pack file.
@@ -110,6 +110,7 @@ fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge(cloud: Cloud
         fs::write(path, bytes).unwrap();
     }
     let (store, merge) = (TestStore::serve_as(cloud, &site.store), Once::new());
+    let upload = store.uploader();
     store.set_latency(Duration::from_millis(200));
     store.before_each(move |method, key| {
         if method == "GET" && key.ends_with("0200.segment") {
@@ -118,6 +119,7 @@ fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge(cloud: Cloud
                 for (_, path) in &merged {
                     fs::remove_file(path).unwrap();
                 }
+                upload();
             });
         }
         None
@@ -131,10 +133,11 @@ fn a_restore_fetches_many_segments_at_once_and_outlasts_their_merge(cloud: Cloud
 harness::on_each_cloud!(a_store_that_refuses_deletes_gets_packs_and_is_not_failing);
 fn a_store_that_refuses_deletes_gets_packs_and_is_not_failing(cloud: Cloud) {
     let site = BackupSite::new();
+    let setup = aged(&site);
     let store = TestStore::serve_as(cloud, &site.store);
     store.set_fault(Some(Fault::RefusesDeletes));
-    let setup = store.reached_by(aged(&site).set("BACKUP__URL", store.url()));
-    let before = files(&site.shard(0));
+    let setup = store.reached_by(setup.set("BACKUP__URL", store.url()));
+    let before = store.count_objects(".segment");
     let node = setup.start();
     wait::until("the node says that segments stay", SOON, || {
         node.log().contains("refuses deletes").then_some(())
@@ -143,36 +146,36 @@ fn a_store_that_refuses_deletes_gets_packs_and_is_not_failing(cloud: Cloud) {
     assert_eq!(node.client().get("/v1/backup").json()["state"], "running");
     assert_eq!(node.metric("phalanx_backup_errors_total"), Some(0.0));
     drop(node);
-    assert!(before.iter().all(|path| path.exists()));
+    assert!(store.count_objects(".segment") >= before);
 
-    let reading = TestStore::serve_as(cloud, &site.store);
+    let reading = store.second_endpoint();
     let restored = restored_balance(reading.reached_by(site.plain("b")), &reading.url(), &[]);
     assert_eq!(restored, DEPOSITS);
     assert!(reading.requests().len() < 100, "{:?}", reading.requests());
 
     store.set_fault(None);
-    merging(&site, &setup);
+    let _node = setup.start();
+    wait::until("the old segments are deleted", SOON, || {
+        (store.count_objects(".segment") < 30).then_some(())
+    });
+    assert!(store.count_objects(".pack") > 0);
 }
 
 #[test]
-fn azurite_deletes_merged_segments_with_a_key_and_with_a_sas_token() {
+fn azurite_deletes_merged_segments_with_a_sas_token() {
     let Some(server) = Azurite::start("packs on Azure") else {
         return;
     };
     let site = BackupSite::new();
     let setup = server.reached_by(aged(&site)).set("BACKUP__URL", CONTAINER);
-    for credentials in [
-        server.connection_string(),
-        server.administer(&["sas-url", "rwdl"]),
-    ] {
-        server.write_credentials(&credentials);
-        server.administer(&["upload", site.store.to_str().unwrap()]);
-        let _node = setup.start();
-        wait::until("the old segments are deleted", SOON, || {
-            let names = server.administer(&["list"]);
-            (names.matches(".segment").count() < 30).then_some(())
-        });
-    }
+    server.write_credentials(&server.administer(&["sas-url", "rwdl"]));
+    server.administer(&["mirror", site.store.to_str().unwrap()]);
+    let node = setup.start();
+    wait::until("the old segments are deleted", SOON, || {
+        let names = server.administer(&["list"]);
+        (names.matches(".segment").count() < 30).then_some(())
+    });
+    drop(node);
     let restored = restored_balance(server.reached_by(site.plain("b")), CONTAINER, &[]);
     assert_eq!(restored, DEPOSITS);
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use harness::backup::store::{Cloud, Fault, TestStore};
-use harness::backup::{balance, point, restore, resume_effects, status_when};
+use harness::backup::{Ran, balance, point, restore, resume_effects, status_when};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::{client, wait};
@@ -63,11 +63,16 @@ fn assert_no_point(site: &BackupSite, node: &Node) {
 
 /// Asserts that the backup runs again, verifies, and restores the `expected` balance.
 fn assert_whole(site: &BackupSite, node: &Node, expected: i64) {
+    assert_whole_at(&site.url, &site.plain("restored"), node, expected);
+}
+
+fn assert_whole_at(url: &str, restored: &NodeSetup, node: &Node, expected: i64) {
     point(&mut node.client(), "whole");
     status_when(&mut node.client(), |status| status["state"] == "running");
     wait_metric(node, FAILING, |shards| shards == 0.0);
-    phalanx(&["backup", "verify", "--from", &site.url]).ok();
-    assert_eq!(restored_balance(site), expected);
+    Ran::of(restored.subcommand(&["backup", "verify", "--from", url])).ok();
+    restore(restored, url, &[]).ok();
+    assert_eq!(balance(&mut restored.start().client(), "a-1"), expected);
 }
 
 fn restored_balance(site: &BackupSite) -> i64 {
@@ -188,7 +193,8 @@ fn a_store_that_hangs_is_failing_within_seconds(cloud: Cloud) {
     wait_failing(&node, "has not answered for more than 5 s");
 
     store.set_fault(None);
-    assert_whole(&site, &node, 17);
+    let restored = store.reached_by(site.plain("restored"));
+    assert_whole_at(&store.url(), &restored, &node, 17);
 }
 
 #[test]

@@ -117,7 +117,7 @@ fn a_store_that_ignores_if_none_match_gets_nothing_until_it_is_mended(cloud: Clo
     let mut http = node.client();
     fund(&mut http, "a-1", 5);
     failing_with(&mut http, "ignores `If-None-Match: *`");
-    assert!(!site.store.join("timeline-0").exists());
+    assert_eq!(store.count_objects("timeline-0"), 0);
     store.set_fault(None);
     point(&mut http, "mended");
 }
@@ -165,7 +165,13 @@ fn a_restore_waits_for_the_end_of_an_outage_and_says_so(cloud: Cloud) {
     assert_eq!(balance(&mut restored.start().client(), "a-1"), 5);
 }
 
-harness::on_each_cloud!(a_listing_goes_on_where_an_outage_interrupted_it);
+harness::on_each_cloud!(
+    a_listing_goes_on_where_an_outage_interrupted_it,
+    on_s3: S3,
+    on_azurite: Azurite,
+    on_azure_mock: Azure
+);
+/// The mock resumes at `startFrom`, as Azure does. Azurite ignores that parameter and lists everything again.
 fn a_listing_goes_on_where_an_outage_interrupted_it(cloud: Cloud) {
     let site = backed_up();
     let points = site.store.join("timeline-0/points");
@@ -174,6 +180,7 @@ fn a_listing_goes_on_where_an_outage_interrupted_it(cloud: Cloud) {
         fs::copy(points.join("funded"), points.join(format!("a{number}"))).unwrap();
     }
     let store = TestStore::serve_as(cloud, &site.store);
+    store.set_fault(Some(Fault::ShortPages));
     let pages = AtomicUsize::new(0);
     store.before_each(move |method, key| {
         let is_page = (method, key) == ("LIST", "timeline-0/points/");

@@ -129,9 +129,13 @@ fn an_erasure_holds_although_its_tombstone_is_lost() {
 
 harness::on_each_cloud!(a_hanging_store_does_not_stop_the_promotion_and_learns_of_it_later);
 fn a_hanging_store_does_not_stop_the_promotion_and_learns_of_it_later(cloud: Cloud) {
-    let source = Site::source(1);
+    let directory = harness::temp_dir();
+    let healthy = TestStore::serve_as(cloud, &directory.path().join("store"));
+    let source = Site::new(1, 1)
+        .with(|setup| healthy.reached_by(setup).set("BACKUP__URL", healthy.url()))
+        .serving();
     fund(&source, "a", 5);
-    let store = TestStore::serve_as(cloud, &source.store());
+    let store = healthy.second_endpoint();
     let standby = Site::new(1, 2).standby_of(&source);
     let standby = standby.with(|setup| store.followed_by(setup)).following();
     standby.wait_for(ROW, "/balance_cents", 5);

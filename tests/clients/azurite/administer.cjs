@@ -20,11 +20,12 @@ const commands = {
   list: () => forEachBlob((blob) => console.log(blob.name)),
   snapshot: () => forEachBlob((blob) => blob.createSnapshot()),
   "delete-snapshots": () => forEachBlob((blob) => blob.deleteIfExists({ deleteSnapshots: "only" })),
-  async upload(directory) {
+  async mirror(directory) {
     for (const name of fs.readdirSync(directory, { recursive: true })) {
       const file = path.join(directory, name);
       if (fs.statSync(file).isFile()) await container.getBlockBlobClient(name).uploadFile(file);
     }
+    await forEachBlob((blob) => fs.existsSync(path.join(directory, blob.name)) || blob.delete());
   },
   download: (directory) =>
     forEachBlob((blob) => {

@@ -57,10 +57,8 @@ fn a_leader_without_a_backup_url_counts_as_lag_and_as_failing() {
 harness::on_each_cloud!(members_with_one_url_and_a_store_each_fail_until_they_share_one);
 fn members_with_one_url_and_a_store_each_fail_until_they_share_one(cloud: Cloud) {
     let directory = temp_dir();
-    let folders = ["a", "b", "c"].map(|name| directory.path().join(name));
-    let stores = folders
-        .each_ref()
-        .map(|folder| TestStore::serve_as(cloud, folder));
+    let stores =
+        ["a", "b", "c"].map(|name| TestStore::serve_as(cloud, &directory.path().join(name)));
     let mut cluster = Cluster::new(directory.path());
     for (setup, store) in cluster.setups.iter_mut().zip(&stores) {
         *setup = store
@@ -90,9 +88,9 @@ fn members_with_one_url_and_a_store_each_fail_until_they_share_one(cloud: Cloud)
     point(&mut http, "shared");
     status_when(&mut http, |status| status["state"] == "running");
     let home = temp_dir();
-    let setup = NodeSetup::new(home.path());
+    let setup = stores[0].reached_by(NodeSetup::new(home.path()));
     let arguments = ["--point", "shared", "--shards", "4"];
-    restore(&setup, &file_url(&folders[0]), &arguments).ok();
+    restore(&setup, &stores[0].url(), &arguments).ok();
     assert_eq!(balance(&mut setup.start().client(), "a-1"), 5);
 }
 

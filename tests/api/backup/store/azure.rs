@@ -132,12 +132,17 @@ fn azurite_accepts_a_workload_identity_that_is_renewed_from_its_file() {
 }
 
 #[test]
-fn a_restore_exchanges_the_token_once_and_follows_no_redirect() {
+fn azurite_serves_a_restore_that_exchanges_the_token_once_and_follows_no_redirect() {
+    let Some(server) = Azurite::start("a restore with a workload identity") else {
+        return;
+    };
     let site = backed_up();
-    let store = TestStore::serve_as(Cloud::Azure, &site.store);
+    server.administer(&["mirror", site.store.to_str().unwrap()]);
     let (authority, exchanges) = recording(|request| exchange(request, 3600));
     let location = format!("http://{}", authority.address);
-    let setup = with_endpoint(&site, store.address()).variable("AZURE_AUTHORITY_HOST", &location);
+    let setup = server
+        .reached_by(site.plain("a"))
+        .variable("AZURE_AUTHORITY_HOST", &location);
     let moved = Server::start(move |_| Reply::new(307, "").with_header("location", &location));
     set_token(&site, "good");
     let redirected = with_identity(setup.clone(), &site, moved.address);

@@ -1,4 +1,4 @@
-//! Azurite, Microsoft's emulator of Azure Blob Storage, over HTTPS on loopback, with one account and one container.
+//! Azurite, Microsoft's emulator of Azure Blob Storage, on loopback, with one account and one container.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
@@ -21,7 +21,8 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 /// A running server. Dropping it ends the process, which holds the data in memory.
 pub struct Azurite {
     child: Child,
-    address: SocketAddr,
+    scheme: &'static str,
+    pub(super) address: SocketAddr,
     modules: PathBuf,
     directory: tempfile::TempDir,
 }
@@ -34,18 +35,27 @@ fn node_in(directory: &Path) -> Command {
     command
 }
 
+/// Installs Azurite on first use, and returns its `node_modules`. `None` skips the test.
+pub(super) fn install(test: &str) -> Option<PathBuf> {
+    let installed = tools::installed(test, "node", "azurite/package-lock.json", |home| {
+        for file in ["package.json", "package-lock.json"] {
+            fs::copy(repository().join(PROGRAMS).join(file), home.join(file))?;
+        }
+        let mut npm = Command::new("npm");
+        npm.args(["ci", "--ignore-scripts", "--no-audit", "--fetch-retries=1"]);
+        tools::try_run(npm.current_dir(home))
+    })?;
+    Some(installed.join("node_modules"))
+}
+
 impl Azurite {
-    /// Installs Azurite on first use; `None` skips the test.
+    /// Starts a server that speaks HTTPS. `None` skips the test.
     pub fn start(test: &str) -> Option<Self> {
-        let installed = tools::installed(test, "node", "azurite/package-lock.json", |home| {
-            for file in ["package.json", "package-lock.json"] {
-                fs::copy(repository().join(PROGRAMS).join(file), home.join(file))?;
-            }
-            let mut npm = Command::new("npm");
-            npm.args(["ci", "--ignore-scripts", "--no-audit", "--fetch-retries=1"]);
-            tools::try_run(npm.current_dir(home))
-        })?;
-        let modules = installed.join("node_modules");
+        Self::start_with_scheme(test, "https")
+    }
+
+    pub(super) fn start_with_scheme(test: &str, scheme: &'static str) -> Option<Self> {
+        let modules = install(test)?;
         let (directory, address) = (temp_dir(), ports::free_address());
         Authority::new("Azurite").issue(directory.path(), &Wish::name("127.0.0.1"));
         let log_file = directory.path().join("azurite.log");
@@ -55,9 +65,11 @@ impl Azurite {
         command.args(["--blobHost", "127.0.0.1", "--blobPort"]);
         command.arg(address.port().to_string());
         command.args(["--disableTelemetry", "--inMemoryPersistence", "--silent"]);
-        command.args([
-            "--oauth", "basic", "--cert", "node.crt", "--key", "node.key",
-        ]);
+        if scheme == "https" {
+            command.args([
+                "--oauth", "basic", "--cert", "node.crt", "--key", "node.key",
+            ]);
+        }
         command.env("AZURITE_ACCOUNTS", format!("phalanx:{KEY}"));
         command
             .stdin(Stdio::null())
@@ -65,6 +77,7 @@ impl Azurite {
             .stderr(log);
         let server = Self {
             child: command.spawn().expect("Node.js starts"),
+            scheme,
             address,
             modules,
             directory,
@@ -98,7 +111,7 @@ impl Azurite {
     }
 
     fn endpoint(&self) -> String {
-        format!("https://{}/phalanx", self.address)
+        format!("{}://{}/phalanx", self.scheme, self.address)
     }
 
     /// Gives a node the server's address, its CA and the credentials file.

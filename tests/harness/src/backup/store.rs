@@ -1,47 +1,62 @@
-//! An S3 or Azure server on loopback whose bucket is a directory, with latency and faults on demand. It checks no
-//! signature; [`crate::s3`] and [`super::azurite`] do.
+//! An object store on loopback, with latency and faults on demand. It is either a proxy in front of Azurite, or a mock
+//! whose bucket is a directory. The mocks check no signatures; Azurite and [`crate::s3`] do.
 
 mod azure;
 mod bucket;
+mod proxy;
 pub mod server;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
 use self::bucket::Bucket;
+use self::proxy::Proxy;
 use self::server::{Received, Reply, Server};
-use super::azurite;
+use super::azurite::{self, Azurite};
 use crate::node::NodeSetup;
 use crate::s3::BUCKET;
 use crate::temp_dir;
 
-/// The protocol that a [`TestStore`] speaks.
+/// What answers the requests to a [`TestStore`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Cloud {
     #[default]
     S3,
+    Azurite,
+    /// A mock of Azure, which is only for the features that Azurite lacks.
     Azure,
 }
 
-/// Makes the tests `NAME::on_s3` and `NAME::on_azure` from the function `NAME(cloud: Cloud)`.
+impl Cloud {
+    /// Installs the server if necessary. If that fails, reports the test as skipped.
+    pub fn is_available(self, test: &str) -> bool {
+        self != Self::Azurite || azurite::install(test).is_some()
+    }
+}
+
+/// Makes the tests `NAME::on_s3` and `NAME::on_azurite` from the function `NAME(cloud: Cloud)`. Further arguments,
+/// such as `on_azure_mock: Azure`, replace these two.
 #[macro_export]
 macro_rules! on_each_cloud {
     ($name:ident) => {
+        $crate::on_each_cloud!($name, on_s3: S3, on_azurite: Azurite);
+    };
+    ($name:ident, $($test:ident: $cloud:ident),+) => {
         mod $name {
-            #[test]
-            fn on_s3() {
-                super::$name($crate::store::Cloud::S3);
-            }
-
-            #[test]
-            fn on_azure() {
-                super::$name($crate::store::Cloud::Azure);
-            }
+            $(
+                #[test]
+                fn $test() {
+                    let cloud = $crate::store::Cloud::$cloud;
+                    if cloud.is_available(stringify!($name)) {
+                        super::$name(cloud);
+                    }
+                }
+            )+
         }
     };
 }
@@ -59,6 +74,8 @@ pub enum Fault {
     NeedsChecksum,
     /// Azure lists each blob with a resource type.
     HierarchicalNamespace,
+    /// Azurite lists 1,000 blobs per page, as the mocks always do, instead of 5,000.
+    ShortPages,
     /// This status and error code.
     Refuses(u16, &'static str),
 }
@@ -91,6 +108,8 @@ pub struct TestStore {
     server: Server,
     state: Arc<Mutex<State>>,
     keys: tempfile::TempDir,
+    directory: PathBuf,
+    azurite: Option<Arc<Azurite>>,
 }
 
 impl TestStore {
@@ -99,11 +118,30 @@ impl TestStore {
         Self::serve_as(Cloud::S3, directory)
     }
 
+    /// Azurite starts with a copy of the directory, and does not write to it.
     pub fn serve_as(cloud: Cloud, directory: &Path) -> Self {
+        let azurite = (cloud == Cloud::Azurite).then(|| {
+            let started = Azurite::start_with_scheme("a store on Azurite", "http");
+            Arc::new(started.expect("Azurite is installed"))
+        });
+        let store = Self::start(cloud, directory, azurite);
+        if directory.exists() {
+            store.uploader()();
+        }
+        store
+    }
+
+    /// Serves the same objects at another address, which has its own faults and request log.
+    pub fn second_endpoint(&self) -> Self {
+        let cloud = lock(&self.state).cloud;
+        Self::start(cloud, &self.directory, self.azurite.clone())
+    }
+
+    fn start(cloud: Cloud, directory: &Path, azurite: Option<Arc<Azurite>>) -> Self {
         let keys = temp_dir();
         let text = match cloud {
             Cloud::S3 => "aws_access_key_id = test-key\naws_secret_access_key = test-secret\n",
-            Cloud::Azure => azurite::KEY,
+            Cloud::Azurite | Cloud::Azure => azurite::KEY,
         };
         fs::write(keys.path().join("keys"), text).expect("the keys can be written");
         let state = Arc::new(Mutex::new(State {
@@ -111,18 +149,43 @@ impl TestStore {
             ..State::default()
         }));
         let (shared, bucket) = (Arc::clone(&state), Bucket::new(directory));
-        let server = Server::start(move |request| answer(&shared, &bucket, request));
+        let proxy = azurite.as_deref().map(Proxy::new);
+        let server =
+            Server::start(move |request| answer(&shared, &bucket, proxy.as_ref(), request));
         Self {
             server,
             state,
             keys,
+            directory: directory.to_owned(),
+            azurite,
         }
+    }
+
+    /// Returns a function that makes the store's objects match the directory. Call it after changing the files.
+    pub fn uploader(&self) -> impl Fn() + Send + Sync + use<> {
+        // A hook may outlive the store, and must not keep Azurite running.
+        let azurite = self.azurite.as_ref().map(Arc::downgrade);
+        let directory = self.directory.display().to_string();
+        move || {
+            if let Some(azurite) = azurite.as_ref().and_then(Weak::upgrade) {
+                azurite.administer(&["mirror", directory.as_str()]);
+            }
+        }
+    }
+
+    /// Counts the objects whose keys contain `text`.
+    pub fn count_objects(&self, text: &str) -> usize {
+        let keys = match &self.azurite {
+            Some(azurite) => azurite.administer(&["list"]),
+            None => Bucket::new(&self.directory).keys("").join("\n"),
+        };
+        keys.lines().filter(|key| key.contains(text)).count()
     }
 
     pub fn url(&self) -> String {
         match lock(&self.state).cloud {
             Cloud::S3 => format!("s3://{BUCKET}"),
-            Cloud::Azure => azurite::CONTAINER.to_owned(),
+            Cloud::Azurite | Cloud::Azure => azurite::CONTAINER.to_owned(),
         }
     }
 
@@ -134,11 +197,16 @@ impl TestStore {
         self.server.address
     }
 
+    fn endpoint(&self) -> String {
+        let account = self.azurite.as_ref().map_or("", |_| "/phalanx");
+        format!("http://{}{account}", self.address())
+    }
+
     /// Gives a node the server's address and a file with keys.
     pub fn reached_by(&self, setup: NodeSetup) -> NodeSetup {
         let keys = self.credentials_file();
         setup
-            .set("BACKUP__ENDPOINT", format!("http://{}", self.address()))
+            .set("BACKUP__ENDPOINT", self.endpoint())
             .set("BACKUP__CREDENTIALS_FILE", keys.display())
     }
 
@@ -146,7 +214,7 @@ impl TestStore {
     pub fn followed_by(&self, setup: NodeSetup) -> NodeSetup {
         let keys = self.credentials_file();
         crate::standby::follow(setup, &self.url())
-            .set("STANDBY__ENDPOINT", format!("http://{}", self.address()))
+            .set("STANDBY__ENDPOINT", self.endpoint())
             .set("STANDBY__CREDENTIALS_FILE", keys.display())
     }
 
@@ -161,7 +229,7 @@ impl TestStore {
         state.generation += 1;
     }
 
-    /// Turns versioning on. A version has an id, but only the current one has content.
+    /// Turns versioning on in a mock. A version has an id, but only the current one has content.
     pub fn keep_versions(&self) {
         lock(&self.state).versions.get_or_insert_default();
     }
@@ -224,7 +292,7 @@ fn with_version(state: &Mutex<State>, bucket: &Bucket, key: &str, reply: Reply) 
         state.versioned_keys.insert(key.to_owned(), id.clone());
         let header = match state.cloud {
             Cloud::S3 => "x-amz-version-id",
-            Cloud::Azure => "x-ms-version-id",
+            Cloud::Azurite | Cloud::Azure => "x-ms-version-id",
         };
         return reply.with_header(header, &id);
     }
@@ -271,8 +339,14 @@ fn list_versions(state: &Mutex<State>, bucket: &Bucket, prefix: &str, request: &
     )
 }
 
-fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
+fn answer(
+    state: &Mutex<State>,
+    bucket: &Bucket,
+    proxy: Option<&Proxy>,
+    request: &Received,
+) -> Reply {
     let path = request.path.trim_start_matches('/');
+    let path = path.strip_prefix("phalanx/").unwrap_or(path);
     let (name, key) = path.split_once('/').unwrap_or((path, ""));
     let prefix = request.parameter("prefix").unwrap_or_default();
     let (method, key) = match request.parameter("list-type").or(request.parameter("comp")) {
@@ -308,6 +382,9 @@ fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
         (Some(Fault::Refuses(status, code)), _) => Reply::error(status, code),
         (Some(Fault::RefusesDeletes), "DELETE") => Reply::error(403, "AccessDenied"),
         (Some(Fault::NeedsChecksum), "PUT") if !has_checksum => Reply::error(400, "InvalidRequest"),
+        _ if cloud == Cloud::Azurite => proxy
+            .expect("Azurite has a proxy")
+            .forward(method, request, fault),
         _ if name != BUCKET => Reply::error(404, "NoSuchBucket"),
         _ if cloud == Cloud::Azure => azure::answer(state, bucket, method, key, request, fault),
         (_, "LIST") => bucket.list(key, request),
@@ -328,6 +405,6 @@ fn answer(state: &Mutex<State>, bucket: &Bucket, request: &Received) -> Reply {
     lock(state).concurrent -= 1;
     match cloud {
         Cloud::S3 => reply,
-        Cloud::Azure => reply.with_azure_error_code(),
+        Cloud::Azurite | Cloud::Azure => reply.with_azure_error_code(),
     }
 }

@@ -1,4 +1,4 @@
-//! The operations of Azure Blob Storage, with the versions, soft delete and hierarchical namespace that Azurite lacks.
+//! A mock of Azure Blob Storage for what Azurite lacks: versions, soft delete, hierarchical namespaces and `startFrom`.
 
 use std::sync::Mutex;
 
@@ -54,8 +54,7 @@ pub(super) fn answer(
     let reply = match method {
         "GET" | "HEAD" => bucket.get(key),
         "PUT" => {
-            let is_conditional = request.header("if-none-match").is_some()
-                && fault != Some(Fault::IgnoresIfNoneMatch);
+            let is_conditional = request.header("if-none-match").is_some();
             if !is_conditional {
                 retain(PREVIOUS_VERSION);
             }

@@ -6,8 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
+use crate::http::{Request, Response};
+
 pub struct Received {
     pub method: String,
+    /// The path and the query, still percent-encoded.
+    pub(super) target: String,
     pub path: String,
     pub query: Vec<(String, String)>,
     headers: Vec<(String, String)>,
@@ -28,6 +32,15 @@ impl Received {
     pub fn field(&self, name: &str) -> Option<String> {
         value(&pairs(&String::from_utf8_lossy(&self.body)), name).map(str::to_owned)
     }
+
+    /// Copies the method, the headers and the body into a request for another server.
+    pub(super) fn to_request(&self, target: &str) -> Request {
+        let mut request = Request::new(&self.method, target).body(self.body.clone());
+        for (name, value) in &self.headers {
+            request = request.header(name, value);
+        }
+        request.without("host").without("content-length")
+    }
 }
 
 pub struct Reply {
@@ -39,12 +52,34 @@ pub struct Reply {
 
 impl Reply {
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
-        Self {
+        let response = Response {
             status,
-            error_code: None,
-            headers: String::new(),
+            headers: Vec::new(),
             body: body.into(),
+        };
+        Self::from_response(response)
+            .with_header("etag", "\"0\"")
+            .with_header("last-modified", "Wed, 01 Jan 2020 00:00:00 GMT")
+    }
+
+    /// Keeps the response's headers, except that a chunked body is sent with its length.
+    pub(super) fn from_response(response: Response) -> Self {
+        let headers = match response.header("content-length") {
+            Some(_) => String::new(),
+            None => format!("content-length: {}\r\n", response.body.len()),
+        };
+        let mut reply = Self {
+            status: response.status,
+            error_code: None,
+            headers,
+            body: response.body,
+        };
+        for (name, value) in &response.headers {
+            if !name.eq_ignore_ascii_case("transfer-encoding") {
+                reply = reply.with_header(name, value);
+            }
         }
+        reply
     }
 
     /// An error in the form of S3 and Azure.
@@ -123,13 +158,7 @@ fn serve(
             return Ok(());
         }
         let reply = answer(&request);
-        let head = format!(
-            "HTTP/1.1 {} \r\n{}content-length: {}\r\netag: \"0\"\r\n\
-             last-modified: Wed, 01 Jan 2020 00:00:00 GMT\r\n\r\n",
-            reply.status,
-            reply.headers,
-            reply.body.len()
-        );
+        let head = format!("HTTP/1.1 {} \r\n{}\r\n", reply.status, reply.headers);
         let mut bytes = head.into_bytes();
         if request.method != "HEAD" {
             bytes.extend(reply.body);
@@ -157,6 +186,7 @@ fn read(reader: &mut BufReader<&TcpStream>) -> io::Result<Received> {
     reader.read_exact(&mut body)?;
     Ok(Received {
         method: method.unwrap_or_default().to_owned(),
+        target: target.to_owned(),
         path: decode(path),
         query: pairs(query),
         headers,
