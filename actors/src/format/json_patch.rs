@@ -105,7 +105,7 @@ fn add(path: &str, value: &Value, patch: &mut Vec<Operation>) {
     });
 }
 
-/// Runs `work` with a path that is one step longer.
+/// Runs `work` with `step` temporarily appended to `path`.
 fn below(path: &mut String, step: &str, work: impl FnOnce(&mut String)) {
     let length = path.len();
     path.push('/');

@@ -16,7 +16,7 @@ use crate::format::variant::brief;
 use crate::runtime::types::TypeRegistry;
 use crate::runtime::types::decider::Declared;
 
-/// As `crates/engine/runtime/effects.js` writes it. Times are epoch milliseconds.
+/// An effect in the form that `crates/engine/runtime/effects.js` produces. Times are epoch milliseconds.
 #[derive(Debug, Deserialize)]
 pub(super) struct Effect {
     event: u32,

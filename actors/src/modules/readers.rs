@@ -1,4 +1,4 @@
-//! The views and publications of modules. Both read the events of any type, Rust's included, as JSON.
+//! The views and publications that modules define. Both read events as JSON, even those of Rust aggregate types.
 
 mod batch;
 mod prefetch;

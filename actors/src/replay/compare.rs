@@ -23,15 +23,16 @@ mod request;
 
 pub(crate) use self::request::{parse, parse_event, parse_variant};
 
-/// The most events that a comparison lists, exceeded only to complete a split event. The history shows all.
+/// The maximum number of events that a comparison lists; the aggregate's history has the rest. If an upcaster splits
+/// the last event, all of its parts are listed, even beyond this limit.
 pub const MAX_EVENTS_BETWEEN: usize = 1000;
 
 /// A hypothetical event.
 pub(crate) struct Inserted {
-    /// The number of recorded events before it.
+    /// The number of recorded events before this event.
     pub(crate) after_sequence: u64,
     pub(crate) event: DynEvent,
-    /// Its index in the request.
+    /// The event's index in the request.
     pub(crate) place: usize,
 }
 
@@ -211,7 +212,7 @@ pub(crate) async fn between(
         walk(rules, journal, shard, stream, &mut folded, reached, name).await?;
     }
     if folded.sequence == reached && reached < to {
-        // The remaining events are not listed, so the later state can start from a snapshot.
+        // The remaining events will not be listed, so the state at `to` can be replayed from a snapshot.
         let bound = Bound {
             sequence: to,
             ..Bound::NEWEST

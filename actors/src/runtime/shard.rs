@@ -40,9 +40,10 @@ pub enum ShardMessage {
     },
     /// This node does not lead any more.
     StepDown,
-    /// The `ShardTerm` of `term` closed itself after a failed proposal or its last record.
+    /// A `ShardTerm` has closed itself, because a proposal failed or because it wrote a record that ends it, such as a
+    /// phase change.
     Closed {
-        /// Its term.
+        /// The Raft term of the `ShardTerm` that closed.
         term: u64,
     },
 }
@@ -110,8 +111,8 @@ impl ShardHandle {
         });
     }
 
-    /// Reports that this node still leads in the [abandoned](Self::abandoned) term, and that each earlier proposal
-    /// is applied or never can be.
+    /// Resumes serving in the same Raft term after [`Self::abandoned`] has returned. This node must still be the
+    /// leader, and every earlier proposal must be either applied or certain never to commit.
     pub fn lead_again(&self, term: u64, last_position: u64) {
         self.cast(ShardMessage::LeadAgain {
             term,
@@ -124,8 +125,8 @@ impl ShardHandle {
         self.cast(ShardMessage::StepDown);
     }
 
-    /// Fails any requests that await a commit, since their outcome may stay unknown for long. The shard is served
-    /// again once their proposals are resolved.
+    /// Fails the requests that are waiting for a commit, because their outcome may stay unknown for a long time. The
+    /// node serves the shard again once it knows whether their proposals committed.
     pub fn give_up(&self) {
         let serving = self.serving();
         if let Some(serving) = serving.filter(|serving| !serving.sequencer().is_quiet()) {
@@ -182,8 +183,9 @@ impl ShardHandle {
         }
     }
 
-    /// Waits until a `ShardTerm` ends without this node stepping down. It has stopped proposing, but proposals may
-    /// still be in flight: serving again needs a new term, or [`Self::lead_again`] once they are resolved.
+    /// Waits until a `ShardTerm` ends although this node has not stepped down. The `ShardTerm` proposes nothing more,
+    /// but its earlier proposals may still commit. Serving resumes in a new Raft term, or through [`Self::lead_again`]
+    /// once their outcomes are known.
     pub async fn abandoned(&self) {
         self.shared.abandoned.notified().await;
     }
@@ -324,7 +326,8 @@ impl ShardState {
         };
         let mut limits = self.limits;
         if phase.current.is_standby() {
-            // A standby's multi-record appends, such as copied records plus their `Mark`, must commit atomically.
+            // Lift the batch limits so that an append is never split. A standby must commit copied records atomically
+            // with the `Mark` that records its progress.
             limits.batch_commands = usize::MAX;
             limits.batch_bytes = usize::MAX;
         }

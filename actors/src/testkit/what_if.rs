@@ -30,7 +30,7 @@ pub fn what_if<A: Aggregate>(
     let inserted: Vec<_> = inserted.collect();
     let first = inserted.iter().map(|insertion| insertion.after_sequence);
     let first = first.min().unwrap_or(u64::MAX);
-    // As in the runtime, events before the first insertion are not re-derived.
+    // As in the runtime, the events before the first insertion are applied exactly as recorded.
     let shared = usize::try_from(first)
         .unwrap_or(usize::MAX)
         .min(history.len());

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use phalanx_base::settings::{Settings, max_waiting_pulls};
 use phalanx_base::util::rate_limit::Bucket;
 
-/// Idempotent replays per second that are exempt from any rate limit: one maximum-size batch.
+/// At least this many idempotent replays per second are exempt from a caller's rate limit. That is enough to retry a
+/// batch of the maximum size.
 const MIN_FREE_REPLAYS: u32 = 1000;
 /// The limit of unexpired stream tickets per node.
 const MAX_TICKETS: usize = 10_000;
@@ -89,8 +90,9 @@ pub struct Holder<'a> {
 }
 
 impl Holder<'_> {
-    /// How much capacity must stay free for others when a caller that holds `held` units takes another. On an idle
-    /// node, this limits an `is_personal` caller to a third of the capacity, and any other caller to four fifths.
+    /// How much capacity must stay free for other callers when this caller, which already has `held` units, takes one
+    /// more. On an idle node, an `is_personal` caller can thus use a third of the capacity, and any other caller four
+    /// fifths.
     fn reserve(self, held: usize) -> usize {
         match self.is_personal {
             true => held.saturating_mul(2),
@@ -116,7 +118,8 @@ struct Pool {
     used: AtomicUsize,
 }
 
-/// Each resource's capacity and usage. Except for tickets, the hard total is enforced elsewhere.
+/// Each resource's capacity and usage, from which fair shares are computed. The total capacity is enforced here only
+/// for stream tickets; other code enforces it for the other resources.
 #[derive(Debug)]
 pub struct Pools([Arc<Pool>; RESOURCES]);
 

@@ -65,7 +65,7 @@ pub struct Store {
     container: Option<Arc<Container>>,
     /// Set once the conditional-write check has passed.
     write_check: Arc<OnceCell<()>>,
-    /// `None` in a node, which reports outages instead of waiting them out.
+    /// How to retry during an outage of the store. `None` in a running node, which reports the outage instead.
     retries: Option<Arc<RetryPolicy>>,
 }
 
@@ -92,7 +92,7 @@ impl Store {
                     path: path.clone(),
                     source,
                 })?;
-                // Without fsync, a power cut could lose a segment that a point relies on.
+                // Without fsync, a power cut could lose a segment that a backup point needs.
                 let files = LocalFileSystem::new().with_fsync(true);
                 Arc::new(PrefixStore::new(files, prefix))
             }
@@ -399,8 +399,9 @@ impl Store {
         }
     }
 
-    /// Creates the same object twice, before the first real write. A server that allows it would let a deposed
-    /// leader overwrite a segment. On Azure, that object also shows whether the namespace is flat.
+    /// Tests conditional writes before the first real write, by creating the same object twice. If both attempts
+    /// succeed, a deposed leader could overwrite a segment. On Azure, also checks that the account has a flat
+    /// namespace.
     async fn check_conditional_writes(&self) -> Result<(), BackupError> {
         if self.directory.is_some() {
             return Ok(());
@@ -487,7 +488,7 @@ fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-/// The directory need not exist yet, unless its path has to be resolved for a `..`.
+/// Converts a directory's path to an object prefix. The directory must exist only if the path contains `..`.
 fn directory_prefix(path: &std::path::Path) -> io::Result<Path> {
     let absolute = if path.components().any(|part| part == Component::ParentDir) {
         path.canonicalize()?

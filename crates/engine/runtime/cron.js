@@ -31,7 +31,7 @@ export function parseCron(expression) {
       .toSorted((a, b) => a - b);
   const [days, months] = [day === "L" ? null : read(day, 1, 31), read(month, 1, 12, MONTHS)];
   const weekdays = read(weekday, 0, 7, WEEKDAYS).map((it) => it % 7);
-  if (day !== "*" && weekday !== "*") throw invalid("the day of the month or the weekday must be *; set two timers to have both");
+  if (day !== "*" && weekday !== "*") throw invalid("the day of the month or the weekday must be *; to fire on either, set two timers");
   if (months.every((it) => (days?.[0] ?? 1) > (MONTH_DAYS[it - 1] ?? 0))) throw invalid("it matches no date");
   return { seconds: read(second, 0, 59), minutes: read(minute, 0, 59), hours: read(hour, 0, 23), days, months, weekdays };
 }

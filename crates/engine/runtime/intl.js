@@ -230,7 +230,7 @@ function patternOf(options) {
  * @returns {Record<string, unknown>}
  */
 function valuesOf(time, offset, options) {
-  // A local time may lie beyond the range of `Date`.
+  // Shift the time by whole 400-year cycles, because adding the offset could exceed the range of `Date`.
   const cycles = Math.trunc(time / CYCLE_MS);
   const local = new NativeDate(time - cycles * CYCLE_MS + offset * 1000);
   const [year, month, hour] = [local.getUTCFullYear() + cycles * 400, local.getUTCMonth(), local.getUTCHours()];

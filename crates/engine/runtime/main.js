@@ -1,4 +1,4 @@
-// Answers the node's requests to one module, each a JSON text. `actors/src/modules/request.rs` is the Rust side.
+// Handles the node's JSON requests to one module. `actors/src/modules/request.rs` is the Rust side.
 
 import { buildRequest, readResponse } from "./calls.js";
 import { withClock } from "./clock.js";
@@ -10,12 +10,15 @@ import { certainMismatch } from "./schema.js";
 import { participants, transact } from "./transactions.js";
 import { uniqueValues } from "./unique.js";
 
-/** Large states by token, oldest first, so that commands need not serialize them. */
+/**
+ * Caches large states, so that commands need not serialize them. Keyed by a number from the node (the token), oldest
+ * first.
+ */
 class StateCache {
   /** @type {Map<number, {state: unknown, bytes: number}>} */
   #entries = new Map();
   #bytes = 0;
-  /** The last evicted token. Tokens increase, so this tells the node which states to resend. */
+  /** The key of the last evicted state. Keys only increase, so the node can tell which states it must resend. */
   evicted = 0;
 
   /** @param {number} capacity */
@@ -55,8 +58,8 @@ class StateCache {
 
 const NOT_CACHED = { notCached: true };
 
-// Save the built-in functions, to detect whether a module overrides them. If it does, its history depends on the
-// overrides, so the Rust implementations must not be used.
+// Save the built-in JSON functions, to detect whether a module overrides them. Such a module's past results depend on
+// its overrides, so the Rust implementations must not be used for it.
 const { parse, stringify } = JSON;
 
 /** @param {string} input */
@@ -125,8 +128,8 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
       const checkAt = (/** @type {number} */ time) => withClock(time, () => runner.check(type, kind, name, data));
       let checked = checkAt(now);
       if (kind === "commands") return { invalid: checked.invalid };
-      // An imported event is from the past, so accept it if it passes the schema with the clock set to
-      // either now or the epoch.
+      // A schema may depend on the current time, but an imported event happened in the past. So if the event is
+      // invalid now, check it again with the clock set to the epoch.
       if (checked.invalid) checked = checkAt(0);
       return checked.invalid ? checked : { data: seal(checked.value, "the event") };
     },

@@ -19,7 +19,7 @@ impl Random {
         self.recorded.borrow_mut().clear();
     }
 
-    /// Makes this generator repeat the values from the last call of `first` before it generates new ones.
+    /// Makes this generator first repeat the values that the generator `first` produced in its latest module call.
     pub(crate) fn replay(&self, first: &Self) {
         self.replayed.swap(&first.recorded);
     }
@@ -30,7 +30,7 @@ impl Random {
             return hex;
         }
         let mut bytes = vec![0_u8; usize::from(count)];
-        // Not the module's fault, so crash the engine.
+        // A failure here is not the module's fault, so crash the engine instead of throwing.
         OsRng
             .try_fill_bytes(&mut bytes)
             .expect("the OS random number generator failed");

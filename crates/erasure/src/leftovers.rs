@@ -1,6 +1,6 @@
-//! Finds incomplete erasures: aggregates that refused erasure, and claims held by erased aggregates.
+//! Finds incomplete erasures: aggregates that refused erasure, and unique values that erased aggregates still claim.
 //!
-//! No index lists either, so leaders read their logs and claims page by page. The calling node keeps the
+//! Neither is indexed, so leaders read their logs and claims page by page. The calling node keeps the
 //! progress, so each log is read once and a search can span several requests.
 
 pub(crate) mod pages;
@@ -25,7 +25,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The result of a search. Each set may be incomplete, but is empty only if nothing matches.
 #[derive(Debug, Default)]
 pub struct Leftovers {
-    /// Aggregates that refused an erasure by an effect, and still exist.
+    /// Aggregates that still exist because they refused an erasure that an effect requested.
     pub refused: BTreeSet<StreamName>,
     /// Erased aggregates that hold a claim, and have no effect left that could release it.
     pub claim_holders: BTreeSet<StreamName>,

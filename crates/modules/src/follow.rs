@@ -35,17 +35,17 @@ use super::log::{self, REQUEST_TIMEOUT};
 use super::service::Request;
 use super::{Candidate, Checks, Modules, ViewRunner};
 
-/// The set of modules that this node serves; each deployment raises it on all members. Absent before the
-/// first.
+/// The revision number of the modules that this node serves. Each deployment raises it on all members. Absent until
+/// the first deployment.
 const REVISION: &str = "phalanx_modules_revision";
 
 /// How often a member polls for new revisions. Deployments notify connected members immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-/// How long a request for an unknown name waits to learn whether this node is behind.
+/// The timeout for checking whether this node has missed a deployment, when a request names something unknown.
 const HEAD_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// After this node has stalled, old requests may keep arriving from socket buffers for this long.
+/// How long old requests may keep arriving from socket buffers after this node resumes from a stall.
 const BACKLOG_TIME: Duration = Duration::from_millis(500);
 
 /// The dependencies of [`Modules`].
@@ -90,7 +90,8 @@ impl Modules {
             };
             if let Some(Stored { head, texts }) = blocking::run(read).await {
                 installed = loader.load(&head.text, &texts, &installed)?;
-                // Snapshots are not synced, so a crash can bring back those that the background check had replaced.
+                // Ignore snapshots written by earlier module code. The check that follows a deployment replaces them,
+                // but without an fsync, so a crash can bring them back.
                 installed.ignore_earlier_snapshots();
                 let revision = loader.assemble_with_formers(&installed, model.revisions())?;
                 install(model.revisions(), revision);
@@ -150,12 +151,13 @@ impl Modules {
     }
 
     async fn read_marker(&self, term: Leadership) {
-        // This node may still have snapshots from earlier module code. If the previous leader finished the background
-        // check, it replaced such snapshots only on its own node.
+        // Ignore snapshots written by earlier module code. The previous leader may have replaced them when it checked
+        // the deployment, but only on its own node.
         self.installed().ignore_earlier_snapshots();
         if term.phase().is_standby() || term.phase().promotion().is_some() {
-            // A standby may copy the modules' head stream later than the shards' markers, and that starts a new term.
-            // Check for a new revision now, because a node without peers never polls.
+            // A standby may copy a shard's minimum module revision before it copies the deployment itself. Copying the
+            // deployment restarts the `ShardTerm`, which leads here. Check for a new revision now, because a node
+            // without peers never polls.
             self.refresh.notify_one();
         }
         let read = async || {
@@ -218,14 +220,15 @@ impl Modules {
             if revisions.newest_known() == 0 {
                 return Ok(());
             }
-            // A deployment proves that the cluster uses format 3, even before this node has met every member.
+            // Modules can only be deployed once the cluster uses storage format 3. So this node can switch to that
+            // format without hearing from every member.
             self.journal.raise_format(3).map_err(internal)?;
         }
         let before = self.installed();
         let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
         if head.revision < before.index.revision {
             phalanx_base::warn!(
-                "the log has lost the newest modules, probably in a recovery; restoring them from this node's copy"
+                "the Raft log has lost the newest modules, probably in a recovery; restoring them from this node's copy"
             );
             log::write_texts(&self.router, &before.texts).await?;
             log::write_head(
@@ -262,8 +265,9 @@ impl Modules {
         Ok(started?)
     }
 
-    /// Stops using snapshots from earlier code once the background check has finished. From then on all states must
-    /// follow the new code, but the check does not wait for followers to replace their snapshots.
+    /// Stops using snapshots written by earlier module code, once the background check of a deployment has finished.
+    /// From then on, every state must match the new code. A follower may still have old snapshots, because the check
+    /// does not wait for followers.
     async fn ignore_earlier_snapshots_if_checked(
         &self,
         modules: &Installed,
@@ -351,8 +355,8 @@ impl Modules {
         self.wait_for_revision(head.revision, within).await
     }
 
-    /// Whether this node may have been missing a revision at time `since`. This reads the head stream, because a member
-    /// that has just reconnected can lag by up to a second.
+    /// Whether this node may have been missing a deployment at time `since`. Reads the newest revision number from the
+    /// cluster, because a member that has just reconnected can take up to a second to learn of it.
     pub async fn may_be_behind(&self, since: Instant) -> bool {
         let revisions = self.model.revisions();
         if self.router.has_peers() && !self.router.predates_modules() {

@@ -1,4 +1,4 @@
-//! The in-memory state of projections: builds, lag and change windows.
+//! The in-memory state of projections: each view's sets of tables (builds), its lag and its recent changes.
 
 pub(super) mod build;
 pub(super) mod changes;

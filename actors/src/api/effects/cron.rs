@@ -30,7 +30,7 @@ pub(crate) enum InvalidCron {
     Fields,
     #[error("`{0}` is not *, N, A-B, */STEP or A-B/STEP within the range of its field")]
     Item(String),
-    #[error("the day of the month or the weekday must be *; set two timers to have both")]
+    #[error("the day of the month or the weekday must be *; to fire on either, set two timers")]
     BothDays,
     #[error("{0}")]
     Syntax(String),
@@ -42,12 +42,13 @@ pub(crate) enum InvalidCron {
 
 impl<A: Aggregate> Effects<'_, A> {
     /// Sends this aggregate a command whenever the local time in `zone`, such as `Europe/Berlin`, matches
-    /// `expression`, such as `0 3 * * *`. It replaces a pending timer of the same name, but keeps its time if
-    /// expression and zone are equal. The command's [`occurred_at`](crate::Context::occurred_at) is when it was due.
+    /// `expression`, such as `0 3 * * *`. Replaces any pending timer of the same name. If that timer has the same
+    /// expression and zone, its due time is kept. The command's [`occurred_at`](crate::Context::occurred_at) is the
+    /// due time.
     ///
-    /// It repeats until it is [cancelled](Self::cancel) or replaced, also after a rejection. After an outage it fires
-    /// once. If a clock change skips the local time, it fires at the next valid time; if the time repeats, it fires
-    /// once.
+    /// The timer repeats until it is [cancelled](Self::cancel) or replaced, even if its command is rejected. After an
+    /// outage it fires once. If a clock change skips the local time, the timer fires at the next valid time. If the
+    /// local time occurs twice, the timer fires once.
     pub fn cron(&mut self, name: &str, expression: &str, zone: &str, command: A::Command)
     where
         A::Command: Serialize,
@@ -147,7 +148,8 @@ fn check_dialect(expression: &str) -> Result<(), InvalidCron> {
     }
 }
 
-/// A zoneless time for croner. With a zone, croner drops occurrences in a clock-change gap that ends on the next day.
+/// A time without a zone, for the `croner` crate. Given a zone, `croner` loses an occurrence when a clock change jumps
+/// over it into the next day.
 #[derive(Clone)]
 struct LocalTime(DateTime);
 

@@ -22,7 +22,7 @@ pub(crate) trait Handler: Debug + Send + Sync {
 
     fn only(&self) -> Option<&[&'static str]>;
 
-    /// The erasure handler, unless it is an [`on_erased`](super::Subscriptions::on_erased) function.
+    /// The erasure handler of a module's view. Rust views use [`on_erased`](super::Subscriptions::on_erased) instead.
     fn erasure(&self, _aggregate_type: &str) -> Option<Box<dyn Body>> {
         None
     }
@@ -117,7 +117,7 @@ pub struct DecodedEvent {
 }
 
 impl DecodedEvent {
-    /// Creates the event `sequence_number` of `record`.
+    /// Creates the event that has this sequence number in `record`.
     pub(crate) fn new(
         shard: ShardId,
         record: &Record,
@@ -136,7 +136,7 @@ impl DecodedEvent {
         }
     }
 
-    /// An event that no record holds.
+    /// Creates an event that is not stored in the log.
     pub(super) fn synthetic(stream: StreamName, position: Position, body: Box<dyn Body>) -> Self {
         Self {
             stream,

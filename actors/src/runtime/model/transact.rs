@@ -65,7 +65,8 @@ impl CommandModel {
         self.compiled_types().transaction(transaction).is_none()
     }
 
-    /// Restarts whenever a deployment intervenes, so that one revision both names the participants and decides.
+    /// Runs a transaction that a module defines. Starts over after a concurrent deployment, because the same module
+    /// revision must choose the participants and decide the transaction.
     async fn transact_in_module(
         &self,
         term: Option<u64>,
@@ -95,7 +96,7 @@ impl CommandModel {
         }
     }
 
-    /// Answers `Invalid`, or fails retryably if a newer module revision might accept the transaction.
+    /// Returns `Invalid`, or a retryable error if a newer module revision might accept the transaction.
     fn refuse_transaction(
         &self,
         invalid: InvalidTransaction,
@@ -177,8 +178,8 @@ impl CommandModel {
         verdict.open(released).ok_or_else(unanswered)
     }
 
-    /// Queues for every participant, so a later attempt with the same key cannot overtake this one. Queueing in
-    /// name order prevents deadlocks between transactions.
+    /// Waits in the queue of every participant, so that a retry with the same idempotency key cannot overtake this
+    /// attempt. The queues are joined in name order, which prevents deadlocks between transactions.
     async fn wait_for_turns(
         &self,
         shard_term: &ShardTerm,

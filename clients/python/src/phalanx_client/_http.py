@@ -125,7 +125,7 @@ class Cluster:
     def doubt(self, key: str) -> None:
         """Records that an attempt with this idempotency key has an unknown outcome.
 
-        The key is kept even after a later success, because another aggregate may use the same key.
+        The key is kept even if a later request with it succeeds, because that request may target another aggregate.
         """
         self.keys_in_doubt[key] = None
         if len(self.keys_in_doubt) > _MAX_KEYS_IN_DOUBT:
@@ -209,7 +209,8 @@ def failure_of(status: int, body: dict[str, Any], timeline: int) -> Failure:
         problem,
         status,
         is_retryable=body.get("retryable") is True and code not in _FINAL_CODES,
-        # The in-flight request has the same key, so it is this command.
+        # A request in flight with the same idempotency key is this same command, and may still
+        # succeed.
         is_unknown=outcome != "not_applied" or code == "idempotency-key-in-flight",
         is_of_token=status == 401,
         timeline=timeline,
@@ -265,7 +266,7 @@ class Call:
         self._sent_at = 0.0
 
     async def fetch(self, request: Request, parse: Callable[[Reply], T]) -> T | Failure:
-        """Repeats a request until it has a reply that `parse` understands, or its last failure."""
+        """Retries a request until `parse` accepts the reply. Returns the last failure if it gives up."""
         while True:
             result = await self.attempt(request, parse)
             if not isinstance(result, Failure) or not await self.should_retry(request, result):
@@ -280,7 +281,8 @@ class Call:
             timeline_of(exchange.response)
             return exchange
 
-        # A stream stays on its node, so try the other URLs before accepting a standby.
+        # A stream never moves to another node while it is open. So if a standby answers, try the
+        # other URLs first.
         other_urls = len(self._cluster.urls) - 1 if self._is_endless else 0
         while True:
             result = await self._attempt(request, keep)
@@ -324,8 +326,8 @@ class Call:
         if not failure.is_not_serving:
             self._failures += 1
             return max(failure.retry_after, cluster.backoff(self._failures - 1))
-        # Reset the backoff. If the old cluster is down during a switch to a standby, its URLs would otherwise slow down
-        # each round of attempts.
+        # Reset the backoff. During a switch to a standby the old cluster may be down, and failures
+        # to reach it would otherwise make the pauses longer and longer.
         self._failures = 0
         self._not_serving_answers += 1
         if self._not_serving_answers % len(cluster.urls):

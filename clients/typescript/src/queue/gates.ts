@@ -1,5 +1,5 @@
-// Delays a queued command until earlier ordered calls finish. Any tab may send it, so the calling tab holds a Web Lock
-// until then, or until it closes.
+// Delays a command in the offline queue until earlier ordered calls finish. Any browser tab may send the command, so
+// the tab that made those calls holds a Web Lock until they finish or the tab closes.
 
 import { abortable } from "../time.js";
 import { withLock } from "./lock.js";

@@ -117,7 +117,7 @@ function grouping(by: List, select: List, having: List, zone: string | undefined
   return { "group[by]": by?.length ? by : undefined, "group[select]": select, "group[having]": having, "group[zone]": zone };
 }
 
-/** A filter outside `where` would be ignored, and the answer would cover all rows. */
+/** Throws on unknown properties. Otherwise a filter placed outside `where` would be silently ignored. */
 function refuseUnknown(rest: object): void {
   const [name] = Object.keys(rest);
   if (name !== undefined) throw new TypeError(`unknown query property "${name}"; put filters inside "where"`);

@@ -32,10 +32,10 @@ pub struct Reading {
 #[derive(Debug, Clone)]
 pub enum ClaimState {
     Unread,
-    /// The values may lack one that was granted just before the request. They are fresh enough to allow the request,
-    /// but not to refuse it.
+    /// A value that was granted just before the request may be missing. So these values can be used to allow the
+    /// request, but not to refuse it.
     Recent(Arc<Reading>),
-    /// The values are final for this request, so they may also be used to refuse it.
+    /// The claim's values are fresh enough to either allow or refuse this request.
     Confirmed(Arc<Reading>),
     /// The lookup failed, for this reason.
     Unavailable(Arc<str>),
@@ -73,8 +73,8 @@ impl ViewClaim {
             .iter()
             .any(|grant| match (grant, need) {
                 (_, Need::Command(..) | Need::Transaction(_)) => grant.conditions(need).is_some(),
-                // These grants do not satisfy the `Need` itself, but the routes that ask for it also admit callers who
-                // have them.
+                // These grants do not satisfy `need` directly. They count because the routes that require `need`
+                // accept them as an alternative.
                 (Grant::Read(_) | Grant::Erase(_), Need::AnyCommand)
                 | (Grant::Events(_), Need::Events(None)) => true,
                 (Grant::Rows(names, _), Need::View(name))
@@ -86,7 +86,7 @@ impl ViewClaim {
 }
 
 impl Caller {
-    /// The view claims that the caller's roles refer to.
+    /// The claims that the caller's roles use and whose values are read from views.
     pub fn view_claims(&self) -> &[ViewClaim] {
         &self.view_claims
     }
@@ -121,7 +121,7 @@ impl Caller {
             false => Binding::new(&self.roles, &self.principal, &claims).map(Arc::new),
         };
         let Ok(binding) = binding else {
-            // Recurses only once: without this claim's values, binding cannot exceed the limit.
+            // There are too many claim values. Retry without this claim's values, which cannot exceed the limit again.
             return self.with_claim(name, ClaimState::TooMany);
         };
         Arc::new(Self {

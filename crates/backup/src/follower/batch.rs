@@ -100,7 +100,7 @@ impl Batch {
         let contents = &mut self.contents;
         if contents.records.len() > count {
             let previous = mem::replace(&mut contents.last_old_position, record.first_position);
-            // A copied gap shrinks to one position.
+            // A gap record skips a range of positions in the source log, but its copy takes only one position.
             let events = if timeline::is_gap(record) {
                 1
             } else {
@@ -130,7 +130,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Adds a record with this shard's updates, if there are any.
+    /// Adds a record with the effect updates that belong to this shard, if there are any.
     pub(super) fn push_updates(
         &mut self,
         time_us: i64,
@@ -173,8 +173,8 @@ impl Batch {
         Ok(())
     }
 
-    /// If the gap record says that `restore --undo-erasures` undid erasures, copies that information. A later restore
-    /// of this cluster then does not erase those aggregates again.
+    /// Copies the note that `restore --undo-erasures` leaves in a gap record, if there is one. Without the note, a
+    /// later restore of this cluster would erase the same aggregates again.
     fn keep_undo_marker(&mut self, gap: &Record) -> Result<(), CopyError> {
         let Some(until_us) = timeline::undone_until_us(gap) else {
             return Ok(());
@@ -209,15 +209,16 @@ impl Batch {
         };
         self.state.generation = self.state.generation.max(generation);
         let renamed = rewrite::renamed(record, stream.id(), record.first_sequence)?;
-        // Redact dead letters of other shards' aggregates: their purges never reach this shard.
+        // Redact the dead letters of aggregates that belong to other shards. If such an aggregate were erased, its
+        // data would never be purged from this shard.
         let is_elsewhere = |stream: &StreamName| self.layout.shard_of(stream) != self.shard;
         let redacted = erasure::redact(&renamed, &is_elsewhere)?;
         self.push_bytes(redacted.unwrap_or(renamed).bytes);
         Ok(())
     }
 
-    /// Copies the source shard's module marker. Markers from earlier layouts are dropped, since their names
-    /// could collide.
+    /// Copies the record that holds the source shard's minimum module revision. Such records from an earlier shard
+    /// layout are dropped, because their stream names could collide with the new one.
     fn mirror_marker(&mut self, record: &Record) -> Result<(), CopyError> {
         if record.stream == modules::marker_stream(self.parent(), self.source_shards)? {
             let stream = modules::marker_stream(self.shard, self.layout.shards())?;

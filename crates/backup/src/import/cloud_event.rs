@@ -13,8 +13,8 @@ use serde_json::value::RawValue;
 
 use super::EventError;
 
-/// The attributes used; others are ignored, as CloudEvents requires. Attributes that may be strings or numbers stay
-/// raw, and are read with [`text`].
+/// The attributes that an import uses. Others are ignored, as CloudEvents requires. An attribute that may be a string
+/// or a number is kept as raw JSON, and read with [`text`].
 #[derive(Debug, Deserialize)]
 pub(super) struct CloudEvent<'a> {
     #[serde(borrow)]
@@ -63,14 +63,14 @@ impl<'a> CloudEvent<'a> {
             .map_err(|error| EventError::Id("source", error))
     }
 
-    /// Whether the event has the attributes that every release exports.
+    /// Whether Phalanx exported this event, judging by the attributes that all releases write.
     pub(super) fn is_exported(&self) -> bool {
         self.source.starts_with("/v1/aggregates/")
             && self.version().is_some()
             && text(self.position).is_some_and(|text| text.parse::<Position>().is_ok())
     }
 
-    /// The version in `dataschema`, if that has an export's form.
+    /// The event version in `dataschema`, if that attribute has the form that Phalanx exports.
     fn version(&self) -> Option<u16> {
         let (rest, version) = self.dataschema.as_deref()?.rsplit_once('/')?;
         let rest = rest.strip_suffix(&*self.event_type)?;
@@ -113,7 +113,7 @@ impl<'a> CloudEvent<'a> {
         Ok(Some(Cow::Owned(data)))
     }
 
-    /// The sequence number and part, if the event gives one.
+    /// The `sequence` and `part` attributes; `None` without `sequence`. `part` defaults to 1.
     pub(super) fn number(&self) -> Result<Option<(u64, u64)>, EventError> {
         let read = |name, value| {
             let number = text(Some(value)).and_then(|text| text.parse().ok());

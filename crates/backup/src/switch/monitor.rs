@@ -1,5 +1,5 @@
-//! Runs beside a standby's driver: measures the lag, checks the registration and the source's timeline, and reports
-//! to the source.
+//! Monitors a standby while it copies its source cluster. Measures the lag, checks the standby's registration and the
+//! source's timeline, and reports progress to the source.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub(super) enum MonitorError {
     #[error("the store in standby.from is not responding")]
     Stalled,
     #[error(
-        "the source's backup has no registration of this standby; check standby.from and standby.name. If it was \
-         removed with `phalanx standby forget`, empty its data directories and start it again"
+        "the source's backup has no registration of this standby; check standby.from and standby.name. If the \
+         standby was removed with `phalanx standby forget`, empty its data directories and start it again"
     )]
     Unregistered,
     #[error(
@@ -40,13 +40,13 @@ pub(super) enum MonitorError {
     )]
     NameTaken(String),
     #[error(
-        "the source has another successor: the standby with timeline {0} has taken over from it; start a new standby \
-         of that cluster"
+        "the source has another successor: the standby with timeline {0} has taken over from it. Start a new \
+         standby that follows the successor"
     )]
     Succeeded(u64),
     #[error(
-        "timeline {0} has begun in the source's backup, so the source may have been restored or recovered; start a \
-         new standby with standby.timeline set to it, or delete the timeline if it is unused"
+        "timeline {0} has begun in the source's backup, so the source may have been restored or recovered. Start \
+         a new standby with standby.timeline set to that timeline, or delete the timeline if it is unused"
     )]
     NewTimeline(u64),
     #[error(
@@ -134,8 +134,8 @@ async fn keep_reporting(context: &Context) {
             phalanx_base::warn!(%error, "the standby is failing");
         }
         context.update(|it| it.monitor_error = monitor_error);
-        // A reset of `Progress` clears `is_owner`, and nothing is copied until this loop sets it again. So stop waiting
-        // as soon as that happens.
+        // Stop waiting as soon as `Progress` is reset. A reset clears `is_owner`, and the standby copies nothing until
+        // this loop sets it again.
         let reset = async {
             while context.read(|it| it.is_owner || it.monitor_error.is_some()) {
                 sleep(IDLE_INTERVAL).await;
@@ -145,7 +145,7 @@ async fn keep_reporting(context: &Context) {
     }
 }
 
-/// This cluster's registration in a folder.
+/// Reads this standby's registration from the source cluster's backup folder.
 pub(super) async fn registered(
     context: &Context,
     folder: &SourceFolder,

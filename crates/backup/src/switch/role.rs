@@ -46,7 +46,8 @@ pub(super) struct RoleCache {
     router: Router,
     timeline: Timeline,
     data_dir: PathBuf,
-    /// The last saved role, without the lag. Locked during a refresh, so answers apply in order.
+    /// The last saved role, without a standby's lag. The lock is held during a refresh, so that an older answer cannot
+    /// overwrite a newer one.
     saved: Mutex<Option<ClusterRole>>,
     throttle: LogThrottle,
 }

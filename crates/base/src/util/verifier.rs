@@ -39,12 +39,13 @@ impl Verifier {
         Self::new(Server::Web, certificates)
     }
 
-    /// libpq's `verify-ca`, and with `checks_name` its `verify-full`.
+    /// Verifies like libpq's `verify-full` if `checks_name` is set, and like `verify-ca` otherwise.
     pub fn postgres(certificates: Vec<CertificateDer<'static>>, checks_name: bool) -> Self {
         Self::new(Server::Postgres { checks_name }, certificates)
     }
 
-    /// Accepts only CA-signed certificates. The node handshake checks the name, because it can explain a refusal.
+    /// Accepts only CA-signed certificates, and does not check their name. The handshake between nodes checks it
+    /// later, because that handshake can report why it refuses a peer.
     pub fn member(roots: RootCertStore) -> Self {
         Self {
             roots,
@@ -79,8 +80,8 @@ impl Verifier {
         let (roots, all) = (&self.roots, self.algorithms.all);
         let verified =
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all);
-        // `openssl req -x509` marks a self-signed certificate as a CA. webpki objects to that only
-        // after it has checked the validity.
+        // `openssl req -x509` marks a self-signed certificate as a CA, which webpki rejects for a server. webpki
+        // checks the validity period first, so a certificate that gets this error is within that period.
         if let Err(Error::InvalidCertificate(CertificateError::Other(why))) = &verified
             && why.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
         {

@@ -1,5 +1,5 @@
-//! Stores each shard's backfill progress in one hidden aggregate, which determines whether commands may claim new
-//! values. Format 5.
+//! Tracks each shard's progress in claiming the unique values of existing aggregates (the backfill). The progress
+//! determines whether commands may claim new values. One hidden aggregate stores it, since storage format 5.
 //!
 //! These types are stored: never reorder their fields or variants.
 
@@ -55,8 +55,8 @@ pub(super) struct Finding {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TypePasses {
     pub(super) shards: BTreeMap<ShardId, Pass>,
-    /// Whether new code computes different unique values, although the hash of its unique-value functions
-    /// (`signature`) is unchanged. Cleared once all shards have finished the backfill with the same code version.
+    /// Set if new code computes different unique values even though `signature`, the hash of the unique-value
+    /// functions, is unchanged. Cleared once all shards have finished the backfill with the same code version.
     has_changed: bool,
 }
 
@@ -112,7 +112,7 @@ pub enum PassChange {
         /// Whether the backfill found an unclaimed unique value although an earlier backfill had finished.
         has_changed: bool,
     },
-    /// The shard's leader runs code without unique values for the type.
+    /// Removes a shard's backfill progress, because the code on its leader declares no unique values for the type.
     Dropped {
         aggregate_type: String,
         shard: ShardId,
@@ -139,7 +139,7 @@ pub struct PassLog;
 impl Aggregate for PassLog {
     const TYPE: &'static str = PASSES_TYPE;
     const DESCRIPTION: &'static str =
-        "How far the existing states have claimed their unique values.";
+        "Progress in claiming the unique values of existing aggregates.";
 
     type State = Passes;
     type Command = PassChange;
@@ -174,8 +174,8 @@ impl Aggregate for PassLog {
                 let all = state.entry(aggregate_type.clone()).or_default();
                 all.shards.retain(|other, _| other < shards);
                 let former = all.shards.insert(*shard, pass.clone());
-                // If the unique-value functions have changed, commands cannot claim new values until the backfill
-                // ends anyway, so `has_changed` is not needed.
+                // A new `signature` means that the unique-value functions have changed. That alone stops commands from
+                // claiming new values until the backfill ends, so `has_changed` can be cleared.
                 let is_new = former.is_some_and(|it| it.signature != pass.signature);
                 let is_settled = all
                     .shards
@@ -251,7 +251,7 @@ impl Progress {
         Arc::clone(&self.last_read.lock())
     }
 
-    /// Whether any pass was ever stored. Unlike a read, it starts no actor.
+    /// Whether any backfill progress was ever stored. Unlike `read`, this starts no actor.
     pub(super) async fn exists(&self) -> Result<bool, Failure> {
         Ok(
             listing::last_sequence(&self.router, &stream(), CLAIM_TIMEOUT)
@@ -286,8 +286,8 @@ impl Progress {
     /// Adopts the source cluster's backfill progress after a planned switch. Safe to repeat.
     pub(super) async fn inherit(&self, promotion: &Promotion) -> Result<(), Failure> {
         let timeline = self.timeline.start();
-        // If the timeline starts after the end of the copied log, the cluster was recovered after its promotion,
-        // and may have lost claims.
+        // A timeline that starts after the end of the copied log means that this cluster went through a recovery after
+        // its promotion. The recovery may have lost claims on unique values, so the backfill must run again.
         let may_lack_claims =
             promotion.predecessors.is_empty() || promotion.ends.iter().any(|end| *end < timeline);
         if may_lack_claims || !self.exists().await? {

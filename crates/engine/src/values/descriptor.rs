@@ -1,4 +1,5 @@
-//! Property descriptors. rquickjs's own are not inlined, and cost more than defining the property.
+//! Property descriptors that can be inlined. The descriptors in rquickjs are not inlined, so building one costs more
+//! than defining the property.
 
 use rquickjs::object::{AsProperty, PropertyFlags};
 use rquickjs::{Ctx, Result, Value, qjs};

@@ -11,8 +11,8 @@ use super::{
     ENTRY_BYTES, MAX_DEPTH, MAX_SAFE_INTEGER, OBJECT_BYTES, Size, SizedValue, Values, string_bytes,
 };
 
-/// Objects nested deeper than this are first copied by JavaScript, which checks the depth limit. The copies count
-/// against the heap limit, which bounds the memory used to seal a cyclic value.
+/// Objects nested deeper than this are first copied by JavaScript code, which checks the depth limit. Those copies
+/// count against the heap limit, so a cyclic value cannot use unbounded memory.
 const MAX_DIRECT_DEPTH: usize = 6;
 
 impl<'js> Values<'js> {
@@ -123,7 +123,7 @@ impl<'js> Values<'js> {
         Ok(Some(string_bytes(self.checked_length.call((text,))?)))
     }
 
-    /// Finishes sealing an object whose entries are read-only.
+    /// Finishes freezing an object whose properties are already read-only.
     pub(super) fn finish(
         &self,
         object: Object<'js>,
@@ -140,8 +140,8 @@ impl<'js> Values<'js> {
             bytes: entries.bytes.saturating_add(OBJECT_BYTES),
             height: entries.height.saturating_add(1),
         };
-        // Do not mark the root as sealed. `json.js` copies a root each time it is sealed, and a module could detect a
-        // difference with `===`.
+        // Do not mark the top-level object as sealed, or the next call would reuse it. `json.js` always copies that
+        // object, and a module could tell the two implementations apart with `===`.
         if depth > 1 {
             let mark = Value::new_number(self.ctx.clone(), size.to_mark());
             object.prop(self.mark.clone(), Descriptor::frozen(mark))?;

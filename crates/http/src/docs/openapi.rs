@@ -109,7 +109,7 @@ pub(crate) fn document(
         document["components"]["securitySchemes"] = json!({"bearer": {
             "type": "http",
             "scheme": "bearer",
-            "description": "An API token of the policy file, or a JWT of a configured issuer.",
+            "description": "An API token from the policy file, or a JWT from a configured issuer.",
         }});
     }
     document

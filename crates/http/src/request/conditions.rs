@@ -133,7 +133,7 @@ fn canonical_number(text: &[u8]) -> Option<u64> {
 /// What must hold for a command to run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct CommandCondition {
-    /// The precondition of the first attempt.
+    /// The precondition with which the command is tried first.
     pub(crate) first: Precondition,
     /// The remaining sequence numbers in `If-Match`. If the aggregate turns out to be at one of them, the command is
     /// retried with it. Sequence numbers only grow, so the retries end.

@@ -119,8 +119,8 @@ codes! {
     Forbidden "forbidden" FORBIDDEN false NotApplied
         "The caller may not do this"
         "None of the caller's roles has the permission in `permission`. Or a browser sent a state-changing \
-         request from an untrusted page: one of another origin, or one loaded over plain HTTP from a host \
-         name that the node does not know as its own (DNS rebinding)."
+         request from an untrusted page. A page is untrusted if it has another origin, or was loaded over plain \
+         HTTP from a host name that the node does not recognize (DNS rebinding)."
         "Grant the permission in the policy file; /v1/whoami shows the caller's roles. If the page is \
          yours, add its origin to http.allowed_origins, or the node's host name to \
          http.allowed_hosts; `detail` says which.";
@@ -167,8 +167,8 @@ codes! {
          view includes the write.";
     ScheduleNotFound "schedule-not-found" NOT_FOUND false NotApplied
         "No command is scheduled under this id"
-        "The id is not the `schedule_id` of a command that was sent with `at` or `delay`, or the schedule was \
-         purged with its erased target."
+        "The id is not the `schedule_id` of a command that was sent with `at` or `delay`. Or the command's target \
+         aggregate was erased, and the schedule was purged with it."
         "Take the id from the 202 reply, or follow its `Location`.";
     EffectNotFound "effect-not-found" NOT_FOUND false NotApplied
         "There is no such effect"
@@ -176,9 +176,9 @@ codes! {
         "`GET /v1/effects?state=parked` lists the effects that wait for an operator.";
     UnknownNode "unknown-node" NOT_FOUND false NotApplied
         "There is no such member of the cluster"
-        "The node id is not a member's: it never was, the member has left, or it is not a number. The id is \
-         in the path, in the field at `pointer`, or in the query parameter that `parameter` names. \
-         `members` lists the ids that this node knows."
+        "No member has this node id: the node never joined or has left, or the id is not a number. The id is in \
+         the path, in the field at `pointer`, or in the query parameter that `parameter` names. `members` lists \
+         the ids that this node knows."
         "Use a member's id; /v1/cluster has the details. All members know a newly joined node within about \
          a second.";
     UnknownShard "unknown-shard" NOT_FOUND false NotApplied
@@ -192,11 +192,12 @@ codes! {
         "GET /v1/subscriptions lists them, and PUT creates one. Names are case-sensitive.";
     UnknownModule "unknown-module" NOT_FOUND false NotApplied
         "There is no such module"
-        "No module of this name has been deployed, or it has no version of this number."
+        "No module with this name has been deployed, or the module has no such version."
         "GET /v1/modules lists the modules and their versions.";
     SequenceNotReached "sequence-not-reached" NOT_FOUND true NotApplied
         "The aggregate has not reached this sequence number"
-        "The sequence number that was asked for is beyond the aggregate's last event, whose number is `current_sequence_number`."
+        "The requested sequence number is beyond the aggregate's last event. `current_sequence_number` is that \
+         event's number."
         "Use a smaller number, or retry when the aggregate has more events.";
     MethodNotAllowed "method-not-allowed" METHOD_NOT_ALLOWED false NotApplied
         "The route does not know this method"
@@ -211,8 +212,8 @@ codes! {
          http.body_timeout_ms.";
     IdempotencyKeyInFlight "idempotency-key-in-flight" CONFLICT true NotApplied
         "A command with this idempotency key is being decided"
-        "An earlier request with the same Idempotency-Key is still in flight. The node itself never sends \
-         this code, because it gives the second request the first one's reply; a proxy in front of it may."
+        "An earlier request with the same Idempotency-Key is still in flight. Only a proxy sends this code. The \
+         node itself waits for the earlier request, and returns its reply."
         "Wait briefly, then retry with the same key.";
     PositionUnknown "position-unknown" CONFLICT false NotApplied
         "The position is not in this log"
@@ -229,8 +230,8 @@ codes! {
         "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
     SourceConflict "source-conflict" CONFLICT false NotApplied
         "The source cannot continue as requested"
-        "The source is stopped, for example because the broker no longer has its next offset. Or a parked \
-         message has failed again, or the broker has dropped it. `detail` says which."
+        "The source is stopped, for example because the broker no longer has the next offset to read. Or the \
+         retry of a parked message failed, or the broker no longer has that message. `detail` says which."
         "If the broker has dropped unread messages, resume with `accept_gap=true`. If messages are parked, fix \
          the cause and retry them, or skip them.";
     StaleAckToken "stale-ack-token" CONFLICT false NotApplied
@@ -270,7 +271,8 @@ codes! {
          retry.";
     ScheduleNotPending "schedule-not-pending" CONFLICT false NotApplied
         "The command cannot be cancelled any more"
-        "The command is past its due time, so it has run, is on its way or is parked; or it was cancelled."
+        "The command was already cancelled, or its due time has passed. A command that is due has run, is being \
+         delivered, or is parked."
         "`GET` the schedule to see its outcome.";
     EffectNotParked "effect-not-parked" CONFLICT false NotApplied
         "The effect is not parked"
@@ -285,28 +287,28 @@ codes! {
     SwitchRefused "switch-refused" CONFLICT false NotApplied
         "This step of a switch to a standby is refused"
         "`rejection` says why. `backup-off`, `backup-failing`: the source has no working backup. \
-         `unknown-standby`: no such standby is registered in it. `old-member`: a member of the source runs an \
-         earlier release. `has-successor`: a standby has already taken over. `not-a-standby`: this cluster \
-         follows none. `standby-not-ready`: it lacks events, replicas or views. `unsealed`: the switch was \
-         cancelled at the source."
+         `unknown-standby`: no such standby is registered in the source's backup. `old-member`: a member of the \
+         source runs an earlier release. `has-successor`: a standby has already taken over. `not-a-standby`: this \
+         cluster is not a standby. `standby-not-ready`: the standby lacks events, replicas or views. `unsealed`: \
+         the switch was cancelled at the source."
         "Remove the cause that `detail` names, and repeat the step. GET /v1/standby shows the state of either \
          cluster.";
     ErasureRefused "erasure-refused" CONFLICT false NotApplied
         "The aggregate cannot be erased"
-        "The aggregate's type allows no erasure, or none in the aggregate's current state. `detail` has \
-         the type's reason."
+        "The aggregate's type does not allow erasure, either at all or in the current state. `detail` gives the \
+         reason."
         "Bring the aggregate into a state that allows it, for instance by closing it, and erase again. A \
          type allows erasures by implementing `Aggregate::erase`.";
     ModuleIncompatible "module-incompatible" CONFLICT false NotApplied
         "The module does not fit the cluster"
-        "The module would misread stored events, leave a timer undeliverable, reuse another definition's name, \
-         or remove what is in use. The active version stays."
+        "The module would misread stored events, leave a timer undeliverable, reuse another definition's name, or \
+         remove something that is in use. The active version is unchanged."
         "Each entry of `reasons` has a `code`, and a `detail` that says what to change.";
     AggregateErased "aggregate-erased" GONE false NotApplied
         "The aggregate is erased"
-        "The aggregate was erased, so it has no state or history and takes no command. If an earlier request with \
-         the same idempotency key was stored before the erasure, `outcome` is `unknown`, and a retry cannot reveal \
-         its result."
+        "The aggregate was erased, so it has no state or history and accepts no commands. `outcome` is `unknown` \
+         if a request with the same idempotency key was stored before the erasure. That request's result can no \
+         longer be retrieved."
         "Delete your copies of its data. The id cannot be used again: create a new aggregate under another.";
     SequenceMismatch "sequence-mismatch" PRECONDITION_FAILED false NotApplied
         "The aggregate is at another sequence number"
@@ -388,9 +390,9 @@ codes! {
         "Report it, with the log lines from that time. Nothing was stored, unless `outcome` is `unknown`.";
     AggregateQuarantined "aggregate-quarantined" INTERNAL_SERVER_ERROR false NotApplied
         "The aggregate is quarantined"
-        "The aggregate type's code panicked for this aggregate, or a newer build stored an event that this binary \
-         does not know; `detail` says which. The quarantine protects other aggregates, and this one's events are \
-         safe."
+        "The aggregate type's code panicked for this aggregate, or a newer binary stored an event that this \
+         binary does not know; `detail` says which. The quarantine protects other aggregates, and this one's \
+         events are safe."
         "Report it, with the log lines about the aggregate. Fix the type's code, or upgrade the node.";
     StateTooLarge "state-too-large" INTERNAL_SERVER_ERROR false NotApplied
         "The state is too large to be read"
@@ -404,9 +406,9 @@ codes! {
         "`detail` names the file and line. Deploy a corrected version.";
     Overloaded "overloaded" SERVICE_UNAVAILABLE true NotApplied
         "The node is overloaded"
-        "The node, the shard or the aggregate has reached its limit of requests in flight, or the request \
-         timed out. Requests that would queue too long are refused immediately. A command also gets this \
-         while its unique value cannot be claimed yet."
+        "The node, the shard or the aggregate has reached its limit of requests in flight, or the request timed \
+         out. Requests that would queue too long are refused immediately. A command also gets this error if it \
+         needs a unique value that cannot be claimed yet."
         "Wait as long as Retry-After says, then retry; back off further each time.";
     NoLeader "no-leader" SERVICE_UNAVAILABLE true NotApplied
         "Nobody leads the shard at the moment"
@@ -446,9 +448,9 @@ codes! {
          the outcome. Without a key, read the history first.";
     ViewBehind "view-behind" GATEWAY_TIMEOUT true NotApplied
         "The view has not caught up in time"
-        "The view did not reach the requested position before the wait ended; `lag` says how far it is \
-         behind. Or that event, or an earlier one of its aggregate, is a dead letter; `detail` then says \
-         so. Or the answer may be older than `Phalanx-Max-Lag` allows."
+        "The view did not reach the requested position before the wait ended; `lag` says how far it is behind. \
+         The cause may be a dead letter of the same aggregate, at or before that position; `detail` then says so. \
+         This error is also returned if the answer may be older than `Phalanx-Max-Lag` allows."
         "Retry with the same position, wait longer with `wait=`, or read the aggregate itself with \
          `after=`. If the lag persists, check /v1/projections and /v1/projections/{name}/dead-letters.";
     TransferTimeout "transfer-timeout" GATEWAY_TIMEOUT true Unknown

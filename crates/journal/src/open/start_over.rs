@@ -1,6 +1,7 @@
 //! Deletes the Raft logs of a journal that holds no record, so that it can bootstrap another cluster.
 //!
-//! Invariant: the marks are lowered before the database is deleted, so the directory opens after a crash in between.
+//! Invariant: the logs' high-water marks are reset before the database is deleted. In the opposite order, a crash
+//! between the two steps would look like data loss at the next start.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,8 +24,8 @@ const READ_BYTES: usize = 64 << 10;
 const DISCARDED: &str = "db.discarded";
 
 impl Journal {
-    /// Whether a shard's log is readable and holds only Raft's own entries, event shapes and backfill passes, which
-    /// a new cluster recreates.
+    /// Whether a shard's log is readable and holds only data that a new cluster would recreate: Raft's own entries,
+    /// event schemas, and the progress of unique-value backfills.
     pub fn has_no_record(&self, shard: ShardId) -> bool {
         let mut unread = match self.log_bounds(shard) {
             Ok(bounds) if !self.is_damaged(shard) => {

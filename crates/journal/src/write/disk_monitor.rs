@@ -1,8 +1,8 @@
 //! Monitors free space so that the log never hits a full disk. It reports when the journal is full,
 //! and when most of the reserve is used up too.
 //!
-//! Invariant: the journal counts as full while the reserve is still free, because votes, Raft's own
-//! entries and RocksDB's files need it.
+//! Invariant: the journal counts as full before the disk is. The remaining space, called the reserve, is kept for
+//! votes, Raft's own entries and RocksDB's files.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

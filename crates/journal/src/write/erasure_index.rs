@@ -1,7 +1,7 @@
 //! Derives the index rows of erased streams, and finds the snapshots that must be deleted with them.
 //!
-//! Invariant: after a purge record, its streams have the same rows whether they were indexed from their
-//! records or from stubs.
+//! Invariant: a purged stream has the same index rows whether they were built from its original records or from
+//! the empty stubs that replace those records.
 
 use std::ops::ControlFlow;
 
@@ -67,8 +67,8 @@ fn list(
         };
         index.put(key, &erasure)?;
         index.delete(erasure_rows::awaiting_key(shard, stream));
-        // Drop the stream's effects: they hold command data, and a replica indexed from stubs would lack
-        // them.
+        // Remove the stream's effects, because they contain command data. This also keeps replicas equal: one that
+        // builds its index after the purge never sees these effects.
         index.remove_all(stream, |_| true)?;
     }
     index.put(erasure_rows::purge_key(shard, record.position), purge)

@@ -19,7 +19,7 @@ pub(crate) struct Changes {
     /// For each kind of change and field path, the last sequence number at which it was seen, and the old
     /// and new values.
     fields: BTreeMap<(StateChangeKind, String), (u64, ShownValues)>,
-    /// The paths that the earlier version's states have.
+    /// The field paths found in the states that the earlier module version computes.
     pub(crate) former: BTreeSet<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Turns what the shards have found into a plan, and decides which of its changes need the deployer's consent.
+//! Builds a deployment plan from the shards' check results, and decides which changes need the deployer's consent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::plan::{AffectedModule, DeploymentPlan, PlannedRebuild, StateChangeKin
 use crate::sample::{EventCount, Survey, undeclared_change};
 use crate::schemas::fields;
 
-/// Judges a new version by all shards' combined findings.
+/// Decides whether a new module version may be deployed, using the results of the checks on all shards.
 #[derive(Debug)]
 pub(super) struct Reviewer<'a> {
     pub(super) before: &'a Installed,
@@ -31,8 +31,9 @@ pub(super) struct Review {
 }
 
 impl Reviewer<'_> {
-    /// Builds the plan, refusals and warnings from the shards' findings. `index` is the proposed index, including view
-    /// rebuilds. If a module's states only gain fields, this marks the module in `index` for a refold.
+    /// Builds the deployment's plan, refusals and warnings from the shards' check results. `index` is the proposed
+    /// module index, including view rebuilds. If a module only adds fields to its states, `index` is updated so that
+    /// those states are recomputed.
     pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
         let mut review = Review::default();
         review.reasons.extend(survey.refusals.into_values());
@@ -222,7 +223,8 @@ fn gets_state(manifest: &Manifest, kind: &str, words: &Identifiers) -> bool {
         || (!manifest.transactions.is_empty() && words.has(kind))
 }
 
-/// Invalidates snapshots, which lack the new fields. The background check still reports any other change.
+/// Forces a replay of the module's states from their events, because existing snapshots lack the new fields. The
+/// background check after the deployment still reports any other change to the states.
 fn refold_for_additions(index: &mut Index, module: &str) {
     if let Some(entry) = index.modules.get_mut(module) {
         entry.declared_refold = entry.declared_refold.or(entry.refolded).or(Some(0));

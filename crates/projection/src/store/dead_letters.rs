@@ -1,7 +1,7 @@
 //! Stores dead letters.
 //!
-//! Invariant: a build has at most one dead letter per aggregate, for its first event that could not
-//! be handled; the later events wait in the journal.
+//! Invariant: a view build (one set of a view's tables) has at most one dead letter per aggregate. It refers to
+//! the aggregate's first event that could not be handled. Later events wait in the journal.
 
 use std::collections::HashSet;
 
@@ -73,7 +73,8 @@ impl StoredDeadLetter {
     }
 
     pub(crate) fn new(event: &DecodedEvent, reason: String, attempts: u32, now_us: i64) -> Self {
-        // State views decode lazily, so only `reason` shows that the event was too new.
+        // `is_too_new` expects no event type if this binary is too old to read the event. State views decode events
+        // lazily, so their events still have a type in that case, and only `reason` shows the problem.
         let is_unread = event.supersedes_letter() && needs_newer_build(&reason);
         Self {
             id: 0,
@@ -89,7 +90,7 @@ impl StoredDeadLetter {
         }
     }
 
-    /// The checksum of its stored fields, except the id.
+    /// The checksum of the dead letter's stored fields, except the id.
     pub(crate) fn sum(&self) -> u64 {
         let values = [
             self.shard.into(),
@@ -118,7 +119,7 @@ impl StoredDeadLetter {
 const COUNT: &str = "SELECT count(*) FROM phalanx_dead_letters WHERE build = ?";
 
 impl Store {
-    /// Counts a build's dead letters.
+    /// Counts the dead letters of a view build.
     pub(crate) async fn count_letters(&mut self, build: BuildId) -> Result<u64, StoreError> {
         let rows = self
             .rows(COUNT, &[build.into()], &[ColumnType::Integer])
@@ -211,7 +212,7 @@ pub(crate) async fn among(
     Ok(found)
 }
 
-/// Streams each dead letter of a build to `visit`, and returns their count and checksum.
+/// Passes each dead letter of a view build to `visit`, and returns their count and checksum.
 pub(crate) async fn digest(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -268,7 +269,7 @@ pub(crate) async fn since(
     Ok(since.transpose()?)
 }
 
-/// Counts a build's dead letters.
+/// Counts the dead letters of a view build.
 pub(crate) async fn count(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -279,7 +280,7 @@ pub(crate) async fn count(
     Ok(Fields::of(rows.into_iter().next().unwrap_or_default()).number()?)
 }
 
-/// A build's highest dead-letter id, or 0.
+/// The highest dead-letter id of a view build, or 0 if it has no dead letters.
 pub(crate) async fn last_id(
     mut connection: Connection<'_>,
     build: BuildId,
@@ -292,7 +293,7 @@ pub(crate) async fn last_id(
     Ok(last.transpose()?.unwrap_or(0))
 }
 
-/// A build's dead letters with ids above `after`, in id order.
+/// Lists a view build's dead letters with ids above `after`, in id order.
 pub(crate) async fn list(
     mut connection: Connection<'_>,
     build: BuildId,

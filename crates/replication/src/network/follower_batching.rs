@@ -34,7 +34,8 @@ pub struct FollowerBatching {
 struct BatchWindow {
     follower: NodeId,
     until: Instant,
-    /// This follower's consecutive batched intervals so far. At [`MAX_DELAYED_INTERVALS`], appends are not delayed.
+    /// For how many intervals in a row this follower's appends have been delayed. At [`MAX_DELAYED_INTERVALS`], they
+    /// are sent immediately.
     delayed_intervals: u32,
 }
 

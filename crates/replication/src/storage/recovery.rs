@@ -38,12 +38,12 @@ pub enum LogError {
 #[derive(Debug, Clone)]
 pub struct ReplicaSummary {
     pub end: LogEnd,
-    /// The voters of its newest membership; none if the replica was still being rebuilt.
+    /// The voters in the replica's newest membership. Empty if the replica was still being rebuilt.
     pub voters: BTreeSet<NodeId>,
     pub last_position: u64,
-    /// When its newest record was decided, in microseconds since the Unix epoch.
+    /// When the replica's newest record was decided, in microseconds since the Unix epoch.
     pub last_time_us: Option<i64>,
-    /// Its phase once the whole log is applied.
+    /// The shard's phase, such as standby or serving, once the whole log is applied.
     pub phase: Phase,
 }
 
@@ -135,7 +135,7 @@ pub async fn replace_replica(
 ) -> Result<(), LogError> {
     target.refuse(
         shard,
-        "it is being replaced with another surviving node's replica",
+        "this replica is being replaced with another surviving node's replica",
     );
     let kept = RetainedState {
         vote: types::vote_to_bytes(&RaftVote::new(0, 0))?,
@@ -161,7 +161,7 @@ pub async fn replace_replica(
             next = entry.index + 1;
         }
         written(|done| target.append(shard, entries, done)).await?;
-        // The journal keeps entries in memory until they are applied.
+        // Apply each batch right away, because the journal keeps unapplied entries in memory.
         let applied = Applied {
             index: next - 1,
             state: types::applied_to_bytes(last, &membership)?,

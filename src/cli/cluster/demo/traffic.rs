@@ -1,4 +1,4 @@
-//! Sends the demo's stories to the cluster, and consumes its two subscriptions.
+//! Sends the demo's sample command sequences to the cluster, and consumes the demo's two subscriptions.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::stories::{self, Step, Story};
 use crate::cli::client::{RequestError, post, post_with, put, put_with};
 use crate::cli::cluster::REQUEST_TIMEOUT;
 
-/// Names the caller, so that timelines show who sent a command.
+/// The header that names the caller, so that an aggregate's history shows who sent each command.
 pub(super) const PRINCIPAL_HEADER: &str = "X-Demo-User";
 
 /// How long to retry a request that stores the initial data.

@@ -136,7 +136,10 @@ fn a_transaction_needs_version_8() {
         let (read, found) = decode_operation(&stored).unwrap();
         assert_eq!(read, heading);
         assert_eq!(format!("{found:?}"), format!("{sent:?}"));
-        assert!(read_question(&stored).is_err(), "it has no released form");
+        assert!(
+            read_question(&stored).is_err(),
+            "the legacy decoder must reject transactions"
+        );
     }
     golden.end();
 }
@@ -153,7 +156,7 @@ fn answers_to_transactions_of_version_8() {
         assert_eq!((node, format!("{read:?}")), (3, format!("{sent:?}")));
         assert!(
             read_said(&stream, &stored).is_err(),
-            "it has no released form"
+            "the legacy decoder must reject transactions"
         );
     }
     golden.end();

@@ -68,7 +68,7 @@ impl Default for Tickets {
 }
 
 impl Tickets {
-    /// Answers another member's lookup; `None` if `target` is something else.
+    /// Answers another member's lookup of a stream ticket. Returns `None` if `target` is a different path.
     pub(crate) fn answer_member(&self, target: &str) -> Option<QueryResponse> {
         let sealed = self.store.get(target.strip_prefix(LOOKUP_PATH)?);
         let status = match sealed {
@@ -151,7 +151,7 @@ async fn ask_issuer(app: &App, ticket: &StreamTicket) -> Result<Option<String>, 
         return Ok(None);
     };
     let Ok(_permit) = app.tickets.lookups.try_acquire() else {
-        let detail = "too many tickets are being looked up at other members";
+        let detail = "too many tickets are being verified with the nodes that issued them";
         return Err(Problem::new(Code::Overloaded, detail));
     };
     let since = Instant::now();

@@ -59,7 +59,7 @@ struct NodeActivity {
     requests: u64,
     /// A cumulative histogram of command request durations.
     latency: Vec<LatencyBucket>,
-    /// The lag of its slowest view; 0 without views.
+    /// The lag of the member's slowest view; 0 without views.
     view_lag_seconds: f64,
 }
 
@@ -111,7 +111,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     serde_json::from_slice(&answer.body).ok()
 }
 
-/// Answers another member; `None` if `target` is something else.
+/// Answers another member's request for this node's counters. Returns `None` if `target` is a different path.
 pub(crate) fn answer_member(app: &App, target: &str) -> Option<QueryResponse> {
     (target == MEMBER_PATH).then(|| QueryResponse {
         status: StatusCode::OK.as_u16(),

@@ -56,13 +56,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "served_by": {"type": "object", "properties": served_by},
         }),
     );
-    let after = "The position of a command reply for this aggregate; 409 `position-unknown` if the \
+    let after = "The position that a command on this aggregate returned; 409 `position-unknown` if the \
         shard has not reached it.";
     let at_sequence =
         "The state after this many events; 404 `sequence-not-reached` if there are fewer.";
     let mut at_sequence = query("at_sequence", at_sequence, at_least(1));
     at_sequence["example"] = slot("at_sequence_example");
-    let reason = "Why the state must be fresh: a name that the type declares.";
+    let reason =
+        "Why the state must be fresh. Use a justification that the aggregate type declares.";
     let mut justification = header("Phalanx-Justification", reason, slot("justification"));
     justification["example"] = slot("justification_example");
     vec![
@@ -221,7 +222,8 @@ fn justify(
     Ok(Some(position))
 }
 
-/// Enforces `http.after_write_window_s` on a read with `after=`. A late read needs a declared justification.
+/// Checks that a read with `after=` comes within `http.after_write_window_s` of the aggregate's last write. Otherwise
+/// the read needs a declared justification.
 async fn justify_by_write(
     app: &App,
     view: &StateView,
@@ -289,8 +291,8 @@ pub(crate) async fn fresh(
     }
 }
 
-/// The state right after a command; `None` if the aggregate still has no events. It is replayed only if a
-/// later command has changed it.
+/// The state right after a command; `None` if the aggregate still has no events. Events are replayed only if a later
+/// command has already changed the state.
 pub(super) async fn after_command(
     app: &App,
     accepted: &Accepted,

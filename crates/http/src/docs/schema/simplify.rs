@@ -70,7 +70,8 @@ fn simplify(
         };
     }
     let depth = inlined.len();
-    // Generators ignore the members beside a `$ref`, such as the tag of a newtype variant.
+    // Inline the definition, because client generators ignore properties next to a `$ref`, such as the tag of a
+    // newtype variant.
     while let Some(target) = target(schema)
         && let Some(keywords) = schema.as_object_mut()
         && (is_root || keywords.contains_key("properties"))
@@ -179,7 +180,8 @@ fn join_constants(keywords: &mut Keywords) {
     }
 }
 
-/// Generators know only `additionalProperties`, and TypeScript applies its type to named members too.
+/// Rewrites a map to use `additionalProperties`, the only form that client generators support. If the object also has
+/// named properties, any value is allowed, because TypeScript would apply the map's value type to them too.
 fn simplify_map(keywords: &mut Keywords) {
     const VALUES: &str = "additionalProperties";
     // A map with numeric keys.

@@ -193,8 +193,8 @@ impl Gate {
             content = body::read(app, &parts.headers, body, &mut timer).await?;
             access::claims::recheck(app, parts).await?;
         }
-        // This body bypasses the memory limit for commands, so charge it to the buffer budget while the handler holds
-        // it.
+        // The memory limit for commands does not cover this request body. Count it against the buffer limit instead,
+        // for as long as the handler holds it.
         let content = app.buffers.answer(content)?;
         let _slot = self.slots.try_acquire().map_err(|_| {
             let (prefix, capacity) = (self.prefix, self.capacity);
@@ -203,7 +203,7 @@ impl Gate {
             );
             Problem::new(Code::Overloaded, detail)
         })?;
-        // A handler may run longer than the HTTP/2 idle timeout.
+        // Mark the connection as busy, because a handler may run longer than the HTTP/2 idle timeout.
         let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
         let request = Request::from_parts(parts.clone(), content.into());
         match self.call(rules.template, request, next).await? {

@@ -1,8 +1,10 @@
-//! Discards a corrupt shard. Rows are deleted without being read, and the shard counts as blank
-//! only once none is visible.
+//! Discards a corrupt shard. Its rows are deleted without being read. The shard counts as blank only after a check
+//! finds that they are gone.
 //!
-//! Invariant: after a crash at any step the shard stays refused, until only its retained state is
-//! left.
+//! Invariant: after a crash at any step the node still refuses to serve the shard, unless everything except
+//! its `RetainedState` is already deleted.
+//!
+//! The steps, where `mark` is the high-water mark file:
 //!
 //! ```text
 //! mark: abandoned, synced -> delete rows and store vote, one batch, synced -> verify -> mark: empty, synced

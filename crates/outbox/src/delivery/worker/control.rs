@@ -88,8 +88,8 @@ impl Worker<'_> {
         self.deps.breaker.forget_failing();
         self.failing.take_if(|(failing, _)| *failing == stream);
         if skips {
-            // Record the skip: the dead letter may be removed before the checkpoint passes its
-            // message.
+            // Mark the skipped message as acknowledged. The dead letter alone cannot record the skip, because it may
+            // be removed before the checkpoint moves past the message.
             (self.acknowledged).insert(&stream, parked.position, parked.skip_to);
         }
         self.save().await?;

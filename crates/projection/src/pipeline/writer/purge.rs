@@ -1,4 +1,4 @@
-//! The writer's part in a purge.
+//! Runs the steps of a purge, which removes erased data, on the view store's writer.
 
 use super::Writer;
 use crate::pipeline::work::PurgeWork;
@@ -7,7 +7,7 @@ use crate::store::sqlite::file::shows_damage;
 
 impl Writer {
     pub(super) async fn handle_purge(&mut self, work: PurgeWork) {
-        // The caller may be gone; every step can be repeated.
+        // Ignore failures to send the reply: the caller may be gone, and every step is safe to repeat.
         match work {
             PurgeWork::Note { purges, reply } => {
                 let noted = self.store.note_purges(&purges).await;

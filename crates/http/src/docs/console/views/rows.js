@@ -37,7 +37,7 @@ function parametersOf(view) {
   return new Set(session.api.paths[`/v1/views/${view}`]?.get?.parameters?.flatMap(({ name }) => name ?? []));
 }
 
-/** Whether a filter is on a column of a link, which only a grouping accepts. @param {string} name */
+/** Whether a filter is on a linked view's column. Only grouped queries accept such filters. @param {string} name */
 function isLinkFilter(name) {
   return name.replace(/^and\d+\./, "").includes(".");
 }
