@@ -26,8 +26,8 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Stop every node first, and keep a copy of the data directory. Commands that only the lost \
-         nodes stored are lost. The node becomes a cluster of one on a new timeline, and grows again by \
+    after_help = "Stop every node first, and keep a copy of the data directory. Commands that were stored only \
+         on the failed nodes are lost. This node becomes a single-node cluster on a new timeline; add nodes with \
          `phalanx cluster join`.\nExit codes: 0 recovered or nothing to do, 1 refused, failed or not \
          confirmed, 2 wrong arguments or settings."
 )]
@@ -124,7 +124,7 @@ enum ComparisonError {
     Recovery(#[from] RecoveryError),
     #[error("failed to start the runtime: {0}")]
     Runtime(#[from] std::io::Error),
-    #[error("the store did not answer within {} s", BACKUP_TIMEOUT.as_secs())]
+    #[error("the backup store did not answer within {} s", BACKUP_TIMEOUT.as_secs())]
     Timeout,
     #[error("a standby has taken over from this cluster. Use the standby, or restore its backup")]
     HasSuccessor,
@@ -253,13 +253,13 @@ fn describe(recovery: &Recovery, backup: &Comparison) -> String {
     text += &match backup {
         Ok(None) => String::new(),
         Ok(Some(stored)) => match missing_events(recovery, &stored.positions) {
-            0 => "\nThe backup holds nothing beyond these replicas.\n".to_owned(),
+            0 => "\nThe backup holds no events that these replicas lack.\n".to_owned(),
             events => format!("\nThe backup holds {events} events that these replicas lack.\n"),
         },
         Err(error) => format!("\nThe replicas were not compared with the backup: {error}\n"),
     };
     if let Some(stored) = stored.filter(|stored| !stored.erased.is_empty()) {
-        text += "The replicas lack the erasure of these aggregates. Erase them again after the recovery:\n";
+        text += "These aggregates are erased in the backup, but not in the replicas. Erase them again after the recovery:\n";
         text.extend(stored.erased.iter().map(|stream| format!("  {stream}\n")));
     }
     let lost: Vec<String> = recovery.lost.iter().map(ToString::to_string).collect();

@@ -422,7 +422,7 @@ async fn start_shards(
                     .push(tasks.spawn("leadership", group.watch(handle.clone())));
             }
             Some(Err(reason)) => {
-                tracing::error!(shard, %reason, "the shard is refused");
+                tracing::error!(shard, %reason, "the shard is refused: this node will not serve it");
                 handle.refuse(reason.to_string());
             }
             None => {}
@@ -476,7 +476,7 @@ async fn watch_health(
                 continue;
             };
             if handle.refusal().is_none() {
-                tracing::error!(shard = handle.shard(), %error, "the shard is refused");
+                tracing::error!(shard = handle.shard(), %error, "the shard is refused: this node will not serve it");
                 handle.refuse(error.to_string());
             }
             // Shut down first: other code assumes that a group missing from `groups` has stopped.

@@ -28,7 +28,7 @@ pub(super) fn check(journal: &Journal, shard: ShardId) -> Result<(), JournalErro
                 return Err(JournalError::Corrupt {
                     shard,
                     what: format!("log entry {}", entry.index),
-                    reason: format!("the transaction at position {position} lacks records"),
+                    reason: format!("the transaction at position {position} is incomplete"),
                 });
             }
         }

@@ -47,7 +47,7 @@ impl Audience {
         };
         match rules.present(state, &viewer)? {
             Some(presented) => {
-                // Release the real state's memory charge first.
+                // Release the memory reserved for the raw state before reserving memory for the output of `present`.
                 drop(view.charge.take());
                 let charge = services.admission.charge(presented.get().len());
                 view.charge = charge.map_err(|exhausted| overloaded(services, exhausted))?;

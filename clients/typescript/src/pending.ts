@@ -1,4 +1,4 @@
-// The client's commands that have no outcome yet, for optimistic rows.
+// Tracks the client's commands that have no outcome yet, so that live queries can show optimistic updates.
 
 import type { Credentials } from "./credentials.js";
 

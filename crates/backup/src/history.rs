@@ -1,6 +1,8 @@
-//! Checks whether a backup holds a used cluster's history, and where it ends.
+//! Checks whether a backup holds data from a cluster that has been used, and finds each shard's last backed-up
+//! position.
 //!
-//! Invariant: this module deletes only objects verified to hold nothing but members and event shapes.
+//! Invariant: this module deletes objects only after verifying that they hold nothing but the records that a cluster
+//! writes at bootstrap, such as its membership.
 
 use jiff::Timestamp;
 use phalanx_actors::Aggregate as _;
@@ -17,8 +19,8 @@ use super::objects::{Point, ShardFolder, TIMELINE_PREFIX};
 use super::standbys::SourceFolder;
 use super::store::Store;
 
-/// If a shard's backup extends beyond this position, its cluster has certainly been used, so the records need not be
-/// read to find out.
+/// The highest position that a shard of an unused cluster can reach. A longer backup counts as used, and its records
+/// are not read.
 const MAX_UNUSED_POSITION: u64 = 1000;
 
 /// What a new cluster finds at its `backup.url`.
@@ -28,7 +30,8 @@ pub enum Survey {
     Unused(Leftovers),
 }
 
-/// An unused cluster's objects, which would collide with a new cluster's.
+/// The backup objects left by a cluster that was never used. Their names would collide with those that a new cluster
+/// writes.
 #[derive(Debug, Default)]
 pub struct Leftovers(Vec<String>);
 
@@ -72,7 +75,7 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
         // The end of the contiguous segments, and the highest known position.
         let (mut position, mut known) = (0, known);
         for object in folder.list(0).await?.objects {
-            // An unused cluster writes too little for a pack.
+            // This object is a pack of merged segments. An unused cluster never writes enough to produce one.
             if object.last.is_some() {
                 return Ok(Survey::History);
             }
@@ -99,8 +102,9 @@ pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     Ok(Survey::Unused(Leftovers(names)))
 }
 
-/// Whether the backup has a registered standby or a successor. A new cluster must not reuse such a backup: the standby
-/// would follow it by mistake, and a recorded successor would make it seal itself.
+/// Whether a standby follows this backup or has taken over from its cluster. A new cluster must not reuse such a
+/// backup. The standby would follow the wrong cluster, and a recorded takeover would make the new cluster stop
+/// serving.
 async fn is_followed(source: &SourceFolder) -> Result<bool, BackupError> {
     Ok(!source.standbys().await?.is_empty() || source.current_seal().await?.successor.is_some())
 }
@@ -144,7 +148,7 @@ fn folders(store: &Store, timeline: u64, shards: u32) -> impl Iterator<Item = Sh
     })
 }
 
-/// Each shard's last position, according to the backup's objects or `head`.
+/// Returns each shard's last backed-up position, from its newest segment or its `head` object, whichever is higher.
 pub async fn stored_positions(
     store: &Store,
     cluster: &str,
@@ -166,8 +170,8 @@ pub async fn stored_positions(
     Ok(positions)
 }
 
-/// Finishes an imported directory and returns its new timeline. Two imports may share any number of records, so only
-/// the timeline distinguishes them.
+/// Finishes the data directory that an import has written, and returns its new timeline. Each import needs its own
+/// timeline, because two imports may have any number of identical records.
 pub(super) async fn finish_import(
     mut directory: NewDirectory,
     shards: u32,

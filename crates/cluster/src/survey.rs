@@ -37,8 +37,8 @@ pub struct Cursor {
     part: Part,
 }
 
-/// The data being scanned, with the index key or position to resume from. Logs come last, to include transactions
-/// delivered during the scan.
+/// The data being scanned, with the index key or position to resume from. Logs are scanned last, so that a pending
+/// transaction is still found if it is delivered during the survey.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Part {
     Pending(Vec<u8>),
@@ -84,7 +84,7 @@ struct Service {
     journal: Journal,
 }
 
-/// Reads pages in the shards that this node leads, until the future is dropped.
+/// Answers survey requests for the shards that this node leads, until the future is dropped.
 pub fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + use<> {
     let service = Arc::new(Service {
         router: router.clone(),
@@ -160,8 +160,8 @@ fn read_step(
     Ok((summary, rest))
 }
 
-/// Adds pending transactions to `summary`. Only their bodies are stored, so the active code computes their
-/// participants.
+/// Adds pending transactions to `summary`. Their participants are not stored, so the deployed code computes them from
+/// each transaction's body.
 fn read_effects(
     journal: &Journal,
     types: &TypeRegistry,

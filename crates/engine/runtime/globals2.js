@@ -123,7 +123,8 @@ function isLibraryKey(key) {
 }
 
 /**
- * A `globalThis` that accepts library keys after the globals are frozen.
+ * Returns a `globalThis` on which libraries can still set their own keys (see `isLibraryKey`) after the globals are
+ * frozen.
  * @param {object} globals
  * @param {Host} host
  */

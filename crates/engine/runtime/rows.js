@@ -1,7 +1,8 @@
 // The rows of a view, as its handlers see them during one call.
 //
-// A row that was put reads back as it would from the store, so that no result depends on how events are batched.
-// With `api: 1` the store sorts keys, and only the handler that put a row sees its original key order.
+// After `put`, reading a row gives the same value as loading it from the store would. Results therefore do not depend
+// on how events are batched. With `api: 1` the store sorts object keys, and only the handler that wrote a row sees
+// their original order.
 // A row's *address* is its key, or `[table, key]` in a private table.
 
 import { ContractError, kindOf, native, seal, sealObject } from "./json.js";
@@ -111,7 +112,7 @@ export class Tables {
    */
   changes = [];
   /**
-   * The row addresses of the current event's first cache miss.
+   * The addresses of the rows to load before the handler runs again. Set by the event's first cache miss.
    * @type {unknown[] | null}
    */
   missing = null;
@@ -142,8 +143,8 @@ export class Tables {
   }
 
   /**
-   * Builds the handlers' `rows` argument, which they may destructure. As a field it would form a cycle, keeping all
-   * rows until the next garbage collection.
+   * Builds the `rows` argument for handlers, which may destructure it. The result is not stored on `this`, because
+   * that reference cycle would keep all rows in memory until the next garbage collection.
    * @param {Record<string, any>} view
    * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
    */

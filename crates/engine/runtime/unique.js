@@ -10,10 +10,10 @@ export const VALUE_TAKEN = "value-taken";
 const MAX_VALUES = 16;
 
 /**
- * An existing aggregate's unique values. The caller must disable the clock.
+ * Runs the `unique` functions on an existing aggregate's state. The caller must disable the clock.
  * @param {Runner} runner
  * @param {string} type
- * @param {unknown} state It must be sealed.
+ * @param {unknown} state A deeply frozen value, as returned by `seal`.
  * @param {string} id
  */
 export function uniqueValues(runner, type, state, id) {
@@ -50,7 +50,7 @@ export function uniqueChange(runner, type, earlier, resulting, { id, sequence })
   try {
     if (sequence > 0) before = withClock(null, () => uniqueValues(runner, type, earlier, id));
   } catch {
-    // `unique` fails only on the old state, so all values count as new.
+    // A `unique` function threw for the old state, but not for the new one. Treat all values as newly claimed.
   }
   let isSame = before.length === after.length;
   for (let at = 0; isSame && at < after.length; at++) isSame = before[at]?.[0] === after[at]?.[0] && before[at]?.[1] === after[at]?.[1];

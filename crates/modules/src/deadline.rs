@@ -1,4 +1,5 @@
-//! Interrupts a deployment's replay between two engine calls.
+//! Limits the time that a deployment spends replaying stored events. The deadline is checked between calls into the
+//! JavaScript engine.
 //!
 //! The CPU limit bounds each call, but a few records can take thousands of calls.
 
@@ -7,7 +8,8 @@ use std::time::Instant;
 
 use phalanx_actors::request::Failure;
 
-/// The time after which modules that were loaded with this deadline refuse the calls made within [`Self::enforce`].
+/// A deadline for calls into the modules that were loaded with it. Once it has passed, calls made inside
+/// [`Self::enforce`] are refused.
 #[derive(Debug)]
 pub(super) struct Deadline {
     at: Instant,

@@ -72,7 +72,8 @@ struct Slot {
     stranded: AtomicBool,
     /// Set when a request or poll finds no leader, until a leader confirms that it serves.
     in_doubt: AtomicBool,
-    /// How many status polls in a row found no node serving the shard, and which leader was cached at the time.
+    /// The number of consecutive status polls in which no node served the shard, and the cached leader during those
+    /// polls.
     unserved: Mutex<(u32, LeaderInfo)>,
 }
 

@@ -61,7 +61,7 @@ pub struct NodeView {
     pub draining: bool,
     /// Every shard of the cluster.
     pub shards: Vec<ShardView>,
-    /// Whether its disk has no space for commands.
+    /// Whether the node's disk is too full to store commands.
     pub full: bool,
     /// The nodes that the reporting node can call, including itself. Older releases do not report this.
     /// Reachability can be one-way, because each node opens its own connections.
@@ -101,7 +101,7 @@ impl NodeView {
     pub fn declines(&self) -> Option<&'static str> {
         match (self.draining, self.full) {
             (true, _) => Some("is draining"),
-            (false, true) => Some("has no space for commands on its disk"),
+            (false, true) => Some("has too little disk space to store commands"),
             (false, false) => None,
         }
     }
@@ -316,7 +316,7 @@ pub enum MoveError {
         unasked: bool,
     },
     /// The transfer is invalid, or currently impossible.
-    #[error("shard {shard} stays with node {leader}: {reason}")]
+    #[error("leadership of shard {shard} stays with node {leader}: {reason}")]
     Refused {
         /// The shard.
         shard: u32,

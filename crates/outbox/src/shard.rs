@@ -356,8 +356,8 @@ impl LedShard {
         Ok(ready.ok().and_then(Result::ok).and_then(|it| it.ready_us))
     }
 
-    /// Gives idle workers a moment to read what was just written. Otherwise the answer to a change
-    /// would count that change's own record as lag.
+    /// Gives idle workers a moment to read to the end of the log. Changing a subscription writes a record, which the
+    /// status in the response would otherwise report as lag.
     async fn wait_for_readers(&self) {
         let head = self.head();
         let deadline = tokio::time::Instant::now() + READER_TIMEOUT;

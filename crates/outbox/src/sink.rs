@@ -28,15 +28,15 @@ use super::message::Run;
 pub(super) trait Sink: Debug + Send + Sync {
     fn limits(&self) -> SinkLimits;
 
-    /// Sends one `Run` of messages per aggregate, and returns each result within the sink's timeout. Accepted
-    /// messages always form a prefix of their run.
+    /// Sends `runs`, each of which holds one aggregate's messages. Returns one result per run within the sink's
+    /// timeout. A message counts as accepted only if all earlier messages of its run were accepted.
     fn deliver<'a>(&'a self, runs: &'a [Run]) -> BoxFuture<'a, Vec<Delivery>>;
 }
 
 /// A sink's limits per subscription and shard.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SinkLimits {
-    /// Messages in one call of [`Sink::deliver`].
+    /// The maximum number of messages in one call of [`Sink::deliver`].
     pub(super) batch_messages: usize,
     /// Concurrent calls.
     pub(super) batches_in_flight: usize,
@@ -61,10 +61,10 @@ impl Delivery {
     }
 }
 
-/// Why a message was not accepted. The policy assigns blame.
+/// Why a message was not accepted. The failure policy decides whether the message or the sink is at fault.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum DeliveryError {
-    /// The message never reached the receiver, so the failure says nothing about it.
+    /// The message never reached the receiver, so the message cannot be at fault.
     #[error("{0}")]
     Unavailable(String),
     /// The receiver got the message, but returned an error or no answer.
@@ -120,7 +120,7 @@ impl SinkError {
         Self { section, source }
     }
 
-    /// A settings key that every sink and source has. It is used to find where this one is configured.
+    /// The `kind` key of the failing sink or source, used to find where it is configured. All of them require this key.
     pub fn key(&self) -> String {
         format!("{}.kind", self.section)
     }

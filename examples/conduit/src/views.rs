@@ -86,7 +86,7 @@ fn on_article(event: &Event, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handl
             let row = rows.get("articles", id)?.unwrap_or_default();
             rows.put("articles", with(content, row).with("updated", meta.time))
         }
-        // Favorites are left orphaned: they may exceed the limit of `delete_where`.
+        // The article's favorites are not deleted, because there may be more than `delete_where` allows.
         Event::Deleted { user } => {
             rows.delete("articles", id)?;
             rows.delete_where("comments", "article", id)?;
@@ -103,7 +103,7 @@ fn on_article(event: &Event, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handl
     }
 }
 
-/// Sets the columns that `content` has.
+/// Copies the fields that are set in `content` into the row.
 fn with(content: &Content, mut row: Row) -> Row {
     let texts = [&content.title, &content.description, &content.body];
     for (column, text) in ["title", "description", "body"].into_iter().zip(texts) {

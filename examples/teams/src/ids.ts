@@ -3,7 +3,7 @@
 /** The id of the team itself, and of its subscription. */
 export const mainId = (team: string): string => `${team}!main`;
 
-/** A team has one invitation for each person, so withdrawing it leaves no second one. */
+/** The id depends only on the team and the person, so no duplicate can remain after an invitation is withdrawn. */
 export const invitationId = (team: string, person: string): string => `${team}!${person}`;
 
 export const teamOf = (id: string): string => id.slice(0, id.indexOf("!"));

@@ -13,9 +13,11 @@ export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
 /**
- * A module's definition. Leave the type parameter `Defining` unset. View handlers then accept plain `Rows`, so test
- * doubles need no `getMany`. Only `defineModule` sets it, to `any`, which gives handlers `ManyRows` while the two
- * `Module` types stay assignable to each other, even in generic code.
+ * A module's definition.
+ *
+ * Leave the type parameter `Defining` unset. View handlers then accept plain `Rows`, so test doubles need no
+ * `getMany`. Only `defineModule` sets `Defining`, to give handlers `ManyRows`. It uses `any`, so that both forms of
+ * `Module` stay assignable to each other, even in generic code.
  */
 export interface Module<
   Aggregates,

@@ -1,4 +1,4 @@
-// The test kit. A `then...` method throws an `AssertionError` unless it holds, so any test runner will do.
+// The test kit. A `then...` method throws an `AssertionError` if its assertion fails, so any test runner will do.
 
 import type { AggregateTypes, Caller, Context, DeclaredEffect, Effect, TypesOf } from "./aggregate.js";
 import type { Module } from "./index.js";
@@ -30,7 +30,7 @@ export interface Given<T extends AggregateTypes> {
   thenPresented(expected: unknown, caller?: Identity): this;
 }
 
-/** The caller for whom a state is presented. By default the caller is anonymous. */
+/** The caller that the aggregate's `present` function sees. By default the caller is anonymous. */
 export type Identity = Partial<Omit<Caller, "id">>;
 
 /** The context in which a test runs a command. `now` defaults to 0, and `principal` and `occurredAt` to `null`. */
@@ -65,7 +65,10 @@ export interface Erasure<T extends AggregateTypes> {
 
 /** A view or a publication after some events. It never changes, so tests can share it. */
 export interface Reader<From> {
-  /** Adds stored events of one aggregate. For a type outside the module, `withState` and `from` need its `state`. */
+  /**
+   * Adds stored events of one aggregate. If its type is defined outside this module, pass its state as `meta.state`
+   * for `withState` and `from` to use.
+   */
   given<Type extends keyof From>(type: Type, id: string, events: readonly Stored<From[Type]>[], meta?: Recorded): this;
   givenErased(type: keyof From, id: string, meta?: Recorded): this;
 }

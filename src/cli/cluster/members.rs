@@ -242,7 +242,7 @@ fn change_progress(cluster: &ClusterView, member: &MemberView) -> Option<String>
         _ => String::new(),
     };
     Some(format!(
-        "node {}: {}{away}, {} shard replicas there, {} to be moved in the cluster{why}",
+        "node {}: {}{away}, holds {} shard replicas; {} still to be moved in the cluster{why}",
         member.id,
         role(member.role),
         member.leads + member.follows,
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(
             change("joining").as_deref(),
             Some(
-                "node 4: joining (not reached), 3 shard replicas there, 5 to be moved in the cluster"
+                "node 4: joining (not reached), holds 3 shard replicas; 5 still to be moved in the cluster"
             )
         );
         assert!(change("leaving").is_some());

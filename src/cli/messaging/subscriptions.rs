@@ -168,7 +168,7 @@ impl Arguments {
                 }
             }
             Command::Skip(_) => format!(
-                "skipped the failed message of {}; its dead letter goes away once the later ones are \
+                "skipped the failed message of {}; its dead letter goes away once its later messages are \
                  delivered\n",
                 output::printable(&aggregate(answer))
             ),

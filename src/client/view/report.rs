@@ -127,7 +127,7 @@ pub struct Group<B> {
     pub distinct: BTreeMap<String, u64>,
 }
 
-/// The result of a walk.
+/// The result of a graph traversal.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[non_exhaustive]
 pub struct Walk<T> {
@@ -140,7 +140,7 @@ pub struct Walk<T> {
     pub lag: ViewLag,
 }
 
-/// A row that a walk has reached.
+/// A row that a graph traversal has reached.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Edge<T> {
@@ -168,8 +168,8 @@ pub struct ViewLag {
 }
 
 impl ViewQuery<'_> {
-    /// Groups the matching rows. `B` has fields with the names of the columns to group by. `sort` also takes
-    /// `count` and what the grouping computes, as in `-sum:cents`.
+    /// Groups the matching rows. `B` needs one field for each group-by column, with the same name. Groups can also be
+    /// sorted by `count` or by a computed value: pass `-sum:cents` to `sort`, for example.
     ///
     /// # Errors
     /// As [`page`](Self::page), and when a sum overflows or more than `projections.max_group_rows` rows match.

@@ -243,7 +243,7 @@ fn recover_compares_the_survivor_with_the_backup() {
 
     let other = cluster.setups[1].data_dir.to_str().unwrap();
     let plan = recover(survivor, &["--from", other]);
-    plan.fails(1, "The backup holds nothing beyond these replicas");
+    plan.fails(1, "The backup holds no events that these replicas lack");
     plan.fails(1, "repeat with --yes");
 
     let away = file_url(&directory.path().join("unmounted"));

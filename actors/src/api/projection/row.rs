@@ -34,8 +34,8 @@ impl Value {
     }
 }
 
-/// The timestamp for microseconds since the Unix epoch; `None` if out of range. Unlike jiff's constructor, it
-/// accepts all of the range's last second.
+/// Converts microseconds since the Unix epoch to a timestamp; `None` if out of range. Unlike jiff's constructor, this
+/// accepts every microsecond of the last supported second.
 #[must_use]
 pub fn moment(us: i64) -> Option<Timestamp> {
     let (seconds, rest) = (us.div_euclid(1_000_000), us.rem_euclid(1_000_000));
@@ -102,7 +102,7 @@ impl<T: Into<Value>> From<Option<T>> for Value {
 pub struct Row {
     /// Set for a loaded row, until a column is added or removed.
     stored: Option<StoredRow>,
-    /// The values if `stored` is `None`.
+    /// The row's columns and values. Used only while `stored` is `None`.
     built: Vec<(Cow<'static, str>, Value)>,
 }
 

@@ -1,11 +1,12 @@
 //! The stored form of a cron timer. Format 4.
 //!
-//! One pending effect covers all occurrences. The released effect types cannot gain fields, so the schedule is stored
-//! in the `done` reply, which timers do not use, and an `Update::Park` with a reserved reason sets the next due time.
-//! That time is stored, not derived, so replicas agree regardless of their tz database.
+//! One pending effect covers all occurrences. The effect types were published in earlier releases and cannot get new
+//! fields, so existing ones are reused. The schedule is stored in the `done` reply, which timers do not need. The
+//! next due time is set by an `Update::Park` with a reserved reason. That time is stored rather than computed, so
+//! replicas agree even if their time zone databases differ.
 //!
-//! From format 5 on, a marker in that reply keeps the due time of a pending timer with the same schedule. Unmarked
-//! timers replace it, as in earlier releases.
+//! Since data format 5, the `done` reply can also hold a marker. A marked timer inherits the due time of a pending
+//! timer with the same name and schedule. An unmarked timer resets the due time, as in earlier releases.
 
 use crate::format::effects::{
     self, Action, Delivery, EffectId, Fill, JsonCommand, PendingEffect, Reply, StoredEffect, Update,
@@ -78,7 +79,7 @@ impl Delivery {
         self.reply(true).into_iter().chain(self.reply(false))
     }
 
-    /// The reply for acceptance or rejection. Timers have none.
+    /// The reply to the sender for an accepted or a rejected command, depending on `is_accepted`. Timers have no replies.
     #[doc(hidden)]
     #[must_use]
     pub fn reply(&self, is_accepted: bool) -> Option<&Reply> {
@@ -92,8 +93,8 @@ impl Delivery {
 }
 
 impl PendingEffect {
-    /// Its [`delivery_key`](effects::delivery_key). Each occurrence of a cron timer has its own, and so its own
-    /// [`StepId`](effects::StepId).
+    /// The effect's [`delivery_key`](effects::delivery_key). Each occurrence of a cron timer has a different key, and
+    /// therefore a different [`StepId`](effects::StepId).
     #[doc(hidden)]
     #[must_use]
     pub fn key(&self) -> String {
@@ -111,7 +112,7 @@ pub fn repeat(id: EffectId, due_us: i64) -> Update {
     Update::Park(id, format!("{REPEATS_AT}{due_us}"))
 }
 
-/// Parses a [`repeat`]'s due time from an [`Update::Park`] reason.
+/// Extracts the due time that [`repeat`] encoded in the reason of an [`Update::Park`].
 #[must_use]
 pub fn repeats_at(reason: &str) -> Option<i64> {
     reason.strip_prefix(REPEATS_AT)?.parse().ok()

@@ -37,7 +37,7 @@ def timestamp(time: datetime) -> str:
 
 
 def _decimal(number: Decimal) -> str:
-    """Text without an exponent, since a JSON number would be read as a float."""
+    """Formats a Decimal as a string without an exponent. A JSON number would be read as a float."""
     if not number.is_finite() or abs(number.adjusted()) > _MAX_DECIMAL_EXPONENT:
         raise ValueError(f"a Decimal must be finite, with an exponent within ±{_MAX_DECIMAL_EXPONENT}, not {number}")
     return f"{number:f}"

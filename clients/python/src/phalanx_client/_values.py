@@ -85,7 +85,7 @@ class Condition:
 
 @dataclass(frozen=True)
 class SagaOutcome:
-    """How a command's effects ended: the aggregate's further events, and the codes of rejected steps."""
+    """The result of a saga: the aggregate's events after the first command, and the codes of any rejections."""
 
     sequence_number: SequenceNumber
     events: list[dict[str, Any]]
@@ -95,8 +95,9 @@ class SagaOutcome:
 
 @dataclass(frozen=True)
 class Accepted:
-    """A stored command. `settled` and `outcome` need `wait`, and `state` needs `state=True`.
+    """A stored command.
 
+    `settled` and `outcome` are set only if it was sent with `wait`, and `state` only with `state=True`.
     If the node could not read the state, `state_error` has the reason.
     """
 
@@ -186,7 +187,10 @@ class Page:
 
 @dataclass(frozen=True)
 class Group:
-    """One group's `by` values and selected measures, by column. Over no values, all but counts are `None`."""
+    """One group of a group-by query. Its dicts are keyed by column.
+
+    If no row has a value in a column, that column's `sum`, `avg`, `min` and `max` are `None`.
+    """
 
     by: dict[str, Any]
     count: int | None
@@ -199,7 +203,7 @@ class Group:
 
 @dataclass(frozen=True)
 class Groups:
-    """With a numeric `limit`, `truncated` says that there are more groups. Each one here is complete."""
+    """`truncated` means that a numeric `limit` left out some groups. Each returned group covers all of its rows."""
 
     groups: list[Group]
     truncated: bool
@@ -208,7 +212,10 @@ class Groups:
 
 @dataclass(frozen=True)
 class Walk:
-    """Edges with their `_depth`, nearest first. `truncated` means that `limit` or depth 32 cut them off."""
+    """The edges that a graph traversal reached, sorted by `_depth`.
+
+    `truncated` means that edges were left out because of `limit` or the maximum depth of 32.
+    """
 
     rows: list[dict[str, Any]]
     truncated: bool

@@ -11,8 +11,8 @@ export interface Page<R> {
   rows: R[];
   next_cursor: string | null;
   /**
-   * `dead_letters` counts the aggregates whose events the view has set aside; nodes before 0.4 omit it.
-   * `outdated` rows will be replaced by a rebuild, usually because earlier code made them; nodes before 0.5 omit it.
+   * `dead_letters` counts the aggregates whose newest events are missing because a handler failed; nodes before 0.4 omit it.
+   * `outdated` means that a rebuild will replace the rows, usually because older code wrote them; nodes before 0.5 omit it.
    */
   lag: { events: number; seconds: number; dead_letters?: number; outdated?: boolean };
   /** The number of matching rows. Present only if the query has `"page[count]": true`. */
@@ -173,7 +173,8 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
       if (this.#signal?.aborted) return this.#publish("failed", this.#signal.reason);
       if (isHidden) return this.#publish("paused");
       entry = this.#hub.join(this.#spec, show);
-      // Deferred: a shared entry may already have rows, and listeners may need the result of `subscribe`.
+      // If the same query is already running, its rows may be available at once. Show them only after `subscribe` has
+      // returned, because a listener may need the unsubscribe function.
       queueMicrotask(show);
       this.#publish("loading");
     };

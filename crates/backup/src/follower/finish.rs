@@ -110,7 +110,8 @@ async fn final_batches(
         batch.push_updates(end.time_us, &loss.updates)?;
         if let Some(mut request) = batch.state.purge {
             request.through = locations.get(&request.through).map_or(0, |it| it.position);
-            // Without erasures, a shard's purger sleeps and would never finish the request.
+            // If the shard has no erased aggregates, mark the purge request as not running. Its purge task sleeps in
+            // that case, so the request would never finish.
             request.is_running &= batch.state.has_tombstone;
             let draft = request.draft(batch.shard, plan.layout.shards(), end.time_us)?;
             batch.push_draft(draft);
@@ -134,7 +135,8 @@ fn predecessors(plan: &Plan, states: &[State]) -> Result<Vec<Predecessor>, CopyE
     Ok(all)
 }
 
-/// Merges all shards' reports, which differ if the store failed between attempts.
+/// Merges the shards' descriptions of the data that the promotion left out. They can differ if the backup store failed
+/// between two attempts to promote.
 fn left_out(states: &[State]) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for line in states.iter().flat_map(|it| it.left_out.iter().flatten()) {

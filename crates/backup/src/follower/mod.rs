@@ -6,8 +6,9 @@
 //!
 //! New shard `n` gets records only from its *parent*, source shard `n % source shards`.
 //!
-//! Invariant: a batch is one log entry ending in a progress *mark*, and is appended only if the previous mark is
-//! still the newest. So marks are the only state, and concurrent followers never copy a record twice.
+//! Invariant: each batch is one log entry that ends with a *mark*, a record of how far the copy has got. A batch is
+//! appended only if the mark that it continues from is still the shard's newest. Followers therefore need no other
+//! state, and never copy a record twice, even if several run at once.
 
 mod batch;
 mod error;
@@ -46,7 +47,7 @@ pub(crate) struct FollowerDeps {
     /// The standby's timeline.
     pub(crate) timeline: u64,
     pub(crate) split_transactions: bool,
-    /// All batches are appended once one reaches this size.
+    /// Once any shard's batch reaches this size, the batches of all shards are appended.
     pub(crate) batch_bytes: usize,
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct Copied {
     pub(crate) positions: Vec<u64>,
     /// The timestamp of the source record at each of `positions`, or 0 if there is no such record.
     pub(crate) times_us: Vec<i64>,
-    /// Each source shard's seal number, if sealed.
+    /// For each source shard that has been sealed for a switchover, the number that identifies the seal.
     pub(crate) seals: Vec<Option<u64>>,
     /// Whether the initial copy is complete. Never reset.
     pub(crate) has_caught_up: bool,
@@ -150,8 +151,9 @@ impl Follower {
         Ok(has_round)
     }
 
-    /// Finishes copying the source's backup, so that the standby can be promoted. If an earlier attempt has stored an
-    /// `Ending`, that value is used instead of `ending`, so retries have the same result.
+    /// Finishes copying the source's backup, so that the standby can be promoted. `ending` says whether the source was
+    /// sealed or lost. If an earlier attempt has stored that choice, the stored value wins, so retries have the same
+    /// result.
     pub(crate) async fn finish(&mut self, ending: Ending) -> Result<Promotion, FollowError> {
         self.reading = None;
         self.logs.reload().await?;

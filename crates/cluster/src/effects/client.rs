@@ -162,8 +162,9 @@ impl EffectsClient<'_> {
         counts.await.into_iter().sum()
     }
 
-    /// Rejects a parked effect as `given-up` unless it has an outcome, and replies to its source. After an error,
-    /// the effect may have an outcome and still be parked.
+    /// Rejects a parked effect as `given-up`, and replies to the aggregate that sent it. If the target has already
+    /// handled the effect, that outcome is used instead. After an error, the outcome may be stored while the effect is
+    /// still parked.
     pub async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
         self.router.require_format(3, "this").await?;
         let shard = id.source.shard_in(self.router.layout());

@@ -1,8 +1,8 @@
 //! Works through one shard's pending effects on its leader.
 //!
-//! It reads them into two [`Backlog`]s, delivers what those choose, and stores the results in batches.
-//! Dropping it abandons deliveries midway, which is harmless: the next dispatcher repeats them under the
-//! same keys.
+//! The dispatcher reads effects into two [`Backlog`]s, which decide what to deliver next. It stores the results in
+//! batches. Dropping the dispatcher abandons running deliveries. That is harmless, because the next dispatcher
+//! repeats them with the same idempotency keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,7 @@ pub(super) enum DispatchError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// One queue of the index, and what has been read of it.
+/// Reads one queue of pending effects from the journal's index into a backlog.
 struct Reader {
     backlog: Backlog,
     /// The index key where unread effects begin. Starting here avoids scanning most deleted rows.
@@ -151,7 +151,8 @@ impl<'a> Dispatcher<'a> {
         let Some(mut news) = journal.watch_effects(self.shard) else {
             return Ok(());
         };
-        // Wait for the index, or an unparked effect could appear at a key that was already read.
+        // Wait until earlier updates to effects are indexed. Otherwise, an unparked effect could appear at an index
+        // key that the scan has already passed, and be missed.
         let indexed = self.leadership.updates_indexed().await;
         indexed.map_err(DispatchError::Leadership)?;
         // Wake the requests that wait for effects, because an earlier leader, dispatcher or operator may have
@@ -324,7 +325,7 @@ impl<'a> Dispatcher<'a> {
     }
 }
 
-/// Delivers an effect whose turn has come; `None` if it is gone.
+/// Loads an effect and delivers it. Returns `None` if the effect no longer exists.
 async fn deliver(
     effects: &Effects,
     shard: ShardId,
@@ -352,8 +353,8 @@ async fn deliver(
     ))
 }
 
-/// Computes a cron timer's next due time from when its command was decided, so an occurrence missed in a later
-/// outage still fires.
+/// Computes a cron timer's next due time. It counts from when the timer's command was decided, not from now. If there
+/// has been an outage since then, an occurrence that fell into the outage still fires.
 async fn repeat(
     effects: &Effects,
     timer: &PendingEffect,

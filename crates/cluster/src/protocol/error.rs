@@ -20,7 +20,7 @@ pub enum RequestError {
     /// The command failed in a module's code.
     #[error("{detail}")]
     ModuleFailed { detail: String },
-    /// Fully described by its kind.
+    /// Any other failure, for which the public `FailureKind` is specific enough.
     #[error(transparent)]
     Plain(Failure),
 }

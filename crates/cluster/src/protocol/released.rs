@@ -64,7 +64,7 @@ impl RequestRef<'_> {
         self.operation().borrowed().kind()
     }
 
-    /// The connection that carries it.
+    /// The connection that carries this request.
     #[must_use]
     pub fn lane(self) -> Lane {
         self.operation().borrowed().lane()

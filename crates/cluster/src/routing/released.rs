@@ -30,8 +30,8 @@ impl Router {
         (result.unwrap_or_else(Answer::from), node)
     }
 
-    /// Reads a past state; `None` if the aggregate did not exist then. A point beyond the end of the stream yields
-    /// the newest state. Also returns the responding node.
+    /// Reads a past state; `None` if the aggregate did not exist then. If `at` is after the aggregate's last event,
+    /// returns the newest state. Also returns the responding node.
     ///
     /// # Errors
     /// When no leader is reachable, its storage fails or the events cannot be folded.

@@ -1,4 +1,5 @@
-//! Implements `copyRow` of `runtime/rows.js`. The rows have been parsed or sealed, so they hold only JSON.
+//! Implements `copyRow` of `runtime/rows.js`. Every row was parsed from JSON or returned by `seal`, so it holds only
+//! JSON values.
 
 use rquickjs::{Array, Atom, Object, Value};
 

@@ -21,14 +21,14 @@ pub(crate) enum Framing {
     Chunked,
 }
 
-/// Why a head is refused. The connection cannot be used afterwards.
+/// Why a request head (the request line and headers) is refused. The connection cannot be used afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Violation {
     /// 400: it breaks a rule or is ambiguous.
     Malformed(&'static str),
-    /// 431.
+    /// 431: the headers are too large or too many.
     HeadTooLarge,
-    /// 414.
+    /// 414: the request target is too long.
     UriTooLong,
     /// 408: the header timeout expired.
     Timeout,
@@ -38,13 +38,13 @@ pub(crate) enum Violation {
 pub(crate) enum Scanned {
     /// More bytes are needed.
     Partial,
-    /// The head ends before this offset.
+    /// The request line and headers are complete, and the body starts at this offset.
     Complete(usize, Framing),
-    /// The head is invalid.
+    /// The request line or the headers are invalid.
     Refused(Violation),
 }
 
-/// Scans one head incrementally, without rescanning the bytes of earlier reads.
+/// Scans a request line and its headers incrementally, without rescanning the bytes of earlier reads.
 #[derive(Debug, Default)]
 pub(crate) struct HeadScanner {
     /// The offset of the current, incomplete line.
@@ -77,7 +77,7 @@ impl HeadScanner {
             }
             let Some(line) = line.strip_suffix(b"\r") else {
                 return Scanned::Refused(Violation::Malformed(
-                    "a line of the head does not end with CR LF",
+                    "the request line or a header does not end with CR LF",
                 ));
             };
             match self.line(line) {
@@ -104,7 +104,7 @@ impl HeadScanner {
         Scanned::Partial
     }
 
-    /// Processes one line without its CR LF; returns whether it ends the head.
+    /// Processes one line without its CR LF. Returns whether it is the empty line that ends the headers.
     fn line(&mut self, line: &[u8]) -> Result<bool, Violation> {
         if !self.seen_request_line {
             // RFC 9112, section 2.2: empty lines before the request line are ignored.
@@ -153,7 +153,7 @@ impl HeadScanner {
         if is_authority(value) {
             Ok(())
         } else {
-            Err("the Host field is not an authority")
+            Err("the Host field is not a valid `host` or `host:port`")
         }
     }
 
@@ -273,7 +273,7 @@ pub(crate) fn is_authority(value: &[u8]) -> bool {
     name.iter().all(in_name) && is_port(rest)
 }
 
-/// The path in a request line, for the problem that refuses the head.
+/// Extracts the path from the request line, for the error response to a refused request.
 pub(crate) fn target_of(head: &[u8]) -> Option<&str> {
     let line = head.split(|b| *b == b'\n').find(|line| line.len() > 1)?;
     let target = line.split(|b| *b == b' ').nth(1)?;

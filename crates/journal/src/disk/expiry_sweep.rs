@@ -25,7 +25,8 @@ pub(super) fn step(
 ) -> Result<Option<Swept>, DiskError> {
     let tables = db.live_files().map_err(DiskError::io)?;
     let files: Vec<&LiveFile> = files_of(&tables, Table::Index).collect();
-    // Stop at the nearest file end, so the range has at most one file per sorted level.
+    // End the range at the first key where an SST file ends, so that it overlaps at most one file in each sorted
+    // level.
     let ends = files.iter().map(|file| key_range(file).1);
     let Some(to) = ends.filter(|end| *end >= from).min() else {
         return Ok(None);

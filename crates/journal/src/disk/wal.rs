@@ -12,11 +12,11 @@ const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 /// The size of a file system page, which is written as a unit.
 const PAGE_BYTES: usize = 4 << 10;
-/// The frame type in a zeroed header. It counts as blank only with length 0, so that a flipped type bit is not
-/// mistaken for the end.
+/// The frame type in a zeroed header. A header counts as zeroed only if its length is 0 too. Otherwise, a flipped bit
+/// in the type could be mistaken for the end of the log.
 const ZERO_TYPE: u8 = 0;
 
-/// The database file that a message names.
+/// Extracts the name of a database file from a RocksDB error message.
 pub(crate) fn named_file(message: &str) -> Option<String> {
     let separators = |c: char| !(c.is_ascii_alphanumeric() || c == '.' || c == '-');
     let known = |name: &&str| {

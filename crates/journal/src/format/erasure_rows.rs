@@ -1,4 +1,4 @@
-//! The rows of erased streams and of a replica's purge. Format 3.
+//! The rows that track erased streams and a replica's progress in purging them. Added in data format 3.
 //!
 //! ```text
 //! table  key (numbers BE)         value
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! The index rows are derived from records. The progress is not, so it survives a rebuild of the index.
-//! Values are sealed like those of `effect_rows`, in bincode: never reorder their fields.
+//! Values are encoded by `effect_rows::seal`, which uses bincode: never reorder their fields.
 
 use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::erasure;
@@ -40,8 +40,8 @@ impl Marker {
             return Some(Self::Tombstone);
         }
         if erasure::is_stub(record) {
-            // Skip call streams: they are redacted with their source aggregate, and no purge record
-            // lists them.
+            // Skip the hidden streams that store the outcomes of calls. They are redacted together with the calling
+            // aggregate, and no purge record lists them.
             return (record.stream.aggregate_type() != CALL_TYPE).then_some(Self::Stub);
         }
         if record.flags & FLAG_EFFECTS == 0 {
@@ -56,13 +56,15 @@ impl Marker {
 pub struct Erasure {
     /// The tombstone's position; `None` if only stubs or a purge record show the erasure.
     pub tombstone: Option<u64>,
-    /// The time of the tombstone, else the purge record, else the first stub.
+    /// The tombstone's time. Without a tombstone, this is the time of the purge record or, failing that, of the first
+    /// redacted record.
     pub time_us: i64,
     /// Position number of the newest purge record that lists the stream.
     pub purge: Option<u64>,
 }
 
-/// An erased stream, with the position number and time of its tombstone, or else its first stub.
+/// An erased stream. The position and time are those of its tombstone or, if there is none, of its first redacted
+/// record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ErasedStream {
     pub stream: StreamName,
@@ -86,17 +88,18 @@ pub(crate) struct PurgeRow {
     pub(crate) streams: Vec<StreamName>,
 }
 
-/// How far a replica has carried out its shard's purge records. `purged <= redacted`.
+/// A replica's progress in purging erased data. Invariant: `purged <= redacted`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProgressRow {
     /// Purges up to this position are complete: no file holds their erased data.
     pub(crate) purged: u64,
-    /// Purges up to this position have overwritten their rows, but old row versions may remain.
+    /// Purges up to this position have overwritten the erased data in the log, but database files may still hold the
+    /// old values.
     pub(crate) redacted: u64,
     pub(crate) scan: Option<ScanCursor>,
-    /// Whether files may still hold rows of a discarded replica. A discard deletes the progress row and
-    /// leaves a `note_key` row, so that combination is read as `true`. That also covers discards by older
-    /// releases.
+    /// Whether database files may still hold data of a discarded replica. Discarding a replica deletes this row, so
+    /// the flag is inferred: it is `true` if this row is missing and a `note_key` row exists. This also works for
+    /// replicas that older releases discarded.
     pub(crate) has_leftovers: bool,
 }
 
@@ -128,7 +131,8 @@ pub(crate) fn parse_awaiting_key(key: &[u8]) -> Option<StreamName> {
     StreamName::from_stored(std::str::from_utf8(name).ok()?)
 }
 
-/// The rows of streams that await a purge record, starting after `after`: `from <= key < to`.
+/// Returns the half-open key range of the erased streams that no purge record lists yet. The range starts after the
+/// stream `after`.
 pub(crate) fn awaiting_range(shard: ShardId, after: Option<&StreamName>) -> (Vec<u8>, Vec<u8>) {
     let mut from = key_in(shard, AWAITING, &[]);
     if let Some(after) = after {
@@ -142,7 +146,7 @@ pub(crate) fn purge_key(shard: ShardId, position: u64) -> Vec<u8> {
     key_in(shard, PURGES, &position.to_be_bytes())
 }
 
-/// The rows of the purge records at `after < position <= through`: `from <= key < to`.
+/// Returns the half-open key range of the purge records with `after < position <= through`.
 pub(crate) fn purge_range(shard: ShardId, after: u64, through: u64) -> (Vec<u8>, Vec<u8>) {
     let key_after = |position| [purge_key(shard, position), vec![0]].concat();
     (key_after(after), key_after(through.max(after)))

@@ -1,8 +1,9 @@
 //! Marker files, read at startup, which show that the data directory is a copy or has a damaged index.
 //!
-//! The file `fingerprint` holds the inode and birth time of `mark`. Copying the directory changes both,
-//! and moving it within a file system changes neither. `mark` is chosen because every write changes its
-//! content, so tools that skip unchanged files replace it too. A directory without a fingerprint is trusted.
+//! The file `fingerprint` holds the inode and birth time of the high-water mark file, `mark`. Copying the directory
+//! changes both, and moving it within a file system changes neither. The content of `mark` changes with every write,
+//! so even a copy tool that skips unchanged files replaces it. A directory without a fingerprint is assumed not to be
+//! a copy.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

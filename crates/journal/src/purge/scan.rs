@@ -1,7 +1,7 @@
 //! Redacts one chunk of a shard's log.
 //!
-//! Invariant: a row is replaced only by one of the same length whose records stand for the same events, so
-//! every index row stays true, and any mix of old and new rows is a valid log.
+//! Invariant: a redacted row has the same length as the original, and its records represent the same events. The
+//! index therefore stays correct, and a partly redacted log is still valid.
 
 use std::ops::ControlFlow;
 

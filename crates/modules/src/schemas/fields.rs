@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use super::{MAX_DEPTH, alternatives, is_non_empty, texts};
 
-/// The depth added per nesting level, which bounds recursive schemas.
+/// How much each level of nesting counts towards `MAX_DEPTH`, the limit that stops recursive schemas from expanding
+/// forever.
 const LEVEL: usize = 2;
 const MAX_FIELDS: usize = 2048;
 
@@ -104,8 +105,8 @@ pub(crate) fn with_and_without(path: &str) -> [Value; 2] {
     })
 }
 
-/// Synthetic data with every field of a schema, for the first member of each union. Its arrays and maps have one
-/// entry, at `0`.
+/// Synthetic data that has every field of a schema. For a union, only the first member is used. Each array or map has
+/// one entry, whose index or key is `0`.
 #[derive(Debug, Default)]
 pub(crate) struct Example {
     pub(crate) data: Value,

@@ -1,8 +1,9 @@
 //! Delivers one subscription's events of one shard, on that shard's leader.
 //!
-//! The worker sends the window's messages to the sink or pull consumers, applies the failure policy, and stores its
-//! checkpoint together with its dead letters. Invariant: the checkpoint never passes an event that is neither
-//! acknowledged, erased, nor parked in the same write.
+//! The worker sends buffered messages to the sink or to pull consumers, and applies the failure policy. It stores its
+//! checkpoint and its dead letters in one write.
+//!
+//! Invariant: the checkpoint moves past an event only if the event is acknowledged, erased, or parked in that write.
 
 mod control;
 mod erasure;
@@ -36,8 +37,8 @@ use crate::store::encode;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// The wait before the first checkpoint after a quiet time, so that it covers a whole burst.
 const CHECKPOINT_DELAY: Duration = Duration::from_millis(200);
-/// A checkpoint is forced after reading this many records. Checkpoints are records too, but are too few to reach this
-/// limit on their own.
+/// A checkpoint is forced after reading this many records. Checkpoints are records too, but there are too few of them
+/// to keep triggering each other.
 const CHECKPOINT_RECORDS: usize = 10_000;
 const PAUSE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -201,8 +202,8 @@ impl<'a> Worker<'a> {
         let read = reader.read_feed(window, &self.letters, &self.acknowledged);
         self.records_since_save += read.await?;
         let journal = &*self.deps.context.journal;
-        // Do not retry dead letters until the reader is past the events that were delivered before resharding. The
-        // reader skips those events, but after a retry it must not skip any of that aggregate's.
+        // After resharding, the reader skips events that were already delivered. Do not retry dead letters until it is
+        // past them: once an aggregate is retried, none of its events may be skipped.
         let has_replayed = reader.read >= reader.delivered.end()
             && (self.letters)
                 .replay(journal, &mut reader.mapper, window, reader.read)
@@ -363,7 +364,7 @@ impl<'a> Worker<'a> {
         let Some(attempts) = self.window.attempts(stream) else {
             return;
         };
-        // A lone failing message can open the breaker, so name its aggregate.
+        // Name the aggregate in the error, because a single failing message can be what opens the circuit breaker.
         let named = format!("{stream}: {reason}");
         let shown = match failure.0 {
             Failure::Unreached => reason,

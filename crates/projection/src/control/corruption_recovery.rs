@@ -63,7 +63,8 @@ impl CorruptionRecovery {
         }
     }
 
-    /// Withholds the views until the returned task releases them.
+    /// Blocks view queries if the file must first be checked or rebuilt. Returns the recovery task, which unblocks
+    /// them.
     pub(crate) fn begin(self) -> impl Future<Output = ()> + Send {
         if let Some(why) = self.withholds() {
             self.withhold(why);
@@ -212,7 +213,7 @@ impl CorruptionRecovery {
         if !self.shared.stop_all_projectors().await {
             return Err(StoreError::Stopping);
         }
-        // No query is under way from here on, and none begins before the new file is there.
+        // Wait for running queries to finish, and block new ones until the new file exists.
         let readers = self.shared.readers.replace().await;
         let definitions = self.shared.entries.definitions();
         let planned = self
@@ -244,7 +245,7 @@ impl CorruptionRecovery {
         Ok(())
     }
 
-    /// Releases each view once it reaches the current commit positions.
+    /// Lets each view serve queries again once it has caught up with the current commit positions.
     fn release_when_caught_up(&self) {
         for entry in self.shared.entries.all() {
             let (alarm, feed) = (self.alarm.clone(), Arc::clone(&self.shared.feed));

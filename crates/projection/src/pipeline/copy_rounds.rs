@@ -1,7 +1,7 @@
-//! Waits until all shards of a standby have the same part of the source's history.
+//! Waits until all shards of a standby have copied the source cluster's events up to the same point.
 //!
 //! A standby copies in rounds, with one batch for each shard. The batches commit independently, so one shard may
-//! show an event while another lacks an earlier one. Each batch's last record states its round's progress.
+//! show an event while another lacks an earlier one. Each batch's last record says how far the copy has got.
 
 use std::ops::Range;
 use std::time::Duration;

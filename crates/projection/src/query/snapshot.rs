@@ -1,4 +1,4 @@
-//! Gives a query its connection, together with the live build and the positions that its rows hold.
+//! Gives a query its database connection, the view's current tables, and the log positions that their rows reflect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::store::fields::Fields;
 /// How long a query waits for a shard's first rows to be checked against this node's log.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection for long-running statements, and the builds that they may read.
+/// A connection for long-running statements, and the view tables that they may read.
 #[derive(Debug)]
 pub(super) struct Session<'a> {
     pub(super) reader: Interruptible,
@@ -35,7 +35,9 @@ impl Builds {
     pub(super) fn get(&self, view: &str) -> Result<&Build, ViewError> {
         let found = self.iter().find(|build| build.name == view);
         found.ok_or_else(|| ViewError::Away {
-            reason: format!("the links to the view `{view}` changed during the query"),
+            reason: format!(
+                "the definition of a link to the view `{view}` changed during the query"
+            ),
         })
     }
 
@@ -75,7 +77,8 @@ impl Builds {
 }
 
 impl Views {
-    /// Waits until all `entries` satisfy `fresh`, then opens a session under the first view's list permit.
+    /// Waits until all views in `entries` satisfy `fresh`, then opens a session. The session counts against the first
+    /// view's limit on concurrent list queries.
     pub(super) async fn session<'a>(
         &'a self,
         entries: &'a [Arc<Entry>],
@@ -118,7 +121,7 @@ impl Views {
         })
     }
 
-    /// Reads an additional build's offsets from the PostgreSQL snapshot. Fails if they are behind `seen`, the offsets
+    /// Reads the offsets of another view in the same PostgreSQL snapshot. Fails if they are behind `seen`, the offsets
     /// that this node knew before the snapshot began.
     async fn offsets(
         &self,
@@ -133,12 +136,13 @@ impl Views {
         let view = &build.name;
         Err(ViewError::Away {
             reason: format!(
-                "the database server has older rows of `{view}` than this node has already seen"
+                "the database server has older rows of `{view}` than this node has already seen, possibly because of a failover"
             ),
         })
     }
 
-    /// A build's offsets in the open transaction. `reached` must not be newer than that transaction.
+    /// Returns the view's exact offsets as of the connection's open transaction. The offsets in `reached` must not be
+    /// ahead of what that transaction sees.
     pub(super) async fn exact_offsets(
         &self,
         connection: Connection<'_>,
@@ -181,7 +185,8 @@ impl Views {
                 reason: error.to_string(),
             },
         })?;
-        // The live build may have changed. With SQLite, the reader's rows cover the offsets read here.
+        // Look up the view's build again, since a rebuild may have replaced it meanwhile. With SQLite, the reader sees
+        // rows that are at least as recent as `seen`.
         let (build, seen) = self.shown(entry)?;
         let Some(reached) = reader.reached().cloned() else {
             return Ok((reader, build, seen));
@@ -190,7 +195,7 @@ impl Views {
         Ok((reader, live, reached))
     }
 
-    /// Waits for confirmation of each shard whose rows this node sees for the first time.
+    /// If this node sees rows from a shard for the first time, waits until it has verified them against its log.
     async fn confirm(
         &self,
         entry: &Entry,
@@ -206,8 +211,9 @@ impl Views {
         Ok(())
     }
 
-    /// Waits until this node publishes `first`, which it does only after checking the rows against its own log. Another
-    /// cluster may have filled the database since this node last saw it empty.
+    /// Waits until this node's own offsets for the view include `first`. That happens only after it has verified the
+    /// rows against its log. The check is needed because another cluster may have filled the database since this node
+    /// last saw it empty.
     async fn await_confirmation(&self, entry: &Entry, first: Position) -> Result<(), ViewError> {
         let _hurry = self.0.writer.hurry();
         let waited = tokio::time::timeout(CONFIRM_TIMEOUT, entry.wait(first)).await;

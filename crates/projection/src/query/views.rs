@@ -58,7 +58,7 @@ pub struct Views(pub(crate) Arc<Shared>);
 pub(crate) struct Shared {
     pub(crate) entries: Entries,
     pub(crate) on_demand: OnDemand,
-    /// Held while builds are planned, begun or stopped. The value counts deployments.
+    /// Locked while view builds are planned, started or stopped. The value is the number of deployments so far.
     pub(crate) planning: tokio::sync::Mutex<u64>,
     /// Whether a view answers only once it has caught up.
     pub(crate) tracks_coverage: AtomicBool,
@@ -82,7 +82,7 @@ pub(crate) struct Shared {
     pub(crate) standing: StoreStatusCell,
     /// Receives reports of SQLite corruption.
     pub(crate) alarm: Option<CorruptionAlarm>,
-    /// How to ask for the writer lock of a database that nodes share.
+    /// Used to request the writer lock. `None` unless the nodes share a database.
     pub(crate) lock_demand: Option<Arc<LockDemand>>,
     /// The number of shards whose events are currently unavailable.
     pub(crate) missing: Arc<AtomicUsize>,
@@ -272,13 +272,13 @@ impl Views {
         })
     }
 
-    /// The live build and its current offsets.
+    /// Returns the view build that serves queries, and its current offsets.
     pub(crate) fn shown(&self, entry: &Entry) -> Result<(Arc<Build>, Reached), ViewError> {
         self.servable_build(entry, self.withheld(entry))
     }
 
-    /// Like `shown`, for change streams. They are served even during the startup check, since this process wrote the
-    /// changes.
+    /// Like `shown`, but for change streams. They need not wait for the integrity check at startup, because they only
+    /// carry changes that this process wrote.
     pub(crate) fn followed(&self, entry: &Entry) -> Result<(Arc<Build>, Reached), ViewError> {
         let withheld = self.withheld(entry);
         self.servable_build(entry, withheld.filter(|why| *why != Withheld::Checked))
@@ -310,7 +310,7 @@ impl Views {
         Ok((build, reached))
     }
 
-    /// Why a view is withheld, if it is.
+    /// Why the view may not serve queries now; `None` if it may.
     fn withheld(&self, entry: &Entry) -> Option<Withheld> {
         let raised = self
             .0
@@ -320,7 +320,7 @@ impl Views {
         raised.then_some(Withheld::Rebuilt).or(entry.withheld())
     }
 
-    /// This node's role and status in its store.
+    /// This node's role in the read-model database, and its current error, if any.
     #[must_use]
     pub fn standing(&self) -> StoreStatus {
         self.0.standing.now()
@@ -444,7 +444,8 @@ impl Views {
         Deadlines {
             until,
             catch_up_until: catch_up.map(|at| {
-                // Even a query with a wait of zero is given time for the view to apply deferred events.
+                // Views defer events while nobody reads them. Allow time to apply those events, even if the query
+                // asked not to wait.
                 if fresh.wait.is_zero() {
                     at
                 } else {
@@ -500,8 +501,8 @@ impl Views {
                 });
             }
         }
-        // A single position is taken to be the client's own write, so tell the client if a dead letter blocks it.
-        // Several positions are a change stream's cursor, and need no such check.
+        // A single position is assumed to be the client's own write. Fail if the view has not applied that write
+        // because of a dead letter. Several positions are a change stream's cursor, and need no such check.
         if let [position] = fresh.after.as_slice()
             && Box::pin(self.is_set_aside(entry, *position, deadlines.until)).await?
         {

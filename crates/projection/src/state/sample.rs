@@ -17,8 +17,8 @@ const PAUSE_FACTOR: u32 = 1000;
 const MIN_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
-/// One digest of the rows, and two of the private states. They are compared separately, since any may be
-/// nondeterministic.
+/// Three digests: one of the view's rows, and two of the aggregate states that the view stores (exact, and ignoring
+/// order). They are compared separately, since any of them may be nondeterministic.
 pub(crate) type Digests = [u64; 3];
 
 /// Stored as JSON, nested types included: never rename a field.
@@ -35,7 +35,8 @@ pub(crate) struct Sample {
     pub(crate) joint: Option<Digests>,
 }
 
-/// The digests from projecting a stream's first records, then one picked record.
+/// One sampled record, with the digests of the view's output for it. The first records of its stream are applied
+/// beforehand.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Probe {
     pub(crate) slot: Slot,
@@ -43,7 +44,8 @@ pub(crate) struct Probe {
     pub(crate) digests: Digests,
 }
 
-/// A place for one record in a sample.
+/// The key of a record in a sample. For each event kind, a sample has `LANES` slots for early records and as many for
+/// recent ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Slot {
     kind: u64,
@@ -58,7 +60,7 @@ pub(crate) struct Pick {
     pub(crate) sequence: u64,
 }
 
-/// The records to sample, bounded by the number of event kinds.
+/// The records to sample. Only a fixed number are kept for each event kind.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Picks(pub(crate) BTreeMap<Slot, Pick>);
 
@@ -107,8 +109,8 @@ impl Candidates {
         self.picks.merge(picks);
     }
 
-    /// Whether to take a new sample. If more records have been picked than ever before, as for a new kind of event, the
-    /// usual pause between samples is skipped.
+    /// Whether to take a new sample. The usual pause between samples is skipped if there are more candidate records
+    /// than for any earlier sample. This happens when a new kind of event appears, for example.
     pub(crate) fn is_due(&self, sample: &Sample) -> bool {
         let is_stale = self.batches > self.sampled_batches || sample.joint.is_none();
         self.picks.0.len() > self.sampled_slots

@@ -48,7 +48,8 @@ impl Live {
             if request.dry_run {
                 return Ok(Plan::Answer(Answer::Accepted(accepted)));
             }
-            // Erasures sent by effects may not use the disk reserve: they could exhaust it unattended.
+            // An erasure sent by an effect may not use the reserved disk space. Effects run automatically, so they
+            // could use it all up without anyone noticing.
             let space = request.cause().map_or(Space::Reserve, |_| Space::Ordinary);
             check_room(term, stream, space, true)?;
             let section = Section {

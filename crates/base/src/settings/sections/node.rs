@@ -37,8 +37,9 @@ pub struct NodeSettings {
     /// isolate workloads. A node without `command` needs `cluster.bootstrap = false` and joins a running
     /// cluster.
     pub roles: Vec<Role>,
-    /// Time limit for shutdown after SIGTERM, in milliseconds. Running requests may finish until its last
-    /// second, or its last quarter if that is shorter; any that remain are then answered.
+    /// Time limit for shutdown after SIGTERM, in milliseconds. Requests that are still running one second
+    /// before the limit are aborted with an error. For limits below four seconds, that margin is a quarter of
+    /// the limit.
     ///
     /// Default 10000, range 0 to 600000. Larger lets slow requests finish; smaller restarts faster, but
     /// leaves more clients with an unknown outcome, which they resolve by retrying with the same key.

@@ -15,7 +15,7 @@ async fn a_node_without_space_hands_over_to_those_with_space_only() {
     assert!(
         refused
             .to_string()
-            .ends_with("has no space for commands on its disk")
+            .ends_with("has too little disk space to store commands")
     );
     house.groups.full.store(true, Ordering::Release);
     house.manager.step_down.hand_over_if_unfit().await;

@@ -39,7 +39,7 @@ async fn nobody_gets_a_shard_that_could_not_lead_it_now() {
         (4, "node 4 is not one of its voters, which are [1, 2, 3]"),
     ] {
         let refused = absent.manager.transfer(0, to).await.unwrap_err();
-        let text = format!("shard 0 stays with node 1: {reason}");
+        let text = format!("leadership of shard 0 stays with node 1: {reason}");
         assert_eq!(refused.to_string(), text);
     }
     let behind = house(ALL_THERE, &[(2, 257), (3, 0)], None);

@@ -1,8 +1,9 @@
 //! Records operator actions, and answers `GET /v1/audit`.
 //!
-//! Every request that is admitted by `operate`, `erase:` or `deploy:` and is not a read is audited. An action
-//! does not wait for a quorum, because operators must be able to act without one. It is logged before it runs,
-//! and stored afterwards as soon as possible. A standby or a sealed cluster stores none, and logs the outcome too.
+//! A request is audited if it uses the `operate`, `erase:` or `deploy:` permission and is not a read. An action does
+//! not wait for a quorum, because operators must be able to act without one. It is written to the node's log output
+//! before it runs, and its audit entry is stored as soon as possible afterwards. A standby or a sealed cluster stores
+//! no audit entries, so it logs the outcome too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,8 +159,8 @@ pub(crate) fn begin(
 }
 
 impl Action {
-    /// Records the outcome, and waits briefly for the entry to be stored. A sealed cluster or a standby does not
-    /// wait, since that would prolong the downtime of a switch.
+    /// Records the outcome, and waits briefly for the audit entry to be stored. A sealed cluster or a standby does not
+    /// wait, since that would prolong the downtime while the standby takes over.
     pub(crate) async fn finish(mut self: Box<Self>, status: StatusCode) {
         if let Some(task) = self.record(Some(status))
             && self.app.timeline.mode() == Mode::Serving

@@ -50,7 +50,8 @@ pub(crate) async fn require(
     Err(refuse(app, parts, detail))
 }
 
-/// Checks the permission with claims that reflect all committed events. Fails if a needed claim cannot be read.
+/// Checks the sender's permission. Claims that come from views must reflect all committed events. Fails if a needed
+/// claim cannot be read.
 async fn allows_now(
     app: &App,
     sender: &Arc<Caller>,
@@ -104,7 +105,8 @@ async fn may_deliver(
             return Ok(true);
         }
     }
-    // Grant conditions need the command's schema. If this node lacks it, retry later instead of denying.
+    // The policy's grant conditions can only be evaluated with the command's schema. If this node lacks the schema,
+    // return an error so that delivery is retried rather than denied.
     if name != ERASE_COMMAND {
         let types = app.router.current_types();
         types.check_command(target.aggregate_type(), name, body, true)?;

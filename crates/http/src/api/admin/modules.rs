@@ -32,7 +32,8 @@ use crate::routes::operation::{self, Response, Tag};
 use crate::routes::{NodeRole, Permission};
 
 const JAVASCRIPT: &str = "text/javascript";
-/// A source's media type in the OpenAPI document, because client generators reject `text/javascript`.
+/// The media type that the OpenAPI document declares for module source code. Client generators reject
+/// `text/javascript`.
 const BYTES: &str = "application/octet-stream";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 

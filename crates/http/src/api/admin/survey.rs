@@ -23,7 +23,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         Endpoint::get("/v1/cluster/survey", answer)
             .access(Permission::Operate, NodeRole::Any)
             .describe("surveyTransactions", Tag::OPERATION, "Find the types that share transactions")
-            .details("Each page reads pending effects or a log for up to a second. `phalanx cluster plan` adds up all pages.")
+            .details("Each request scans a shard's pending effects or its log for up to a second, and returns one page. \
+                `phalanx cluster plan` combines all pages.")
             .parameters([operation::cursor()])
             .reply::<SurveyPage>(200, "One page of results.")
             .problems(&[400, 503]),

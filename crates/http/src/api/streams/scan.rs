@@ -305,7 +305,8 @@ impl Tail {
         self.found.back().map_or(self.read_to_us, |it| it.time_us)
     }
 
-    /// Reads the window that ends at `unread`. A log can only be read forwards.
+    /// Reads the `window` positions that end at `unread`. A log can only be read forwards, so the scan steps backwards
+    /// one window at a time.
     async fn read(
         &mut self,
         app: &App,

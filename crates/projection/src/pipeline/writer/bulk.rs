@@ -1,7 +1,7 @@
-//! The writer's part in bulk loads: when one begins and ends, and how its flush takes turns with other work.
+//! Starts and ends the writer's bulk loads, and interleaves their flushes with other work.
 //!
-//! Invariant: while a build has a bulk load, nothing else changes its rows, offsets or dead letters, and it is
-//! neither swapped in nor lent.
+//! Invariant: during a bulk load, nothing else changes the rows, offsets or dead letters of that view build. The
+//! build does not replace the live one, and none of its shards are delegated to other nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,14 +24,14 @@ const TRANSACTION_TIME: Duration = Duration::from_millis(250);
 /// Replaces `TRANSACTION_TIME` while views have no readers. Longer transactions are cheaper, because each commit
 /// rewrites most pages of any index on scattered values.
 const UNREAD_TRANSACTION_TIME: Duration = Duration::from_secs(4);
-/// The longest pause between flush transactions, which lets live projectors read and commit.
+/// The maximum pause between two transactions of a flush. Pausing lets the projectors of live views read and commit.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 /// How often an idle writer checks for bulk loads to flush.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// After a request forces a flush, delay the next bulk load this long: more such requests are likely.
 const COOLDOWN: Duration = Duration::from_secs(5);
-/// The time limit for staging at shutdown.
+/// The time limit for saving the buffered rows of bulk loads at shutdown.
 const STAGING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether a request can use the bulk load's buffer, or must flush it first.
@@ -70,7 +70,8 @@ impl Writer {
         self.loads.iter_mut().find(|it| it.build.id == build.id)
     }
 
-    /// Returns `work`, unless a bulk load buffers it or defers it until flushed.
+    /// Offers `work` to its view's bulk load, which may buffer it or defer it until after the flush. Otherwise returns
+    /// `work` for the caller to run.
     pub(super) async fn divert(&mut self, work: Work) -> Option<Work> {
         if self.store.may_write().is_err() {
             self.loads.clear();
@@ -130,7 +131,8 @@ impl Writer {
         while self.pending.iter().any(|it| it.build.id == build.id) {
             Box::pin(self.commit_next()).await;
         }
-        // If the ledger cannot be loaded, the batch takes the normal write path, which reports the error.
+        // If the view's stored offsets and metadata cannot be loaded, the batch takes the normal write path, which
+        // reports the error.
         if let Ok((ledger, store)) = self.ledger(build).await {
             let load = BulkLoad::begin(build, store.dialect(), &ledger.offsets, ends);
             self.loads.push(load);
@@ -165,10 +167,12 @@ impl Writer {
         (!self.loads.is_empty()).then(|| Instant::now() + POLL_INTERVAL)
     }
 
-    /// Runs one flush transaction, if due. Returns the held requests once the flush is complete.
+    /// Runs the next transaction of a bulk load's flush, if one is due. Once the flush is complete, returns the
+    /// requests that were waiting for it.
     pub(super) async fn advance_loads(&mut self) -> Vec<Work> {
         if self.store.may_write().is_err() {
-            // All projectors stop, and the next writer plans from what is stored.
+            // This node has lost the writer lock, so drop the buffered rows. All projectors stop, and the next writer
+            // resumes from what is stored.
             self.loads.clear();
         }
         for load in &mut self.loads {
@@ -176,7 +180,8 @@ impl Writer {
                 load.begin_flush();
             }
             if load.build.is_stopping.load(Ordering::Relaxed) {
-                // Fail the deferred requests, since the supervisor is waiting for their projectors to stop.
+                // Drop the requests that wait for the flush, which makes them fail. Otherwise they would block the
+                // projectors that the supervisor is trying to stop.
                 load.held.retain(|work| matches!(work, Work::Control(_)));
             }
         }

@@ -74,7 +74,8 @@ impl Writer {
             } => {
                 let ids: Vec<_> = stopped.iter().map(|build| build.id).collect();
                 let served: Vec<_> = stopped.iter().map(|build| build.name.to_string()).collect();
-                // Match by name, because a rebuild that was abandoned earlier is not in `stopped`.
+                // Drop the bulk loads of these views. Match by view name rather than build id, because `stopped` omits
+                // rebuilds that were abandoned earlier.
                 self.loads.retain(|it| !served.contains(&it.build.name));
                 Box::pin(self.flush_offsets(stopped)).await;
                 self.ledgers.retain(|build, _| !ids.contains(build));

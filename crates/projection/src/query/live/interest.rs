@@ -1,6 +1,6 @@
-//! Tells which changes can alter the result of a query, by its key and its equality filters.
+//! Uses a live query's key and equality filters to decide which row changes can affect its result.
 //!
-//! Invariant: it errs only towards a needless rerun.
+//! Invariant: a query may be rerun needlessly, but a change that affects it is never missed.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash as _, Hasher as _};
@@ -30,7 +30,8 @@ impl Term {
     }
 }
 
-/// A row can affect a live query only if it has a `Term` from each list. The default admits every row.
+/// Describes the rows that can affect a live query. Such a row matches at least one `Term` (a hashed column value) in
+/// each list. The default has no lists, so every row matches.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interest(Vec<Vec<Term>>);
 
@@ -124,7 +125,8 @@ fn conditions(table: &Table, query: &LiveQuery) -> Vec<Alternatives> {
     selection.equalities().chain(items).chain(granted).collect()
 }
 
-/// The values that `filter` permits. `None` if it has prefixes or does not fit the table.
+/// The column values that `filter` permits. `None` if the filter matches by prefix, or has a column or value that is
+/// invalid for the table.
 fn granted(table: &Table, filter: &RowFilter) -> Option<Alternatives> {
     let mut alternatives = Vec::new();
     for filter in &filter.0 {

@@ -23,7 +23,8 @@ const LETTER_COLUMNS: &str =
     "shard, stream, sequence_number, position, event_type, time_us, reason, attempts, parked_us";
 
 impl Store {
-    /// Copies a scoped build's rows, dead letters and offsets into a new build. On error, the caller rolls back.
+    /// Copies a scoped view's rows, dead letters and offsets into a new build (a new set of tables). On error, the
+    /// caller must roll back the transaction.
     pub(crate) async fn copy(
         &mut self,
         old: &Build,
@@ -60,7 +61,8 @@ impl Store {
     /// Copies in key order, starting after `""`: a scoped view's keys are nonempty text.
     async fn copy_table(&mut self, table: &Table, from: &str, to: &str) -> Result<(), StoreError> {
         for (number, _) in (1..).zip(table.sql_indexes()) {
-            // If the original lost this index to an oversized row, drop it here too.
+            // An index is dropped when a row is too large for it. If the original table lacks this index, drop it from
+            // the copy too.
             let name = qualified(&index_name(from, number));
             if self
                 .query_bool("SELECT to_regclass(?) IS NULL", &[name.into()])

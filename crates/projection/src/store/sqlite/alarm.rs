@@ -113,7 +113,7 @@ impl CorruptionAlarm {
         *files = file::files_at(&self.0.path).unwrap_or_default();
     }
 
-    /// Clears the alarm and adopts the current file.
+    /// Clears the alarm, and records the file that is now at the path as the expected one.
     pub(crate) fn reset(&self) {
         self.begin();
         *self.0.raised.lock() = None;

@@ -1,4 +1,5 @@
-//! The commit digest (stored as a "seal") that binds a build's rows to its offsets.
+//! The commit digest: a checksum that ties the rows of a view build (one set of its tables) to its log offsets. The
+//! SQL schema calls it a "seal".
 //!
 //! A row checksum shows that the row was once written, but not that it is the latest version or
 //! that no row is missing: some pages may be older than others, for instance after a corrupt WAL
@@ -23,7 +24,7 @@ pub(crate) const TABLE: &str = "CREATE TABLE IF NOT EXISTS phalanx_seals (
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CommitDigest {
-    /// Covers all tables of the build.
+    /// The digest of the rows in all of the view's tables.
     pub(crate) rows: TableDigest,
     /// The sum of its dead letters' checksums.
     pub(crate) letters: u64,
@@ -34,7 +35,7 @@ pub(crate) struct CommitDigest {
 }
 
 impl CommitDigest {
-    /// The digest of an empty build.
+    /// The digest of a view that has not applied any events yet.
     pub(crate) fn empty(shards: u32, metadata_checksum: u64) -> Self {
         Self {
             rows: TableDigest::default(),

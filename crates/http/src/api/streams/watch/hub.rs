@@ -132,7 +132,7 @@ impl Inner {
 }
 
 impl Subscription {
-    /// The newest notified sequence number; initially 0.
+    /// The aggregate's latest sequence number that the hub has reported; 0 before the first report.
     pub(crate) fn newest(&self) -> u64 {
         *self.newest.borrow()
     }
