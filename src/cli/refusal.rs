@@ -74,7 +74,7 @@ fn render_problem(problem: &Value, subject: Subject<'_>) -> Option<String> {
     Some(words)
 }
 
-/// The justifications that the aggregate type declares, and the views that need none.
+/// Lists the valid `--justification` values for the aggregate type, and the views that can be queried instead.
 fn choices(problem: &Value) -> String {
     let mut text = String::new();
     for declared in problem["justifications"].as_array().into_iter().flatten() {
@@ -118,7 +118,7 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
             format!("`phalanx sources list {node_flags}` shows the outcome; retrying is safe.")
         }
         ("source-conflict", _) => {
-            "remove the cause, and retry. To do without the affected messages instead, use `skip` for parked \
+            "fix the cause, and retry. To give up on the affected messages instead, use `skip` for parked \
              ones, or `resume --accept-gap` for those that the broker dropped before they were read."
                 .to_owned()
         }

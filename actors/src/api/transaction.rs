@@ -143,7 +143,7 @@ impl Participants {
     }
 }
 
-/// Checks that there is an aggregate, and that all can share a transaction.
+/// Checks that `streams` is not empty, and that its aggregates may take part in the same transaction.
 pub(crate) fn check_partition(
     streams: &[StreamName],
     layout: &Layout,
@@ -255,7 +255,7 @@ impl<'a> Tx<'a> {
         self.members.principal()
     }
 
-    /// The real-world time, if the client sent one.
+    /// When the action happened in the real world, if the client sent that time.
     #[must_use]
     pub fn occurred_at(&self) -> Option<Timestamp> {
         self.members.occurred_at()
@@ -275,7 +275,7 @@ impl<'a> Tx<'a> {
         self.schemas = Some(schemas);
     }
 
-    /// Checks the body that the command would have over HTTP.
+    /// Serializes the command as an HTTP client would send it, and validates that JSON against the command's schema.
     fn check_schema<C: Serialize>(
         &self,
         participant: usize,
@@ -336,7 +336,7 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    /// Refuses the next item unless the participant has this many events.
+    /// Checks the precondition of the transaction's next item: the participant must be at `sequence_number`.
     pub(crate) fn require(&self, participant: usize, sequence_number: u64) -> Result<(), Refused> {
         let current_sequence_number = self.members.sequence_number(participant);
         if current_sequence_number == sequence_number {
@@ -405,8 +405,8 @@ impl<'a> Tx<'a> {
     }
 }
 
-/// Moves a schema violation's pointer into its message: pointers refer to the transaction's body, which does not
-/// contain the command.
+/// Converts a command's schema violation into a failure of the transaction. The JSON pointer moves into the message,
+/// because it points into the command and not into the request body.
 fn of_command(name: &str, violation: &Failure) -> Failure {
     let field = violation.pointer.as_deref().unwrap_or_default();
     let detail = &violation.detail;
@@ -418,8 +418,8 @@ fn of_command(name: &str, violation: &Failure) -> Failure {
 #[derive(Debug)]
 pub struct Refused(());
 
-/// Ends a transaction without storing anything. It is made from a [`Refused`] or from the transaction's own
-/// rejection, with `?` or `.into()`.
+/// The error that ends a transaction without storing anything. Use `?` or `.into()` to convert a [`Refused`] or the
+/// transaction's own rejection into it.
 #[derive(Debug)]
 pub struct Abort<R>(pub(crate) Option<R>);
 

@@ -1,5 +1,6 @@
-//! Decides the commands of an aggregate type in a module. One engine call validates, decides, evolves and
-//! collects the effects, and changes nothing here until it has succeeded. So a failure needs no quarantine.
+//! Decides the commands of an aggregate type that a module defines. A single call to the JavaScript engine validates
+//! the command, decides it, evolves the state and collects the effects. The actor's state changes only after that call
+//! succeeds, so a failure does not quarantine the aggregate.
 
 use std::borrow::Cow;
 
@@ -380,8 +381,8 @@ impl Decider for Scripted {
             let replied = output.and_then(|(text, engine)| Ok((read_reply(&text)?, engine)));
             command.batched = Some(Box::new((attempt, replied)));
             match engine {
-                // Take an engine permit. The state is cached in the engine, so a cache miss, a state hash or a snapshot
-                // may need another engine call.
+                // Acquire a permit to call the JavaScript engine again. The state is cached there, so hashing it,
+                // taking a snapshot or handling a cache miss may need another call.
                 Some(_) => revisions.turn().await,
                 None => None,
             }

@@ -1,4 +1,5 @@
-//! Blocks events that a version being deployed cannot read, from its final log check until its activation.
+//! During a deployment, refuses to store events that the new module version cannot read. Such a *fence* covers the
+//! time between the deployment's last check of the log and the version's activation.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::state::Event;
 use crate::api::request::{Failure, FailureKind};
 use crate::replay::rules::{DynEvent, Rules};
 
-/// A fence expires after this time, in case its deployment crashes. Leaders need less time than this to
+/// Events are unblocked after this time, in case the deployment has crashed. This is longer than leaders need to
 /// install a revision.
 const LIFETIME: Duration = Duration::from_secs(20);
 
@@ -28,12 +29,13 @@ struct Fence {
     events: Box<dyn EventFilter>,
 }
 
-/// The fences of one node.
+/// A node's active fences. Each blocks the events that a module version being deployed cannot read.
 #[derive(Debug, Default)]
 pub struct Fences(RwLock<Vec<Fence>>);
 
 impl Fences {
-    /// Stops revisions up to `revision` from storing these events. Replaces any fence with this id.
+    /// Forbids module revisions up to `revision` from storing events that match `events`. Replaces any fence with the
+    /// same `id`.
     pub fn set(&self, id: String, revision: u64, events: Box<dyn EventFilter>) {
         let (mut all, now) = (self.0.write(), Instant::now());
         all.retain(|it| it.id != id && it.until > now);

@@ -31,7 +31,8 @@ pub struct Tasks(watch::Sender<Option<TaskPanic>>);
 impl Tasks {
     /// The supervisor of the calling task or [scope](Self::scope). Outside both, returns a new one that only logs.
     ///
-    /// Requests and actors have no supervisor. A component that spawns for them must capture one at construction.
+    /// Request handlers and actors run without a supervisor. A component that spawns tasks on their behalf must call
+    /// this when it is constructed, and keep the result.
     #[must_use]
     pub fn current() -> Self {
         CURRENT.try_with(Self::clone).unwrap_or_default()

@@ -58,7 +58,7 @@ pub struct Progress {
 pub struct Cut {
     pub(super) manifest: Manifest,
     pub(super) points: Points,
-    /// The number of segments and packs in all shards.
+    /// The number of backup objects that hold records (segments and packs), across all shards.
     pub(super) segments: usize,
     sources: Vec<Source>,
     omissions: Omissions,
@@ -70,9 +70,9 @@ pub struct Cut {
     heads: BinaryHeap<Reverse<(i64, ShardId)>>,
     /// Shards whose next record is not yet in `heads`.
     unqueued: Vec<ShardId>,
-    /// The newest module revision kept.
+    /// The newest module revision whose code is included in the output.
     revision: u64,
-    /// The position of the first module code record left out.
+    /// The position of the first omitted record that holds module code.
     first_omitted_code: Option<Position>,
     records: u64,
     events: u64,
@@ -85,7 +85,7 @@ struct Bounds {
     until_us: i64,
     /// When reading began. Later timestamps come from a wrong clock.
     now_us: i64,
-    /// The timeline's first own position. Earlier records were restored or imported.
+    /// The position at which this timeline begins. Earlier records were restored or imported.
     start: u64,
     is_restored: bool,
     is_following: bool,
@@ -110,14 +110,15 @@ enum Decision {
     AfterTarget,
     /// The record depends on another record that was left out.
     DependsOnOmitted(RootCause),
-    /// The record is an undone erasure's tombstone.
+    /// The record is a tombstone, and is left out to undo its erasure.
     Undo,
-    /// The record's cause, in the given shard, is still undecided.
+    /// The record depends on a record in the given shard that has not been processed yet.
     Wait(ShardId),
 }
 
 impl Cut {
-    /// Finds the target in the `wanted` timeline, or in the only one that fits.
+    /// Opens the backup for reading up to `target`. Uses the timeline `wanted`, or else the only timeline that matches
+    /// the target.
     pub async fn open(
         store: &Store,
         target: &Target,
@@ -132,7 +133,8 @@ impl Cut {
         manifest: Manifest,
         target: &Target,
     ) -> Result<Self, BackupError> {
-        // Read points first, so the shard listings cover them even while a cluster is writing.
+        // Load the restore points before listing the shards' objects. The listings then include everything that those
+        // points need, even if a cluster is still writing the backup.
         let points = catalog::points(store, manifest.timeline).await?;
         let (ends, until_us) = match target {
             Target::Newest => (Vec::new(), i64::MAX),
@@ -304,7 +306,8 @@ impl Cut {
         }
     }
 
-    /// The events that were left out although they may be within the target. Call this after reading all records.
+    /// Reports omitted events that the requested restore target may have included. Call this after reading all
+    /// records.
     pub fn left_out(&self) -> Vec<LeftOut> {
         let lost = self.sources.iter().filter_map(Source::lost);
         lost.chain(self.omissions.report()).collect()
@@ -341,7 +344,7 @@ impl Cut {
         self.events
     }
 
-    /// The number of events read, even if left out, and the newest one's time.
+    /// Returns the number of events read, including omitted ones, and the time of the newest.
     pub(super) fn events_read(&self) -> (u64, Option<Timestamp>) {
         let newest_us = self.sources.iter().filter_map(|it| it.newest_us).max();
         let newest = newest_us.and_then(|time_us| Timestamp::from_microsecond(time_us).ok());
@@ -365,11 +368,11 @@ impl Cut {
         let time = self.latest_time_us().map(Timestamp::from_microsecond);
         targets.extend(time.and_then(Result::ok).map(|time| format!("--to {time}")));
         targets.extend(self.latest_point().map(|it| format!("--point {}", it.name)));
-        let mut text = "put the object back, or, while the cluster runs, move the shard's folder \
-                        away so that its leader copies it again. "
+        let mut text = "put an intact copy of the object back in the backup. Or, if the cluster is still running, \
+                        move the shard's folder away so that the leader backs up the shard again. "
             .to_owned();
         if targets.is_empty() {
-            text += "No earlier state of this timeline is complete";
+            text += "No earlier state of this timeline can be fully restored";
         } else {
             let (targets, timeline) = (targets.join(" or "), self.manifest.timeline);
             write!(
@@ -378,7 +381,7 @@ impl Cut {
             )
             .ok();
         }
-        text + "; `restore --allow-loss` keeps everything that does not depend on the damage"
+        text + "; `restore --allow-loss` restores everything that does not depend on the damaged data"
     }
 
     fn latest_point(&self) -> Option<&Point> {
@@ -497,23 +500,25 @@ impl Cut {
         }
     }
 
-    /// Checks whether the record needs a module revision whose code has not been returned yet. If so, returns a
-    /// position in the shard that stores the code, which the caller treats as the record's cause.
+    /// Checks whether the record needs module code that is not in the output yet. If so, returns a position that the
+    /// record depends on: the first omitted code record, or else the next record of the shard that stores module code.
     fn missing_code(&self, shard: ShardId, record: &Record) -> Option<Position> {
         let needed =
             modules::revision_of(record).or_else(|| Some(modules::content_of(record)?.revision));
         needed.filter(|needed| *needed > self.revision)?;
         let home = modules::head_stream().shard(self.manifest.shards);
         let number = self.sources.get(home as usize)?.position() + 1;
-        // The shard that stores module code never waits for it: there, code precedes the records that need it.
+        // Records in the `home` shard never wait. The module code is in the same log, ahead of every record that needs
+        // it.
         (self.first_omitted_code).or((shard != home).then_some(Position {
             shard: home,
             number,
         }))
     }
 
-    /// Decides whether to keep a record, based on what happened to its cause. A cause from before a resharding counts
-    /// as present, because its position lies in a leading gap or in a shard that no longer exists.
+    /// Decides whether to keep a record, based on whether the record at `cause`, on which it depends, was kept. A
+    /// position from before a resharding counts as kept: it lies before the shard's first record, or in a shard that
+    /// no longer exists.
     fn decide_by_cause(&self, cause: Position) -> Decision {
         let Some(source) = self.sources.get(cause.shard as usize) else {
             return Decision::Keep;

@@ -73,8 +73,8 @@ pub enum EventError {
     #[error("the id in `{0}` is not allowed: {1}")]
     Id(&'static str, InvalidId),
     #[error(
-        "its `subject` is `{subject}`, but an earlier event of {stream} has a different one; if subjects are ids, \
-         end `source` with the aggregate type; otherwise remove `subject`"
+        "its `subject` is `{subject}`, but an earlier event of {stream} has a different one. If `subject` holds \
+         the aggregate id, end `source` with the aggregate type; otherwise remove `subject`"
     )]
     Subject { stream: StreamName, subject: String },
     #[error(
@@ -122,11 +122,13 @@ pub struct Imported {
     pub retimed: u64,
     /// Events moved a microsecond later to keep file order among equal timestamps.
     pub nudged: u64,
-    /// Events that follow a newer one in their shard. Views with shared rows get them out of time order.
+    /// Events that were stored after a newer event in the same shard. Views that combine several aggregates in one row
+    /// receive them out of time order.
     pub unsorted: u64,
     /// Events that had no time, so the import time was used.
     pub undated: u64,
-    /// Undated events that precede an older event in the file. Views with shared rows may see them reordered.
+    /// Events that were given the import time, but are followed in the file by an event with an earlier time. Views
+    /// that combine several aggregates in one row may receive them out of file order.
     pub overtaken: u64,
     /// Repeats of earlier events, which were skipped.
     pub duplicates: u64,
@@ -139,7 +141,7 @@ struct Stream {
     folded: Box<dyn StreamImport>,
     last_time_us: i64,
     newest_given_us: i64,
-    /// The last input event's sequence number and part.
+    /// The `sequence` and `part` attributes of the aggregate's last input event.
     last_number: Option<(u64, u64)>,
     subject: Option<Digest>,
     numbered: Numbered,

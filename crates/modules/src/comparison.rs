@@ -29,8 +29,8 @@ use super::error::{LoadError, not_ready};
 use super::loader::Installed;
 use super::plan::StateChanges;
 
-/// The number of records in the first chunk. Chunks double in size, so a stream whose records are equally slow overruns
-/// its time by no more than the time already spent.
+/// The number of records in the first chunk of a replay. Chunks then double in size, so the chunk that overruns the
+/// time budget takes about as long as all earlier chunks together, if records are equally slow.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
 /// A view larger than this is treated as differing, because rebuilding needs less memory than comparing.
@@ -42,11 +42,12 @@ pub(super) struct Comparison {
     /// The two revisions to compare, the earlier one first.
     pub(super) revisions: [Arc<Revision>; 2],
     types: Vec<ChangedType>,
-    /// Views whose code changed and that were not rebuilt in between.
+    /// Views that are affected by a code change but keep their version, and therefore their rows.
     pub(super) views: Vec<ChangedView>,
     /// Whether the `unique` functions run on each stream's newest state.
     pub(super) tries_unique: bool,
-    /// The deadline with which both revisions were loaded. The background check has none.
+    /// Interrupts the replay under either revision when a deployment runs out of time. `None` for the background
+    /// check.
     pub(super) deadline: Option<Arc<Deadline>>,
 }
 
@@ -57,7 +58,7 @@ struct ChangedType {
     expects_difference: bool,
     /// Whether states are expected to gain fields.
     expects_additions: bool,
-    /// The identifiers in both versions' sources.
+    /// The identifiers that occur in the old or new source code.
     words: Identifiers,
 }
 
@@ -77,13 +78,13 @@ pub(super) struct Verdict {
     pub(super) changes: Changes,
     /// The first sequence number at which the states were seen to differ.
     pub(super) differs_at: Option<u64>,
-    /// The event at which only the later code fails, and why. The reason may quote the event.
+    /// The sequence number and error of an event on which only the new revision fails. The error may quote the event.
     pub(super) failure: Option<(u64, String)>,
-    /// The later code's error, if both versions fail.
+    /// The new revision's error, if both revisions fail.
     pub(super) shared_failure: Option<String>,
-    /// Why a `unique` function fails under the later code only. The reason may quote the state.
+    /// The error of a `unique` function that fails only in the new revision. It may quote the state.
     pub(super) unique_failure: Option<String>,
-    /// The unique values of the newest state, under the later code.
+    /// The unique values that the new revision computes for the stream's latest state.
     pub(super) unique_values: Vec<UniqueValue>,
 }
 
@@ -124,7 +125,7 @@ fn last_sequence(record: &Record) -> u64 {
     record.first_sequence + u64::from(record.event_count) - 1
 }
 
-/// In-memory view rows under both revisions.
+/// For each view, its name and the in-memory rows that each of the two revisions produces.
 #[derive(Debug)]
 pub(super) struct Previews(Vec<(String, [Preview; 2])>);
 
@@ -215,7 +216,8 @@ impl Modules {
 }
 
 impl Comparison {
-    /// The aggregate types whose streams can show a difference.
+    /// The aggregate types whose streams must be replayed: the changed types, and the sources of changed views that
+    /// run code.
     pub(super) fn kinds(&self) -> BTreeSet<String> {
         let sources = self
             .views
@@ -256,7 +258,8 @@ impl Comparison {
         })
     }
 
-    /// Compares the states after each of a stream's first records, because later events may hide a difference. Blocks.
+    /// Replays a stream's first records one by one, and compares the two revisions' states after each. Later events
+    /// could overwrite a difference. This call blocks.
     pub(super) fn compare_first_records(
         &self,
         records: &[Record],
@@ -281,7 +284,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Whether the earlier revision may have folded a record.
+    /// Whether the record is old enough that the earlier of the two revisions may have processed it.
     pub(super) fn covers(&self, record: &Record) -> bool {
         revision_of(record).is_none_or(|it| it <= self.revisions[0].number)
     }
@@ -332,7 +335,8 @@ impl Comparison {
             );
             is_newest &= records.len() == read;
             let Some(last) = records.last() else { break };
-            // The first chunk is always folded, so that no aggregate's code is deployed untried.
+            // The first chunk has no deadline, so that the new code always runs on some of the stream's events before
+            // it is deployed.
             let deadline = self.deadline.as_deref().filter(|_| sequence > 0);
             sequence = last_sequence(last);
             let fold = || match &mut replays {
@@ -343,7 +347,8 @@ impl Comparison {
                 return Ok(verdict);
             };
             if states_differ {
-                // A state view stores whole states, so it differs even if its columns match.
+                // A view derived from states also stores each aggregate's full state. If the states differ, the view
+                // differs too, even if its visible columns are equal.
                 differing.extend(
                     self.views
                         .iter()

@@ -1,8 +1,8 @@
 //! A small replicated key-value store in each shard, kept as events of the hidden type `_outbox`.
 //!
-//! Only the shard's leader writes it, and only in its own term. A new leader has no snapshots, so
-//! the store moves to a new stream (a *generation*) after a bounded number of records. Each
-//! generation begins with the whole content, and only the newest is ever read.
+//! Only the shard's leader writes the store, and only in its own term. A new leader has no snapshot and must replay
+//! the events. To keep that replay short, the store moves to a new stream (a *generation*) after a bounded number of
+//! records. Each generation begins with the whole content, so only the newest is read.
 
 use std::collections::BTreeMap;
 
@@ -144,13 +144,13 @@ fn decode<T: DeserializeOwned>(key: &str, text: &str) -> Result<T, StoreError> {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Option<String> {
-    Some(serde_json::to_string(value).expect("a value with a JSON form"))
+    Some(serde_json::to_string(value).expect("the value is serializable as JSON"))
 }
 
 /// A store generation's stream. Generations count from 1.
 pub(super) fn stream_of(generation: u64, shard: ShardId, shards: u32) -> StreamName {
     let stream = StreamName::in_shard(OutboxLog::TYPE, &generation.to_string(), shard, shards);
-    stream.expect("a shard of this cluster")
+    stream.expect("the shard belongs to this cluster")
 }
 
 /// The inverse of [`stream_of`].
@@ -221,7 +221,8 @@ impl Store {
         if changes.is_empty() {
             return Ok(());
         }
-        // `room` stays 0 until success, so the write after a failed or cancelled one replaces the whole content.
+        // Set `room` to 0 until this write succeeds. If it fails or is cancelled, the next write then stores the whole
+        // content again.
         let room = std::mem::take(&mut self.room);
         let replaces = room == 0;
         let mut stored = Changes::new();

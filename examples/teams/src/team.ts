@@ -1,4 +1,4 @@
-// A team and its invitations. Their internal commands come from the transactions.
+// The team and invitation aggregates. Commands marked `internal` are sent by this app's transactions.
 
 import { defineAggregate } from "phalanx-sdk";
 import { z } from "zod";
@@ -11,7 +11,7 @@ const founding = z.object({ name: label, owner: slug });
 
 export const team = defineAggregate({
   stateVersion: 2,
-  // `removed` has one entry per removal.
+  // `removed` lists a person once for each time that they were removed from the team.
   initial: { name: "", owner: "", members: [] as string[], removed: [] as string[] },
   rejections: { "team-exists": nothing, "already-member": nothing },
   commands: {
@@ -56,8 +56,8 @@ export const team = defineAggregate({
 });
 
 /**
- * `removals` counts how often the person had been removed when they were invited. Another removal
- * invalidates the invitation.
+ * `removals` is the number of times the person had been removed from the team before this invitation. If they are
+ * removed again, the invitation becomes invalid.
  */
 const offer = onePerson.extend({ message: label, removals: z.int().optional() });
 

@@ -1,4 +1,4 @@
-// The frame: who is signed in, their teams and their invitations.
+// The app shell, which shows the signed-in user, their teams and their invitations.
 
 import { PhalanxError } from "phalanx-client";
 import { useLive } from "phalanx-client/react";

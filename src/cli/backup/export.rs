@@ -39,7 +39,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments, 3 events were left out, for consistency (--from) or damage (--allow-loss)."
+    after_help = "Exit codes: 0 complete, 1 failed and the output is incomplete, 2 wrong arguments, 3 events were left out to keep the export consistent (--from) or because of damage (--allow-loss)."
 )]
 pub(crate) struct Arguments {
     #[command(flatten)]
@@ -117,7 +117,7 @@ impl Missing {
     fn report(&self) -> ExitCode {
         const DROPPED: &str = "an export holds only events, so an import of it will lack";
         const ADVICE: &str = "use a backup to keep this data";
-        const REUSABLE: &str = "so their ids can be created again";
+        const REUSABLE: &str = "so the erased ids can be used again";
         match self.omitted {
             Some(it) if (it.claims, it.timers, it.commands) == (0, 0, 0) => {}
             Some(Omitted {
@@ -130,14 +130,14 @@ impl Missing {
                  {commands} pending commands of effects; {ADVICE}"
             )),
             None => settings::warn(&format!(
-                "{DROPPED} any timers, claims and pending effects, which this node's release does not count; \
+                "{DROPPED} any timers, claims and pending effects (this node is too old to count them); \
                  {ADVICE}"
             )),
         }
         let omitted = self.omitted.unwrap_or_default();
         if omitted.may_lack_erasures {
             settings::warn(&format!(
-                "{DROPPED} any erasures, which this node's release does not count, {REUSABLE}; {ADVICE}"
+                "{DROPPED} any erasures (this node is too old to count them), {REUSABLE}; {ADVICE}"
             ));
         } else if omitted.erasures > 0 {
             let count = omitted.erasures;
@@ -146,7 +146,7 @@ impl Missing {
         if omitted.inbox_keys > 0 {
             let count = omitted.inbox_keys;
             settings::warn(&format!(
-                "{DROPPED} the keys of {count} commands from inboxes, so redelivered webhooks apply again; {ADVICE}"
+                "{DROPPED} the idempotency keys of {count} commands from inboxes, so redelivered webhooks apply again; {ADVICE}"
             ));
         }
         if self.losses.is_empty() {
@@ -367,7 +367,7 @@ fn from_directory(
 
 /// Writes events to standard output, and shows a running count on the terminal.
 struct Output {
-    /// `None` if the events themselves go to a terminal.
+    /// The progress display. `None` if standard output is a terminal, since the events are printed there.
     progress: Option<ProgressLine>,
     events: usize,
 }

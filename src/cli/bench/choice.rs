@@ -47,7 +47,7 @@ impl Random {
 /// How the next aggregate is found.
 #[derive(Debug)]
 pub(crate) enum Choice {
-    /// Every aggregate below the bound equally often.
+    /// Chooses uniformly among this many aggregates.
     Uniform(u64),
     /// Walker's alias table. Each slot holds the probability of choosing its own aggregate, and the
     /// alternative.
@@ -59,7 +59,7 @@ pub(crate) enum Choice {
 pub(crate) enum Pairs {
     /// Any two, each chosen by `--distribution`.
     Any,
-    /// The first account and one other, in either direction.
+    /// Every transfer is to or from the first account.
     Hot,
 }
 

@@ -115,5 +115,5 @@ pub(super) fn describe(letters: &[Letter]) -> String {
         let line = format!("{view}: event {sequence} of {kind}/{id}: {}", letter.reason);
         writeln!(text, "  {}", output::printable(&line)).ok();
     }
-    text + "a handler must not expect the row of an erased aggregate; `phalanx projections dead-letters VIEW` lists all dead letters"
+    text + "a view's handlers must not assume that an erased aggregate's row exists; `phalanx projections dead-letters VIEW` lists all dead letters"
 }

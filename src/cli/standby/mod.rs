@@ -21,8 +21,8 @@ const EXIT_NEEDS_ATTENTION: u8 = 3;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 with status: a standby is \
-                  failing; with promote: promoted, but something was left out."
+    after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 a standby is \
+                  failing (`status`), or the promotion succeeded but left out some data (`promote`)."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -39,8 +39,8 @@ enum Command {
     Promote(promote::Promotion),
     /// Make the source at --url forget a standby that is gone for good, so that purges no longer wait for it
     Forget {
-        /// The standby's `standby.name`; if a purge is waiting for `standby-TIMELINE`,
-        /// `phalanx standby status` shows its name
+        /// The standby's `standby.name`. If a purge is waiting for `standby-TIMELINE`, look up the name with `phalanx
+        /// standby status`
         name: String,
         #[command(flatten)]
         target: Target,

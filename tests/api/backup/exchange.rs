@@ -152,7 +152,7 @@ fn an_export_counts_the_erasures_that_it_drops() {
     client::store(&mut http, &erasure::erase_request("customer/ada"));
     point(&mut http, "after");
 
-    let expected = "lack 2 erasures, so their ids can be created again";
+    let expected = "lack 2 erasures, so the erased ids can be used again";
     phalanx(&["export", "--url", &format!("http://{}", node.address)]).fails(0, expected);
     node.stop();
     phalanx(&["export", "--from", &site.url, "--point", "before"]).fails(0, expected);

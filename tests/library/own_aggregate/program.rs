@@ -21,7 +21,7 @@ struct GuestListState {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 enum GuestListCommand {
-    /// Opens the list for so many guests.
+    /// Opens the list with the given number of places.
     OpenList {
         #[schemars(range(min = 1, max = 1000))]
         places: u32,
@@ -46,7 +46,7 @@ enum GuestListRejection {
     /// There is no list yet.
     #[error("the list is not open yet")]
     ListNotOpen,
-    /// There is one already.
+    /// The list has already been opened.
     #[error("the list is open already")]
     ListAlreadyOpen,
     /// Nobody else fits in.
@@ -56,7 +56,7 @@ enum GuestListRejection {
 
 impl Aggregate for GuestList {
     const TYPE: &'static str = "guest_list";
-    const DESCRIPTION: &'static str = "The guest list of one evening, never longer than the house.";
+    const DESCRIPTION: &'static str = "The guest list of one evening, with limited places.";
 
     type State = GuestListState;
     type Command = GuestListCommand;
@@ -114,7 +114,7 @@ struct Guests;
 impl Projection for Guests {
     const NAME: &'static str = "guests";
     const VERSION: u32 = 1;
-    const DESCRIPTION: &'static str = "Every guest, with the number of lists that have them.";
+    const DESCRIPTION: &'static str = "Every guest, with the number of lists they are on.";
 
     fn tables() -> Vec<Table> {
         vec![

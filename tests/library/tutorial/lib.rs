@@ -24,7 +24,7 @@ pub struct GuestListState {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub enum GuestListCommand {
-    /// Opens the list for so many guests.
+    /// Opens the list with the given number of places.
     OpenList {
         // `validate_commands()` in `main.rs` enforces this: a violation is a 400.
         #[schemars(range(min = 1, max = 1000))]
@@ -47,7 +47,7 @@ pub enum GuestListCommand {
     CloseDoor {},
 }
 
-/// Events have past-tense names. They are stored for ever.
+/// Events have past-tense names, and are stored permanently.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub enum GuestListEvent {
     /// The list was opened.
@@ -69,7 +69,7 @@ pub enum GuestListRejection {
     /// There is no list yet.
     #[error("the list is not open yet")]
     ListNotOpen,
-    /// There is one already.
+    /// The list has already been opened.
     #[error("the list is open already")]
     ListAlreadyOpen,
     /// Nobody else fits in.
@@ -94,7 +94,7 @@ struct GuestAdmittedV1 {
 
 impl Aggregate for GuestList {
     const TYPE: &'static str = "guest_list";
-    const DESCRIPTION: &'static str = "The guest list of one evening, never longer than the house.";
+    const DESCRIPTION: &'static str = "The guest list of one evening, with limited places.";
 
     type State = GuestListState;
     type Command = GuestListCommand;
@@ -210,7 +210,7 @@ pub struct Guests;
 impl Projection for Guests {
     const NAME: &'static str = "guests";
     const VERSION: u32 = 1;
-    const DESCRIPTION: &'static str = "Every guest, with the number of lists that have them.";
+    const DESCRIPTION: &'static str = "Every guest, with the number of lists they are on.";
 
     fn tables() -> Vec<Table> {
         vec![
@@ -227,7 +227,7 @@ impl Projection for Guests {
             let GuestListEvent::GuestInvited { name } = event else {
                 return Ok(());
             };
-            // Events of different shards arrive in any order, so the row must not depend on it.
+            // The row must not depend on the order in which different shards' events arrive.
             let (lists, last) = match rows.get("guests", name)? {
                 Some(row) => (row.integer("lists")?, row.time("invited_last")?),
                 None => (0, meta.time),

@@ -1,6 +1,6 @@
 //! Caches rows in memory, with their changes and the means to roll those back.
 //!
-//! Invariant: a change includes the stored row only if that row was read or written before.
+//! Invariant: a `Change` includes the row's stored version only if an earlier read or write has cached that version.
 
 mod preview;
 mod run;
@@ -29,7 +29,7 @@ pub struct Loaded {
     pub table: usize,
     /// The row's key.
     pub key: Key,
-    /// Its values in column order; `None` if there is no such row.
+    /// The row's values in column order, or `None` if the row does not exist.
     pub values: Option<Vec<Value>>,
 }
 
@@ -51,13 +51,13 @@ pub struct Change<'a> {
     pub table: usize,
     /// The row's key.
     pub key: &'a Key,
-    /// Its new values in the order of the columns; `None` removes it.
+    /// The row's new values in column order, or `None` if the row is deleted.
     pub values: Option<&'a [Value]>,
     /// The stored version.
     pub stored: Stored<'a>,
     /// The columns that differ from the stored version; all of them unless both versions are known.
     pub columns: Columns,
-    /// The last event that changed it.
+    /// The position of the last event that changed the row.
     pub position: Position,
 }
 
@@ -81,7 +81,7 @@ struct Changed {
     table: usize,
     key: Key,
     values: CachedRow,
-    /// The last event that changed it.
+    /// The position of the last event that changed the row.
     position: Position,
     /// The stored version; `None` if never loaded.
     stored: Option<CachedRow>,
@@ -140,8 +140,8 @@ pub struct Workspace {
     matches: Matches,
     capacity: usize,
     stored_form: Option<StoredForm>,
-    /// Tracks rows that events from several shards changed. Each entry has the row's index in `changed`, and the
-    /// position of the last event from an earlier shard.
+    /// Gets an entry whenever a row's consecutive changes come from different shards. The entry holds the row's index
+    /// in `changed` and the position of the earlier change.
     earlier: Vec<(usize, Position)>,
     /// The event being handled.
     event: Position,
@@ -150,7 +150,7 @@ pub struct Workspace {
     newly_cached: usize,
     is_scoped: bool,
     pub(super) is_looking_ahead: bool,
-    /// The budget for speculative runs, in events; see [`run`].
+    /// How many more events may be run speculatively to discover which rows to load; see [`run`].
     credit: usize,
 }
 
@@ -159,7 +159,7 @@ pub struct Workspace {
 enum Undo {
     /// The row's first change, which appended it to `changed`.
     First,
-    /// A later change: the row's index, previous values and previous position.
+    /// Another change to an already changed row. Holds its index in `changed`, and its previous values and position.
     Further(usize, CachedRow, Position),
 }
 
@@ -237,7 +237,7 @@ impl Workspace {
         self.undo_to(0);
     }
 
-    /// Rolls back all but the first `kept` changes since the last applied event.
+    /// Rolls back changes, newest first, until the undo log has only `kept` entries.
     fn undo_to(&mut self, kept: usize) {
         while self.undo.len() > kept
             && let Some(undo) = self.undo.pop()
@@ -308,7 +308,8 @@ impl Workspace {
                 return Some(keys);
             }
         }
-        // Load extra rows: each unsaved change may invalidate one stored match.
+        // Load one extra row per unsaved change, because a row that matches in the store may no longer match in
+        // memory.
         let limit = max_rows + 1 + self.changed.len();
         self.scans.push(Scan {
             table,
@@ -327,7 +328,7 @@ impl Workspace {
         }
     }
 
-    /// The scans that the last run requested, deduplicated and in event order.
+    /// Takes the store scans that handlers have requested, deduplicated and in event order.
     pub fn take_scans(&mut self) -> Vec<Scan> {
         let mut scans = std::mem::take(&mut self.scans);
         let mut seen = HashSet::new();
@@ -450,7 +451,8 @@ impl Workspace {
         self.changed.len()
     }
 
-    /// Marks the changes as stored, and evicts rows that were not used recently once many were loaded.
+    /// Marks the changes as stored. Once the newly cached rows exceed half of the capacity, also evicts rows that were
+    /// not used recently.
     pub fn stored(&mut self) {
         self.matches.clear();
         self.earlier.clear();

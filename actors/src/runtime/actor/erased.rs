@@ -1,7 +1,7 @@
-//! Answers for an erased aggregate, which has no state.
+//! Handles requests to an erased aggregate, which has no state.
 //!
-//! Invariant: an effect that had its outcome before the tombstone keeps it. Otherwise a repeated delivery would
-//! be rejected, and its saga would compensate for a step that has happened.
+//! Invariant: if an effect was handled before the erasure, a redelivery gets the original outcome. Rejecting the
+//! redelivery would make the saga compensate for a step that actually succeeded.
 
 use std::sync::Arc;
 
@@ -22,12 +22,12 @@ use crate::runtime::metrics::CommandMetrics;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::Decider;
 
-/// Where an aggregate was erased.
+/// Locates the record that erased an aggregate.
 #[derive(Clone, Copy)]
 pub(crate) struct Tombstone {
     pub(super) sequence: u64,
     pub(super) position: u64,
-    /// The request that stored it.
+    /// The id of the request that stored the tombstone.
     pub(super) request_id: Option<u64>,
 }
 
@@ -35,8 +35,8 @@ pub(crate) struct Tombstone {
 pub(crate) struct Erased {
     pub(super) tombstone: Tombstone,
     pub(super) keys: Keys,
-    /// The sequencer ticket of the tombstone, or of a receipt appended after it. It is 0 if the tombstone was loaded
-    /// from the journal and nothing has been appended since.
+    /// Identifies this aggregate's latest write in the sequencer, so that replies can wait for it to commit. The write
+    /// is the tombstone or a later receipt. 0 if nothing was written since the tombstone was loaded from the journal.
     pub(super) ticket: u64,
 }
 
@@ -58,7 +58,7 @@ impl Erased {
         })
     }
 
-    /// Answers a command or a read. `stored` is what the journal has under the command's key.
+    /// Answers a command or a read. `stored` holds the journal's records for the command's idempotency key.
     pub(super) fn handle(
         &mut self,
         rules: &dyn Decider,
@@ -104,8 +104,8 @@ impl Erased {
     /// Refuses a client's command, and tells the client if a command with the same idempotency key was accepted
     /// earlier.
     ///
-    /// If the key never expires, the acceptance is replayed instead, because the sender is a queue that blocks on an
-    /// unknown outcome.
+    /// If that key never expires, returns the original success reply instead. Such keys come from queues, which would
+    /// stall if they could not learn the outcome.
     fn answer_client(
         &self,
         rules: &dyn Decider,
@@ -121,8 +121,8 @@ impl Erased {
         let Some((_, Answer::Accepted(mut reply))) = earlier else {
             return Err(erased);
         };
-        // This request schedules a command, and tries to reserve its idempotency key by storing a refusal under it.
-        // Report that the key is already used.
+        // Scheduling a command reserves its idempotency key by storing a rejection under that key. This is such a
+        // reservation, so report that the key is already in use.
         if let Instruction::Answer(answer) = &message.command
             && matches!(**answer, Answer::Rejected { .. })
             && transactions::name_in(&message.name).is_none()
@@ -156,7 +156,8 @@ impl Erased {
             };
             return (term.sequencer()).answer_after(self.ticket, answer, message.reply);
         }
-        // The aggregate may already have been purged, so store nothing that a purge would have to redact.
+        // Store none of the request's data. The aggregate may already have been purged, and then nothing would remove
+        // that data.
         let request = Request {
             name: "",
             key: &message.key,
@@ -191,8 +192,8 @@ impl Erased {
     }
 }
 
-/// Extends the failure to say that the idempotency key was already used. Does nothing below format 4, because a 0.3.0
-/// node that forwarded the request would turn it into a 500.
+/// Extends the failure to say that the idempotency key was already used. Does nothing before data format 4: the
+/// request may have been forwarded by a 0.3.0 node, which would turn the extended failure into a 500.
 pub(super) fn report_used_key(term: &ShardTerm, erased: Failure) -> Failure {
     match term.services().journal.accepts_format_4() {
         true => erased.with_used_key(),
@@ -200,7 +201,7 @@ pub(super) fn report_used_key(term: &ShardTerm, erased: Failure) -> Failure {
     }
 }
 
-/// The tombstone's event in the reply.
+/// Builds the event that represents the tombstone in a reply.
 pub(super) fn tombstone_event(sequence_number: u64) -> EventView {
     EventView {
         event_type: ERASED_EVENT.into(),

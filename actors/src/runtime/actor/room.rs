@@ -30,7 +30,7 @@ pub(crate) enum Space {
 }
 
 impl Space {
-    /// The space for a command's events.
+    /// Determines how much of the disk the events of this command may use.
     pub(crate) fn of(stream: &StreamName, command: &str) -> Self {
         match (stream.aggregate_type(), command) {
             (MEMBERS_TYPE, _) => Self::All,
@@ -79,8 +79,8 @@ pub(crate) fn check_room(
     Ok(())
 }
 
-/// Refuses effects while a member may run a release that would mistake a call or a transaction for a command, fire a cron
-/// timer only once, or fail to read the target's id.
+/// Refuses effects that a member running an older release could mishandle. Such a member might mistake a call or a
+/// transaction for a command, fire a cron timer only once, or fail to read the target's id.
 pub(super) fn check_effect_gate(term: &ShardTerm, effects: &[StoredEffect]) -> Result<(), Failure> {
     let services = term.services();
     if has_transaction(effects) {

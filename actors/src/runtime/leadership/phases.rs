@@ -56,8 +56,8 @@ impl Leadership {
         gap: Vec<Record>,
     ) -> Result<(), Failure> {
         let Some(next) = self.phase().after(change) else {
-            // The change does not apply to the phase that this node knows. Confirm leadership before reporting success,
-            // because a newer leader may be in a phase to which it does apply.
+            // There is nothing to change in the current phase. Still confirm leadership before reporting success: a
+            // newer leader may have moved the shard to another phase, in which the change is needed.
             return self.head().await.map(drop);
         };
         let services = self.term.services();
@@ -129,8 +129,8 @@ impl Leadership {
         phase::mark_stream(self.shard(), shards).map_err(internal)
     }
 
-    /// Advances `known` to the newest `Mark` by exponential search. This takes one read if `known` is already the
-    /// newest.
+    /// Advances `known` to the standby's newest progress record (`Mark`) by exponential search. This takes one read if
+    /// `known` is already the newest.
     async fn find_newest_mark(
         &self,
         stream: &StreamName,
@@ -238,7 +238,8 @@ fn internal(error: impl ToString) -> Failure {
     Failure::new(FailureKind::Internal, error.to_string())
 }
 
-/// The type of phase changes and standby progress records, registered so that readers of the log know it.
+/// The hidden aggregate type that stores a shard's phase changes and a standby's progress. It is registered so that
+/// readers of the log recognize these records.
 #[derive(Debug)]
 pub struct PhaseLog;
 

@@ -1,4 +1,5 @@
-//! The domain code interface for actors, extending replay's [`Rules`].
+//! The interface through which actors call an aggregate's code. It adds command handling to [`Rules`], which covers
+//! replay.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -27,7 +28,7 @@ use crate::replay::ports::BoxFuture;
 use crate::replay::rules::{DynEvent, DynState, Native, RuleError, Rules};
 use crate::runtime::unique::Change;
 
-/// A hook's effects, or the first error with its event's index.
+/// The effects that an effects hook declared, or its first error together with the index of the event that caused it.
 pub(crate) type Declared = Result<Vec<StoredEffect>, (u32, EffectError)>;
 
 /// Why a command was not accepted.
@@ -43,7 +44,7 @@ pub(crate) struct Decision {
     pub(crate) events: Vec<DynEvent>,
     /// Whatever else [`Decider::decide`] has computed for [`Decider::apply`].
     pub(crate) outcome: Box<dyn Any>,
-    /// Set by a module whose events change its unique values.
+    /// How the events change the aggregate's unique values, if at all. Only modules set this.
     pub(crate) unique: Option<Box<Change>>,
 }
 
@@ -66,7 +67,7 @@ pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
     let log = if failure.is_of_module() {
         "`phalanx modules logs`"
     } else {
-        tracing::error!(%stream, reason = %failure.detail, "a command failed; `present` hides the reason from the client");
+        tracing::error!(%stream, reason = %failure.detail, "a command failed; the client is not told why, because the aggregate type has a `present` function");
         "the log of the shard's leader"
     };
     failure.detail = format!("nothing was stored: the application's code failed; see {log}");
@@ -79,7 +80,7 @@ pub(crate) trait Decider: Rules {
         self.revision().is_some()
     }
 
-    /// Writes to the module's log why the node refused its result.
+    /// Records in the module's log why the node refused a value that the module returned.
     fn log_refusal(&self, _failure: &Failure) {}
 
     /// The error text that is safe to log. A module's text may quote personal data, and logs are never purged.
@@ -126,7 +127,8 @@ pub(crate) trait Decider: Rules {
         Ok(())
     }
 
-    /// See [`variant::renamed_field`]. A module's pending commands are checked at its deployment instead.
+    /// See [`variant::renamed_field`]. Modules return `None`, because their pending commands are checked during
+    /// deployment.
     fn renamed_field(&self, _name: &str, _body: &[u8]) -> Option<String> {
         None
     }
@@ -134,9 +136,9 @@ pub(crate) trait Decider: Rules {
     /// Compiles the schemas that the commands of clients must fit.
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError>;
 
-    /// Runs the async part of a module's decision. [`Self::decide`] must then be called with the same state and
-    /// context. This may store the JavaScript engine's reply in the command. Returns an engine permit if `decide` may
-    /// still need one.
+    /// Runs the async part of a module's decision, and may store the JavaScript engine's reply in the command. Call
+    /// [`Self::decide`] next, with the same state and context. If `decide` may still have to call the engine, returns
+    /// a semaphore permit for that call.
     fn prepare<'a, 'r: 'a>(
         &'a self,
         _state: &'a DynState,
@@ -190,7 +192,7 @@ pub(crate) trait Decider: Rules {
         viewer: &Viewer<'_>,
     ) -> Result<Option<Box<RawValue>>, Failure>;
 
-    /// Checks a command that an aggregate of this type has sent.
+    /// Runs this type's `guard` function on a command that one of its aggregates has sent as an effect.
     fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError>;
 }
 

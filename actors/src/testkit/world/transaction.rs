@@ -33,7 +33,7 @@ pub enum TransactionError<R> {
     /// An aggregate rejected one of the commands, or its resulting state has a unique value that is taken.
     #[error("command {index} was rejected as `{code}`")]
     CommandRejected {
-        /// The number of commands that were sent before it.
+        /// The zero-based index of the rejected command.
         index: usize,
         /// The rejection's code, such as `insufficient-funds`.
         code: String,
@@ -152,8 +152,8 @@ impl World {
         copies
     }
 
-    /// Finds a participant whose new unique value is taken, and returns the index of its last command with
-    /// events. Only final states count, so participants can swap values.
+    /// Finds a participant whose new unique value belongs to another aggregate. Returns the index of its last command
+    /// that produced events. Only final states are checked, so participants can swap values.
     fn find_taken(&self, streams: &[StreamName], copies: &Copies) -> Option<usize> {
         let resulting = Vec::from_iter(copies.members.iter().map(|it| it.unique_values()));
         for (&participant, &index) in copies.last_changes.iter().rev() {
@@ -221,7 +221,7 @@ struct Copies {
     members: Vec<Box<dyn AnyCopy>>,
     /// The effects of each command, with its participant.
     actions: Vec<(usize, Vec<Action>)>,
-    /// By participant: the index of its last command with events.
+    /// Maps each participant to the index of its last command that produced events.
     last_changes: BTreeMap<usize, usize>,
 }
 

@@ -51,7 +51,8 @@ class AsyncLiveQuery(Generic[T]):
                 snapshot = subscriber.snapshot
                 if (essence := _essence(snapshot)) != self._shown:
                     self._shown = essence
-                    # Copy: the feed reuses the result with other statuses, and the application may mutate it.
+                    # Return a copy: the application may mutate the result, which the feed reuses in
+                    # later snapshots.
                     return replace(snapshot, result=deepcopy(snapshot.result))
                 with self._feeds.cluster.identity.on_set(subscriber.signal.set):
                     await subscriber.signal.wait(_TOKEN_POLL_S)
@@ -66,7 +67,8 @@ class AsyncLiveQuery(Generic[T]):
         await self.close()
 
     def __del__(self) -> None:
-        # A finaliser must take no lock. The feed notices this at its next message.
+        # A finaliser must not take a lock, so only set a flag. The feed checks it on its next
+        # message.
         if self._joined:
             self._joined[1].is_ended = True
 

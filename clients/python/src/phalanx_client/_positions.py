@@ -91,9 +91,9 @@ class Positions:
     def drop(self, refused: str, timeline: int) -> None:
         """Drops positions that may be lost, after a node answered the `refused` positions with `position-unknown`.
 
-        A timeline's number is the position at which it begins, so the positions of writes since a restore are kept. If
-        no refused position predates the timeline, they come from another cluster or from before a data directory was
-        replaced by an older copy, and are dropped too.
+        `timeline` is the position at which the log resumed after the last restore. Positions below it are dropped. If
+        no refused position is below it, a restore does not explain the error: the positions come from another
+        cluster, or a data directory was replaced by an older copy. The refused positions are then dropped too.
         """
         sent = parse(refused)
         foreign = {} if any(number < timeline for number in sent.values()) else sent

@@ -1,4 +1,5 @@
-// All live queries of a client. Changes within one tick, such as mounting a screen, share one reconnect.
+// Manages a client's live queries. Queries that are added or removed in the same tick, as when a screen mounts, cause
+// only one reconnect.
 
 import { sleep, startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
@@ -30,8 +31,8 @@ export class Hub {
   }
 
   /**
-   * Finds or creates an entry whose first result includes the client's writes. Calls `listener` on each
-   * change until `leave`.
+   * Subscribes to a live query. An existing entry is shared only if it reflects the client's own writes. Calls
+   * `listener` on each change until `leave` is called.
    */
   join(spec: Spec, listener: () => void): Entry {
     const [key, own, { user }] = [keyOf(spec), this.#floors.own(), this.transport.credentials];
@@ -66,7 +67,7 @@ export class Hub {
     if (this.#entries.length > 0) void this.#watchToken(this.#watchingToken.signal);
   }
 
-  /** Polls the token, because an open stream would miss a user change. */
+  /** Polls the token source to detect when another user signs in, which an open stream would not notice. */
   async #watchToken(signal: AbortSignal): Promise<void> {
     const { credentials } = this.transport;
     while (!signal.aborted && typeof credentials.source === "function") {

@@ -24,7 +24,7 @@ export interface Flush {
   ledger: Ledger;
   principal: string;
   signal: AbortSignal;
-  /** Called once the store shows these outcomes. */
+  /** Called after the store has been updated with these outcomes. */
   onOutcomes(outcomes: [StoredCommand, BatchResult][]): void;
 }
 
@@ -32,7 +32,9 @@ export function sizeOf(command: StoredCommand): number {
   return new TextEncoder().encode(itemText(command)).length + 1;
 }
 
-/** Each aggregate's commands before its first failed one. */
+/**
+ * Returns the commands that may be sent. A failed command is excluded, as are all later commands for its aggregate.
+ */
 export function sendable(commands: StoredCommand[]): StoredCommand[] {
   const held = new Set<string>();
   return commands.filter((command) => {
@@ -53,8 +55,8 @@ export function nextBatch(commands: StoredCommand[], limit: number): StoredComma
     timeline ??= own;
     const fits = batch.length < limit && bytes <= MAX_BYTES && (own ?? timeline) === timeline;
     if (first && !(fits && aggregateOf(first) === aggregateOf(command))) break;
-    // End the batch here to avoid a deadlock: this command waits for an ordered call, which may be
-    // waiting for the batch.
+    // This command must wait for an earlier ordered request to its aggregate. That request may in turn be waiting for
+    // commands in this batch, so end the batch here to avoid a deadlock.
     if (first && command.hasGate) break;
     batch.push(command);
   }
@@ -114,13 +116,17 @@ function isPermanent(error: PhalanxError): boolean {
   return error.problem?.outcome === "not_applied" && !error.retryable && error.status !== 401 && error.status !== 421;
 }
 
-/** Whether the error may apply to the whole batch, which must then be split to find the cause. */
+/**
+ * Whether the error may have failed the batch as a whole. If so, the batch must be split to find the command that
+ * caused it.
+ */
 function mayBeOfWholeBatch(error: PhalanxError): boolean {
   return error.status === 413 || error.code === "position-unknown";
 }
 
 function failureOf(command: StoredCommand, result: Exclude<BatchResult, { status: "accepted" }>): StoredCommand["failure"] {
-  // Rejections and sequence mismatches are final. After other errors, an earlier attempt may still be stored.
+  // A rejection or a sequence mismatch proves that the command was not applied. After any other error, an earlier
+  // attempt may have succeeded.
   if (result.status === "rejected") return { problem: stringify(result.problem, false), uncertain: false };
   const { problem, code, message } = result.error;
   const uncertain = result.status === "unknown" || (command.isSent === true && code !== "sequence-mismatch");

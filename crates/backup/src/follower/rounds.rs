@@ -54,21 +54,21 @@ pub(super) struct Rounds {
     /// A deferred error. It is reported once the records that were read before it have been returned.
     error: Option<CopyError>,
     is_source_lost: bool,
-    /// Streams whose tombstones were copied. Tracked only if the source is lost.
+    /// Streams whose tombstones were copied. Tracked only when taking over from a lost source cluster.
     pub(super) tombstones: BTreeSet<StreamName>,
     split_transactions: u64,
 }
 
 impl Rounds {
-    /// Follows the backup from the shards' copied positions.
+    /// Starts following the source's backup, after the positions that the standby has already copied.
     pub(super) async fn following(plan: &Plan, states: &[State]) -> Result<Self, CopyError> {
         let from = mark::positions(states);
         let cut = plan.cut(&from, mark::revision(states), None).await?;
         Self::new(plan, states, cut, from)
     }
 
-    /// Reads the rest of a lost source's backup. Even a retry starts at `rest.from`, because it must see every omitted
-    /// record in order to omit that record's dependents too.
+    /// Reads the remainder of the backup after the source cluster was lost. A retry also starts at `rest.from`: it
+    /// must see every omitted record again, in order to omit the records that depend on it.
     pub(super) async fn of_rest(
         plan: &Plan,
         states: &[State],
@@ -101,7 +101,8 @@ impl Rounds {
         Box::pin(self.cut.refresh()).await?;
         let round = Box::pin(self.next()).await;
         if !matches!(round, Ok(None)) {
-            // Recheck the manifest: a source raises its format before writing newer objects.
+            // Check the manifest again, in case the objects just read have a newer format. The source cluster updates
+            // the manifest's format version before it writes such objects.
             self.plan.manifest().await?;
         }
         round
@@ -138,7 +139,8 @@ impl Rounds {
         Ok(Some(round))
     }
 
-    /// Describes what a lost source's backup lacked. Call after reading it all.
+    /// Describes the data that could not be copied after the source cluster was lost. Call this after reading the
+    /// whole backup.
     pub(super) fn left_out(&self) -> Vec<String> {
         let mut lines: Vec<String> = self
             .cut
@@ -148,8 +150,8 @@ impl Rounds {
             .collect();
         if self.split_transactions > 0 && !self.plan.split_transactions {
             lines.push(format!(
-                "{} of the source's transactions were split into single commands to fit this cluster's shards, which \
-                 dropped their idempotency keys",
+                "{} of the source's transactions were split into single commands to fit this cluster's shards; \
+                 their idempotency keys were dropped",
                 self.split_transactions
             ));
         }
@@ -162,7 +164,8 @@ impl Rounds {
         };
         let mut placed = Vec::with_capacity(records.len());
         for record in records {
-            // 1 is a placeholder: only the leader knows a retry stream's next sequence number.
+            // Records of the hidden retry streams must be renumbered. Use 1 as a placeholder, because only the shard's
+            // leader knows the next sequence number.
             let record = rewrite::follow_aggregate(record, &self.plan.layout, |_| 1)?;
             let placement = self.place(parent, &record)?;
             placed.push((record, placement));

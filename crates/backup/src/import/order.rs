@@ -1,4 +1,5 @@
-//! Preserves file order for views that merge shards by time, then shard.
+//! Adjusts the timestamps of imported events so that views see them in file order. Views merge the shards' events by
+//! timestamp, and break ties by shard number.
 
 use phalanx_actors::names::ShardId;
 
@@ -19,8 +20,8 @@ impl FileOrder {
         }
     }
 
-    /// The earliest time from `given_us` on that sorts after all earlier events. An out-of-order event keeps
-    /// `given_us`.
+    /// Returns the timestamp to store: `given_us`, increased just enough for the event to sort after the preceding
+    /// events. If the input is already out of time order here, returns `given_us` unchanged.
     pub(super) fn place(&mut self, given_us: i64, shard: ShardId) -> i64 {
         let time_us = match self.newest {
             Some((newest_us, _)) if given_us < newest_us => return given_us,

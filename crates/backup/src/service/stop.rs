@@ -22,7 +22,7 @@ const MAX_RETRIES: u32 = 3;
 /// One shard's unshipped events.
 struct UnshippedEvents {
     events: u64,
-    /// False if the store's position is unknown; `events` then covers only the last term.
+    /// False if it is unknown how far the backup has got. `events` then counts only the events of the last Raft term.
     is_exact: bool,
     reason: String,
 }
@@ -39,7 +39,7 @@ pub(super) async fn complete(worker: &Worker, slots: &[Slot], deadline: Instant)
         phalanx_base::error!(
             shards = short.len(),
             %reason,
-            "the backup lacks {events} events{more}; keep the data directory until a running node has copied them"
+            "the backup lacks {events} events{more}; keep this data directory until a running node has backed them up"
         );
     }
 }
@@ -53,7 +53,8 @@ async fn complete_shard(
     if progress.inherited.is_none() || progress.stored >= Some(goal) {
         return None;
     }
-    // Do not trust the `head` object if every attempt to read the store has failed: it may be another cluster's.
+    // If every attempt to read the backup store has failed, the store may belong to another cluster. In that case, do
+    // not trust the position in its `head` object.
     let trusts_head = progress.stored.is_some() || progress.error.is_none();
     let mut reason = "the store did not answer within node.shutdown_grace_ms".to_owned();
     let attempts = async {

@@ -5,18 +5,18 @@ use phalanx_base::timeline::Mode;
 use super::api::Registered;
 use crate::standbys::StandbyState;
 
-/// 1 while this node's cluster is a standby; only with a backup or a standby.
+/// 1 while this node's cluster is a standby. Exported only by clusters that have a backup or are a standby.
 const STANDBY: &str = "phalanx_standby";
-/// 1 while this node's cluster is sealed; only with a backup or a standby.
+/// 1 while this node's cluster is sealed. Exported only by clusters that have a backup or are a standby.
 const SEALED: &str = "phalanx_sealed";
 /// How far this standby is behind its source; 0 except on the leader of shard 0.
 const LAG_SECONDS: &str = "phalanx_standby_lag_seconds";
 /// 1 while this standby is failing; 0 except on the leader of shard 0.
 const FAILING: &str = "phalanx_standby_failing";
-/// How far a standby of this cluster is behind; from the leader of shard 0. Labels: `standby`.
+/// How far a standby of this cluster is behind. The leader of shard 0 exports this metric. Labels: `standby`.
 const REGISTERED_LAG_SECONDS: &str = "phalanx_backup_standby_lag_seconds";
-/// 1 while a standby of this cluster is failing, or has not reported for 300 s; from the leader of shard 0.
-/// Labels: `standby`.
+/// 1 while a standby of this cluster is failing, or has not reported for 300 s. The leader of shard 0 exports this
+/// metric. Labels: `standby`.
 const REGISTERED_FAILING: &str = "phalanx_backup_standby_failing";
 
 const MAX_SILENCE_S: f64 = 300.0;

@@ -33,7 +33,8 @@ pub(crate) fn read(
     let mut layer = Layer::default();
     for (name, _) in &others {
         let meant = key_meant_by(name, schema, &keys).map(|key| variable_of(&key));
-        // No warning if the real variable is set: scripts may pass values through aliases.
+        // Do not warn if the correctly spelled variable is set too. A script may use the other name on purpose, to
+        // pass the value along.
         if let Some(meant) = meant.filter(|meant| overrides.iter().all(|(set, _)| set != meant)) {
             layer.warnings.push(format!(
                 "environment variable {} is ignored; did you mean {meant}?",

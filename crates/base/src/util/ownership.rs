@@ -16,7 +16,7 @@ pub struct Owner {
     user: u32,
     group: u32,
     data_dir: PathBuf,
-    /// The data directory and ancestors that did not exist.
+    /// The directories on the path to `data_dir`, including itself, that did not exist when `of` was called.
     absent: Vec<PathBuf>,
 }
 

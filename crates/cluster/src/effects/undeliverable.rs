@@ -38,7 +38,7 @@ pub(super) enum Undeliverable {
     ModuleCall(String),
     #[error("it has fired, but this build lacks its time zone; retry it after the upgrade")]
     UnknownZone,
-    /// A module failed while running this revision or a later one.
+    /// Wraps a module's failure. The module that failed was at the given revision or a later one.
     #[error("{AWAITS_REVISION}{0}: {1}")]
     UnderRevision(u64, Box<Self>),
 }

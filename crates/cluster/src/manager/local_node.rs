@@ -31,7 +31,8 @@ pub(super) struct LocalNode {
     pub(super) groups: Arc<dyn Groups>,
     /// Why this node is draining. The lock is held while the groups are updated.
     pub(super) drain_reasons: Mutex<DrainReasons>,
-    /// This node's backup blocks bootstrap. Peers see the node as draining, and do not bootstrap either.
+    /// Set while the check of the backup prevents this node from bootstrapping a new cluster. The node then reports
+    /// itself as draining, so its peers do not bootstrap either.
     pub(super) refuses_founding: AtomicBool,
 }
 
@@ -105,15 +106,16 @@ impl LocalNode {
         views
     }
 
-    /// A cheaper [`Self::views`] for polling. Asks the members in `first` about each shard, and the others only if
-    /// none of those serves it. A member may appear twice in the result, with different shards.
+    /// A cheaper [`Self::views`] for polling. For each shard, `first` lists the members to ask for its status. The
+    /// other members are asked only if no answer comes from the shard's leader. A member may appear twice in the
+    /// result, with different shards.
     pub(super) async fn views_about(
         &self,
         first: &BTreeMap<ShardId, Vec<NodeId>>,
     ) -> Vec<NodeView> {
         let own = self.node_view();
-        // Ask all members if a local replica is damaged, because the request tells them so. Do the same if the disk
-        // is full, because this node must then learn which shards need it for their quorum.
+        // In two cases, send the full status request to all members. If a local replica is damaged, that request
+        // informs them of the damage. If the disk is full, this node must learn which shards need it for their quorum.
         if own.full || own.shards.iter().any(|shard| shard.refusal.is_some()) {
             return self.views().await;
         }
@@ -186,8 +188,8 @@ impl LocalNode {
         members.map(|(id, _)| id).collect()
     }
 
-    /// Records a transfer in the leader cache, so that its caller sees the new leader even before
-    /// this node's Raft group does.
+    /// Records a leadership transfer in the leader cache. Whoever requested the transfer then sees the new leader,
+    /// even before this node's Raft group learns of it.
     pub(super) fn record_transfer(&self, moved: &Moved) {
         let (node, term) = (moved.to, moved.term);
         self.leaders.hear(moved.shard, LeaderHint { node, term });
@@ -203,7 +205,8 @@ impl LocalNode {
         self.drain_reasons.lock().stopping
     }
 
-    /// Whether this node hands over what it leads and takes no further leadership.
+    /// Whether this node is draining: it transfers leadership of its shards to other nodes, and does not become a
+    /// leader again.
     pub(super) fn is_draining(&self) -> bool {
         self.drain_reasons.lock().any()
     }

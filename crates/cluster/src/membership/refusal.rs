@@ -16,7 +16,8 @@ const FILE: &str = ".founding-refused";
 pub struct FoundingRefusal {
     /// The URL of the backup, if it was found to hold a cluster's history.
     pub backup: Option<String>,
-    /// The initial members that last reported a cluster without this data directory.
+    /// The initial members that, when last asked, already belonged to a cluster that does not know this data
+    /// directory.
     pub peers: BTreeSet<NodeId>,
 }
 

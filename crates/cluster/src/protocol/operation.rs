@@ -18,7 +18,7 @@ use phalanx_net::rpc::transport::{CallKind, Lane};
 pub(crate) enum OperationRef<'a> {
     /// Decide a command.
     Command(&'a CommandEnvelope),
-    /// Decide a transaction whose first participant is the stream.
+    /// Decide a transaction. The request is addressed to the stream of its first participant.
     Transaction(&'a TransactionEnvelope),
     /// Read the state from memory.
     Read,
@@ -79,7 +79,7 @@ impl OperationRef<'_> {
         }
     }
 
-    /// The connection that carries it.
+    /// Selects which of the connections to a peer carries this operation.
     pub(crate) fn lane(self) -> Lane {
         match self {
             Self::Command(_)

@@ -15,7 +15,8 @@ use crate::{Account, AccountEvent};
 pub struct AccountTotals;
 
 const TABLE: &str = "account_totals";
-/// Each account's currency, which its later events omit, and its contribution to that total.
+/// A table of each account's currency and balance. The currency is stored because only the account's first event
+/// includes it.
 const SHARES: &str = "account_shares";
 
 impl Projection for AccountTotals {
@@ -64,8 +65,8 @@ fn handle(event: &AccountEvent, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Ha
     }
 }
 
-/// Subtracts an erased account from its currency's total. The account is closed, but its balance in this view may not
-/// be zero, because the erasure may have hidden its last withdrawal.
+/// Subtracts an erased account from its currency's total. Although the account is closed, this view may still hold a
+/// balance for it: the account may have been erased before the view read its last withdrawal.
 fn forget(meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
     let Some(share) = rows.get(SHARES, meta.aggregate_id)? else {
         return Ok(());

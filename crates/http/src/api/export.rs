@@ -1,6 +1,6 @@
 //! `GET /v1/export`: all committed events as CloudEvents, one per line, in a finite sequence of pages.
 //!
-//! Shards are exported in turn, each up to its head at the time of its first page.
+//! Shards are exported one after another. Each ends at the position that it had when its first page was requested.
 
 mod omitted;
 
@@ -163,7 +163,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     let after = after.filter(|after| after.shard < shards).ok_or_else(|| {
         Problem::query(
             "after",
-            "`after` must be the position from the link to the next page",
+            "`after` must be the position given in the previous page's `Link` header",
         )
     })?;
     let (shard, within) = (after.shard, app.limits.answer_within());
@@ -240,7 +240,8 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     Ok(reply)
 }
 
-/// Waits until erasures up to `until` apply here; a lagging replica would still show erased events.
+/// Waits until this node has applied all erasures up to position `until`. A lagging replica would otherwise export
+/// erased events.
 async fn wait_for_erasures(
     app: &App,
     shard: ShardId,

@@ -3,7 +3,7 @@
 //! It tracks visible and durable data separately, and rejects writes from a journal opened before
 //! the last crash.
 //!
-//! Invariant: `durable` takes only whole batches, in order.
+//! Invariant: batches become durable atomically and in order.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -27,7 +27,7 @@ pub struct MemoryDisk {
 /// How many unsynced writes survive a crash, oldest first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Survivors {
-    /// Log and vote writes whose fsync had not returned.
+    /// The number of surviving log and vote writes, out of those still waiting for an fsync.
     pub unsynced_writes: usize,
     /// Index and snapshot writes, which never wait for an fsync.
     pub lazy_writes: usize,
@@ -37,7 +37,7 @@ pub struct Survivors {
 struct Shared {
     state: Mutex<State>,
     released: Condvar,
-    /// Notified when a stepped disk has work.
+    /// Notified when work is queued on a disk that was created with `MemoryDisk::stepped`.
     queued: Notify,
 }
 
@@ -109,7 +109,8 @@ impl State {
         holds(&self.visible) || holds(&self.durable)
     }
 
-    /// Makes a logged batch durable. Earlier lazy writes must not resurrect rows that it deletes.
+    /// Makes a batch from the write-ahead log durable. Also drops unflushed writes to the rows that it deletes, so
+    /// that a later flush cannot bring those rows back.
     fn make_durable(&mut self, batch: Vec<OwnedChange>) {
         for change in &batch {
             let removes = |key: &Key| match change {
@@ -214,8 +215,8 @@ impl MemoryDisk {
         self.shared.state.lock().unsynced.len()
     }
 
-    /// Flushes lazy writes, silently flips one bit in a shard's stored values, and returns its location.
-    /// `below(n)` picks the table, row and bit by returning a number less than `n`.
+    /// Flushes index and snapshot writes, then silently flips one bit in a shard's stored values. Returns the bit's
+    /// location. `below(n)` picks the table, row and bit by returning a number less than `n`.
     pub fn flip_bit(
         &self,
         shard: ShardId,

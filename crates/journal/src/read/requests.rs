@@ -14,8 +14,9 @@ use crate::format::disk::{Scan, Table};
 use crate::format::rows;
 
 impl Journal {
-    /// Whether a format 3 schedule, in any state, targets the stream. A boundary can put the schedule in another
-    /// shard, which may have no local replica. New schedules therefore also leave a receipt at such targets.
+    /// Whether the stream is the target of a scheduled command, pending or not, stored in the layout of data format 3.
+    /// With `cluster.boundaries`, the schedule may be in another shard, and is missed if that shard has no local
+    /// replica. To cover this case, new schedules also store a receipt in the target's shard.
     pub(super) fn has_schedule(
         &self,
         shard: ShardId,
@@ -29,8 +30,9 @@ impl Journal {
         })
     }
 
-    /// Whether the stream has a receipt. Receipts of erasures do not count, because a second cascading
-    /// erasure would then erase an id that was never used.
+    /// Whether the stream has a receipt: the stored outcome of a command that produced no events. A receipt makes an
+    /// id erasable even without events. Receipts of erasures are ignored. Otherwise, a cascading erasure would leave a
+    /// receipt on an unused id, and a second one would then erase that id.
     pub(super) fn has_receipt(
         &self,
         shard: ShardId,

@@ -1,9 +1,8 @@
 //! Node-to-node calls, over one connection per peer and lane.
 //!
-//! Queues are bounded, calls are never retried, and only nodes that passed the handshake are
-//! served. Invariant: an error says whether the peer may have acted. [`CallError::NotSent`],
-//! [`CallError::Busy`] and [`CallError::Refused`] mean that it certainly did not, or said so;
-//! [`CallError::Unknown`] means that the outcome is unknown.
+//! Queues are bounded, calls are never retried, and only nodes that passed the handshake are served. Invariant: an
+//! error says whether the peer may have acted. After [`CallError::NotSent`] or [`CallError::Busy`], it did not.
+//! [`CallError::Refused`] is the peer's own error response. After [`CallError::Unknown`], the outcome is unknown.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -145,7 +144,7 @@ pub enum CallError {
     NotSent {
         /// The peer.
         to: NodeId,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
     /// The call never reached the peer's service: the connection is overloaded.
@@ -235,7 +234,7 @@ pub struct TransportOptions {
 pub struct TransportIdentity {
     /// This node.
     pub node: NodeId,
-    /// Its cluster.
+    /// The name of this node's cluster.
     pub cluster: String,
     /// The number of shards in the cluster.
     pub shards: u32,
@@ -407,19 +406,20 @@ impl Transport {
         link.probe(identity, address, &self.0.options).await
     }
 
-    /// Records that this node has a log, so non-members' [`Self::has_other_cluster`] probes return true.
+    /// Records that this node has a Raft log. From then on, a non-member that probes it with
+    /// [`Self::has_other_cluster`] gets `true`.
     pub fn note_history(&self) {
         self.0.identity.note_history();
     }
 
-    /// Whether a node, possibly this one, was refused for an emptied data directory.
+    /// Whether a node, possibly this one, was refused because its data directory had been wiped.
     #[must_use]
     pub fn is_emptied(&self, node: NodeId) -> bool {
         self.0.identity.is_emptied(node)
     }
 
-    /// Returns once members have been reporting a duplicate of this node for so long that stale connections
-    /// of a crashed process cannot be the cause. This process must then exit. Safe to cancel.
+    /// Returns when another running process is using this node's id; this process must then exit. Members must report
+    /// the duplicate for long enough to rule out stale connections of a crashed process. Safe to cancel.
     pub async fn displaced(&self) {
         let options = &self.0.options;
         // By then the connections of a dead predecessor have timed out, so a duplicate that remains is alive.

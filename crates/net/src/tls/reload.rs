@@ -31,8 +31,8 @@ struct Watched {
     seen: PollResult,
     /// The hash of the files in use.
     in_use: PollResult,
-    /// Why the latest files are unusable. They are retried, because a certificate may become valid or the clock be
-    /// corrected.
+    /// Why the current certificate files failed to load. Loading is retried, because the certificate may become valid
+    /// later, or the clock may be corrected.
     load_error: Option<String>,
     warned: Option<Instant>,
 }

@@ -120,7 +120,8 @@ impl Acknowledged {
         changes
     }
 
-    /// Call after writing [`Self::changes`], with the resulting content.
+    /// Records which entries are now stored. Call this after writing [`Self::changes`], and pass the store's new
+    /// content.
     pub(super) fn stored(&mut self, content: &Content) {
         self.obsolete.clear();
         for (stream, entry) in self.entries.iter_mut().filter(|(_, it)| it.has_changed) {

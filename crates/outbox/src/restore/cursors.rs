@@ -1,7 +1,8 @@
 //! A subscription's delivery cursor in each shard, and its translation when resharding.
 //!
-//! A new shard interleaves old ones that were delivered to different extents, which one checkpoint cannot express. Its
-//! checkpoint precedes the first undelivered event, and [`Delivered`] covers the delivered events after that.
+//! A new shard interleaves events from several old shards, each with its own delivery progress. A single checkpoint
+//! cannot express that. So the new checkpoint lies before the first undelivered event, and [`Delivered`] records
+//! which later events were already delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,21 +29,24 @@ pub(super) struct Resharding {
     new: Vec<Cursor>,
     /// For each new shard, whether an undelivered event has been seen. Its checkpoint cannot advance past that event.
     has_undelivered: Vec<bool>,
-    /// The `(new shard, hash group)` pairs in which an undelivered event has been seen. With boundaries, a group may
-    /// span several old shards, so its later events may be delivered twice.
+    /// The `(new shard, hash group)` pairs in which an undelivered event has been seen. All later events of such a
+    /// pair count as undelivered. This can cause duplicates with `cluster.boundaries`, where a group may span several
+    /// old shards.
     undelivered_groups: BTreeSet<(usize, u64)>,
 }
 
 impl Resharding {
     /// `old` has a cursor for each old shard.
     pub(super) fn new(mut old: Vec<Cursor>, new_shards: u32) -> Self {
-        // Choose the number of hash groups as a common multiple of the old shard count and the group counts of earlier
-        // reshardings, so that the new groups subdivide all of them.
+        // Delivery progress is tracked per group of aggregates (hash modulo `groups`). Each new group should lie
+        // within one old shard and one old group. So `groups` must be a multiple of the old shard count and of every
+        // old group count.
         let mut groups = old.len() as u64;
         for cursor in &mut old {
             match least_common_multiple(groups, cursor.delivered.groups.max(1)) {
                 Some(finer) => groups = finer,
-                // On overflow, forget what was delivered; this only causes duplicates.
+                // If the group count overflows, forget the deliveries after this cursor's checkpoint. Those events are
+                // merely delivered again.
                 None => cursor.delivered = Delivered::default(),
             }
         }
@@ -56,7 +60,8 @@ impl Resharding {
         }
     }
 
-    /// Call with every move, in order of new position.
+    /// Updates the new cursors for a record that moved to a new shard. Call this for every such record, ordered by new
+    /// position.
     pub(super) fn follow(&mut self, moved: Move) {
         let shard = moved.new_shard as usize;
         let (Some(old), Some(new), Some(has_undelivered)) = (

@@ -1,7 +1,8 @@
 //! Retries or skips all dead letters of a projection.
 //!
-//! There may be any number of them, so a pass can take several calls. Invariant: a pass attempts each dead letter once,
-//! and ignores those created after it began. Skipping therefore drops at most one event per aggregate.
+//! One pass over the dead letters can take several calls, because their number is unlimited. Invariant: a pass
+//! attempts each dead letter once, and ignores those created after it began. A pass that skips dead letters therefore
+//! drops at most one event per aggregate.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::state::error::OperationError;
 
 /// A call begins no further attempt after this time.
 const TIME_BUDGET: Duration = Duration::from_secs(10);
-/// Dead letters per read.
+/// How many dead letters are read at a time.
 const PAGE_LETTERS: u32 = 256;
 
 /// The range of dead-letter ids left to retry.
@@ -76,7 +77,8 @@ impl Views {
         match is_complete {
             Ok(true) => {}
             Err(error) if all.attempted == 0 => return Err(error),
-            // The caller needs the cursor. A persistent error recurs on the next call.
+            // After partial progress, return the cursor instead of the error, so that the caller can resume. If the
+            // error persists, the next call reports it.
             Ok(false) | Err(_) => all.next = Some(cursor),
         }
         Ok(all)

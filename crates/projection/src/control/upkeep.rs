@@ -1,13 +1,14 @@
-//! Automatically repairs live builds whose rows may differ from a replay.
+//! Automatically repairs views whose rows may differ from what a replay would produce. A *build* is one set of a
+//! view's tables.
 //!
-//! | the build | gets |
+//! | if the live build | it gets |
 //! |---|---|
 //! | has new code or a newer module runtime | a retry of all dead letters, and a rebuild if a retry skipped or reordered events |
 //! | has dead letters for events that an older binary could not read | a retry of those |
 //! | has applied a shard's events out of time order | a rebuild |
 //! | has merged events on a standby whose source has several shards | a rebuild after the promotion |
-//! | is early in a long [first fill](super::first_fill) | a rebuild |
-//! | has new events, or the [sample](super::sampling) of another binary | a new sample, and a rebuild if the binaries' rows differ. Rebuilds are sampled too |
+//! | has just begun a long [initial backfill](super::first_fill) | a rebuild, which loads in bulk |
+//! | has new events, or its [output sample](super::sampling) was taken by another binary | a new sample, and a rebuild if the binaries' rows differ. Rebuilds are sampled too |
 //!
 //! The work is derived from the stored `BuildNotes`, so it survives a crash or a change of writer.
 
@@ -26,7 +27,7 @@ use crate::state::error::OperationError;
 use crate::state::notes::{BuildNotes, Note};
 use crate::state::store_status::StoreRole;
 
-/// Dead letters per read.
+/// How many dead letters are read at a time.
 const PAGE_LETTERS: u32 = 256;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
@@ -50,12 +51,13 @@ enum Need {
 }
 
 impl Shared {
-    /// Starts each view's due upkeep, unless already running.
+    /// Spawns a maintenance task for each view that needs one and has none running.
     pub(crate) fn begin_upkeep(self: &Arc<Self>) {
         for entry in self.entries.all() {
             self.update_suspension(&entry);
             if entry.live().is_frozen() {
-                // Queries wait for the rebuild now.
+                // The view's current tables are no longer updated, so queries depend on the rebuild. Stop treating it
+                // as background work.
                 for build in entry.builds() {
                     build.background.store(false, Ordering::Relaxed);
                 }
@@ -87,7 +89,8 @@ impl Shared {
         if !is_filled {
             return None;
         }
-        // Compare samples first: a dead-letter retry would run this binary's unverified code on the rows.
+        // First check that this binary produces the same rows as the previous one. Retrying dead letters before that
+        // would change the rows with unverified code.
         let live = entry.live();
         if live.awaits_comparison(self.program) {
             return Some((live, Need::Sample));
@@ -104,8 +107,8 @@ impl Shared {
         })
     }
 
-    /// Whether this cluster is a promoted standby whose source had several shards. Those shards were shipped
-    /// independently, so their events may have arrived out of time order.
+    /// Whether this cluster is a promoted standby whose source had several shards. The source backed up each shard
+    /// independently, so events may have reached the standby out of time order.
     fn is_promoted_from_several_shards(&self) -> bool {
         let role = self.timeline.role();
         let promotion = role.promotion.as_ref();
@@ -145,8 +148,8 @@ impl Shared {
         Some((build, need))
     }
 
-    /// Stores changes to `BuildNotes` through a projector, so that they cannot race with a deployment dropping the
-    /// build.
+    /// Stores changes to `BuildNotes`. A projector task performs the write, so that it cannot race with a deployment
+    /// that drops the view's tables.
     pub(super) async fn store_notes(
         &self,
         build: &Build,
@@ -157,7 +160,8 @@ impl Shared {
 
     /// Retries each dead letter once.
     async fn retry_letters(&self, build: &Build, only_too_new: bool) -> Result<(), UpkeepError> {
-        // A batch that is under way may have been decoded with the former code.
+        // Flush the projectors first. A batch in flight may have been decoded with the old code, and could still add
+        // dead letters.
         let is_scoped = build.definition.as_ref().is_some_and(|it| it.is_scoped());
         for shard in 0..if is_scoped { self.shards } else { 1 } {
             (self.ask_projector(build, shard, |reply| ProjectorMessage::Flush { reply })).await?;
@@ -188,8 +192,8 @@ impl Views {
         match need {
             Need::RetryAll { code } => {
                 self.0.retry_letters(&build, false).await?;
-                // Rows written by release 0.3.0 (which have no `code`) are exempt. That release did not log skips, so a
-                // rebuild would bring back the skipped dead letters.
+                // Do not rebuild a view written by release 0.3.0, whose notes have no `code`. That release did not
+                // record which dead letters were skipped, so a rebuild would bring them back.
                 let is_marked = |notes: &BuildNotes| notes.has_retries && notes.code.is_some();
                 let rebuild = build.notes.lock().as_ref().is_some_and(is_marked);
                 let keeps_rows = entry.definition().kept_rows() >= Some(code);

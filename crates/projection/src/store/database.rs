@@ -67,9 +67,10 @@ type Spares = Mutex<Vec<(PoolConnection<Sqlite>, Arc<AtomicBool>)>>;
 pub(crate) enum Readers {
     Sqlite {
         pool: Mutex<SqlitePool>,
-        /// Reset when `pool` is replaced, which returns the connections to the old pool.
+        /// Idle connections taken from `pool`. When the pool is replaced, this list is dropped and its connections
+        /// return to the old pool.
         spares: Mutex<Arc<Spares>>,
-        /// Read-locked by each reader, so that the file can be replaced while there is none.
+        /// Each reader holds the read lock. Replacing the database file takes the write lock.
         gate: Arc<RwLock<()>>,
     },
     Postgres(Box<ReaderPool>),
@@ -97,7 +98,8 @@ impl Readers {
         }
     }
 
-    /// A connection for reading a build. The file is not replaced while it is held.
+    /// Acquires a connection for reading a view's tables. The SQLite file is not replaced while the connection is in
+    /// use.
     pub(crate) async fn acquire(&self, build: &Build) -> Result<Reader, StoreError> {
         self.acquire_for(Some(build)).await
     }
@@ -167,7 +169,8 @@ impl Readers {
         match self {
             Self::Sqlite { pool, spares, .. } => {
                 let pool = pool.lock().clone();
-                // Marks the pool closed immediately, so that no later reader ends up in `spares`.
+                // `close` marks the pool as closed before it is awaited, so no connection can be added to `spares`
+                // afterwards.
                 let closing = pool.close();
                 *spares.lock() = Arc::default();
                 closing.await;
@@ -201,7 +204,7 @@ impl Reader {
         }
     }
 
-    /// The offsets in a PostgreSQL reader's snapshot; `None` for SQLite.
+    /// The view's position in each shard, as of a PostgreSQL reader's snapshot. `None` for SQLite.
     pub(crate) fn reached(&self) -> Option<&Reached> {
         match self {
             Self::Sqlite(..) => None,
@@ -252,7 +255,7 @@ impl Drop for Interruptible {
             && let Some(abandoned) = &checkout.abandoned
         {
             abandoned.store(true, Ordering::Relaxed);
-            // The handler stays with the connection and would interrupt its next user as well.
+            // Close the connection. Its progress handler stays installed, and would also interrupt the next reader.
             connection.close_on_drop();
         }
     }
@@ -274,7 +277,8 @@ impl Connection<'_> {
         }
     }
 
-    /// Runs a statement and returns the number of changed rows. Without values, it need not be preparable.
+    /// Runs a statement and returns the number of changed rows. If `values` is empty, PostgreSQL receives the text as
+    /// raw SQL instead of a prepared statement.
     pub(crate) async fn execute<'v>(
         &mut self,
         text: impl Into<Arc<str>>,

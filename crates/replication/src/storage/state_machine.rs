@@ -20,8 +20,8 @@ use phalanx_journal::{Applied, AppliedRecord, Journal};
 use super::log_store::{codec_error, journal_error};
 use super::types::{self, CommandBatch, RaftLogId, RaftStoredMembership, TypeConfig};
 
-/// After applying this many bytes of records, waits for the previous chunk to be indexed. After a crash, a shard
-/// may have to reapply as much as the memtables hold, and all of it would otherwise queue in memory.
+/// Records are applied in chunks of this size, and each chunk waits for the previous one to be indexed. This bounds
+/// memory use after a crash, when a shard may have to reapply everything that was in the memtables.
 const APPLIED_BYTES: usize = 4 << 20;
 
 /// One shard's index, as openraft's state machine.
@@ -171,6 +171,6 @@ impl RaftSnapshotBuilder<TypeConfig> for ShardSnapshot {
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Vec<u8>>, io::Error> {
         self.0
             .take()
-            .unwrap_or_else(|| Err(io::Error::other("this snapshot was already taken")))
+            .unwrap_or_else(|| Err(io::Error::other("the snapshot builder was already used")))
     }
 }

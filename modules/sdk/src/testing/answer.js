@@ -35,7 +35,7 @@ export class Answer {
     return this.#reply.invalid ? "malformed-body" : (this.#reply.rejection?.code ?? null);
   }
 
-  /** A refusal in the middle of a test must not pass unnoticed. */
+  /** Fails the test if the request was refused and no assertion expected that. */
   checkExpected() {
     if (this.#isUnexpected) this.thenAccepted();
   }

@@ -1,5 +1,5 @@
-//! Erases an aggregate, starts the purge, and shows the progress of both. It also releases the claims that erased
-//! aggregates have left.
+//! Endpoints to erase an aggregate, start a purge, show the progress of both, and release the unique values that
+//! erased aggregates still hold.
 //!
 //! An erasure is a built-in command, so it takes a command's query parameters and headers.
 
@@ -52,7 +52,8 @@ const COMMAND_PARAMETERS: [&str; 7] = [
     "delay",
 ];
 
-/// These are not specialized per type in OpenAPI: the operation id would clash with a command called `Erase`.
+/// The erasure endpoints. OpenAPI does not list them per aggregate type, because the operation id would clash with
+/// that of a command named `Erase`.
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     let is_shared = |it: &Value| COMMAND_PARAMETERS.iter().any(|name| it["name"] == *name);
     let erased = json!({
@@ -248,7 +249,8 @@ async fn refuse_impossible(app: &App, command: &Command) -> Result<(), Problem> 
     }
 }
 
-/// Refuses a body with fields. Ignoring `{"dry_run": true}` would really erase or purge.
+/// Refuses a body that has fields. If the body were ignored, a client that sent `{"dry_run": true}` would trigger a
+/// real erasure or purge.
 async fn refuse_fields(body: Body, detail: &'static str) -> Result<(), Problem> {
     // The middleware has already read the body within its limits.
     let body = axum::body::to_bytes(body, usize::MAX).await;
@@ -312,7 +314,8 @@ pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), 
     if !app.router.accepts_format_3().await {
         return Ok(());
     }
-    // Erasure is detected before records are decoded, so a decoding failure means "not erased".
+    // The leader checks for an erasure before it decodes any record. These decoding failures therefore imply that the
+    // aggregate is not erased.
     let undecodable = [
         FailureKind::Quarantined,
         FailureKind::Internal,

@@ -232,8 +232,8 @@ impl Source {
         };
         if id_was_unknown {
             followed = follow(app, parts, options, view, None)?;
-            // An external database may hold rows that do not match this cluster's log either. A `reset` would then
-            // give the client another unknown id, and the resets would never end.
+            // Check the view's own id too: rows in an external database may not match this cluster's log. A `reset`
+            // would then give the client another unknown id, causing an endless loop of resets.
             if let Ok(subscription) = &followed
                 && !id::is_known(app, &subscription.id(), &mut checksums, deadline).await?
             {

@@ -17,7 +17,7 @@ use crate::state::error::ViewError;
 
 /// Groups are first pruned at this size, and again whenever they have doubled.
 const PRUNE_BYTES: usize = if cfg!(test) { 1 } else { 1 << 20 };
-/// The size limit after pruning.
+/// The query is refused if its groups still use more memory than this after pruning.
 const MAX_BYTES: usize = 32 << 20;
 /// Limits the groups that one row's list items can produce.
 const MAX_GROUPS_PER_ROW: usize = 10_000;
@@ -90,7 +90,7 @@ impl<'a> Tally<'a> {
             let parts = self.parts(dimension, value)?;
             if keys.len() * parts.len() > MAX_GROUPS_PER_ROW {
                 let reason = format!(
-                    "a single row's list items would put it in more than {MAX_GROUPS_PER_ROW} groups"
+                    "grouping by list items would put a single row in more than {MAX_GROUPS_PER_ROW} groups"
                 );
                 return Err(refused(BY, reason).into());
             }
@@ -146,7 +146,8 @@ impl<'a> Tally<'a> {
         Ok(())
     }
 
-    /// Drops complete groups beyond the limit. `next` is the key being merged.
+    /// Frees memory by dropping fully merged groups that fall outside the query's limit. `next` is the key being
+    /// merged.
     fn prune(&mut self, next: &[Value]) -> Result<(), ViewError> {
         let groups = std::mem::take(&mut self.groups).into_iter();
         let (complete, open): (Vec<Group>, Vec<Group>) =

@@ -1,8 +1,8 @@
 //! Looks up claims from views, locally or at a member that has the view. One task per claim batches the lookups.
 //!
-//! A node cannot trust its own lag, because it may be partitioned without knowing. So a lookup notes the time, asks
-//! every shard's leader for its head position, and reads rows that have reached those heads. The result is a
-//! `Reading`.
+//! A node cannot tell by itself whether its view is current, because it may be partitioned without knowing. So a
+//! lookup notes the time, asks every shard's leader for its latest position, and reads the view once it has reached
+//! those positions. The result is a `Reading`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,7 @@ use crate::response::problem::Problem;
 
 /// How long looked-up claims stay valid, which bounds the delay of a revocation.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(2);
-/// How long later lookups may reuse fetched shard heads.
+/// How long lookups may reuse the latest log positions that were fetched from the shards' leaders.
 const REUSE_HEADS_FOR: Duration = Duration::from_millis(250);
 /// Cached claims that are still in use are refreshed at this age.
 const READ_AHEAD_AT: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ impl ClaimLookups {
         app.claims.app.get_or_init(|| Arc::downgrade(app));
     }
 
-    /// Looks up a claim and caches its values for the caller's token. The result is never pending.
+    /// Looks up a claim and caches its values for the caller's token. Waits until the lookup has succeeded or failed.
     pub(super) async fn read(
         &self,
         caller: &Arc<Caller>,
@@ -88,7 +88,8 @@ impl ClaimLookups {
         recency: Recency,
     ) -> ClaimState {
         let (reply, answer) = oneshot::channel();
-        // The limits on requests, streams and tokens bound the queue. A failed send drops `reply`.
+        // The queue needs no limit of its own, because requests, streams and tokens are limited. If the send fails,
+        // `reply` is dropped and `answer` returns an error.
         let _sent = self
             .queue(&claim.source)
             .send(Waiter {

@@ -74,8 +74,9 @@ pub(super) fn examine(app: &App) -> Option<Vec<Finding>> {
             "behind"
         };
         let seconds = skew.abs().as_secs_f64();
-        let detail =
-            format!("the clock is {seconds:.0} s {side} the time that events and timers use");
+        let detail = format!(
+            "this node's clock is {seconds:.0} s {side} the cluster time, which events and timers use"
+        );
         findings.push(finding::CLOCK_SKEW.found(detail));
     }
     Some(findings)
@@ -91,7 +92,7 @@ fn of_refusals(refused: &Refused) -> Finding {
     let problem = refused.code.describe();
     let (status, code) = (problem.status.as_u16(), problem.name);
     finding::WEBHOOKS_REFUSED.found(format!(
-        "the inbox `{inbox}` has refused webhooks with {status} `{code}`: {count} since {since:.0}"
+        "the inbox `{inbox}` has refused webhooks with {status} `{code}` ({count} in total since {since:.0})"
     ))
 }
 

@@ -42,7 +42,8 @@ pub struct Doctor {
 }
 
 impl Doctor {
-    /// `warnings` come from loading the settings; `catalog` returns the names that a policy can refer to.
+    /// `warnings` are the warnings from loading the settings. `catalog` returns the names that an access policy can
+    /// refer to.
     pub fn new(
         settings: &Settings,
         extra: &ExtraSettings,
@@ -219,7 +220,7 @@ async fn of_backup(app: &App) -> Option<Finding> {
         Err(failure) => return Some(unchecked("the backup", failure)),
     };
     let Some(lag) = status.lag else {
-        let detail = "the events are only on the members' disks";
+        let detail = "there is no backup, so the events exist only on the members' disks";
         return (!status.drill).then(|| finding::NO_BACKUP.found(detail));
     };
     if let Some(error) = status.shards.iter().find_map(|it| it.error.as_ref()) {
