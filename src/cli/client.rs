@@ -40,7 +40,7 @@ pub(crate) enum RequestError {
     Options(#[from] OptionsError),
     /// The TLS handshake failed.
     #[error(
-        "failed to ask {url}: {source}; check that the node has [http.tls] with a certificate for this host \
+        "request to {url} failed: {source}; check that the node has [http.tls] with a certificate for this host \
          name, and pass its CA with --ca"
     )]
     Tls {
@@ -50,7 +50,7 @@ pub(crate) enum RequestError {
     },
     /// Connecting failed.
     #[error(
-        "failed to ask {url}: {source}; set --url or PHALANX_URL to a running node (the default is \
+        "request to {url} failed: {source}; set --url or PHALANX_URL to a running node (the default is \
          http://127.0.0.1:8080)"
     )]
     Connect {
@@ -59,7 +59,7 @@ pub(crate) enum RequestError {
         source: std::io::Error,
     },
     /// The request was invalid or timed out, or the response was truncated or too large.
-    #[error("failed to ask {url}: {source}")]
+    #[error("request to {url} failed: {source}")]
     Io {
         url: String,
         #[source]
@@ -67,7 +67,7 @@ pub(crate) enum RequestError {
     },
     /// The server does not speak HTTP/1.1, or closed the connection without responding.
     #[error(
-        "failed to ask {url}: {source}; check that --url is the node's `http.listen` address (by default \
+        "request to {url} failed: {source}; check that --url is the node's `http.listen` address (by default \
          http://127.0.0.1:8080), not its `cluster.listen` address"
     )]
     NoHttp {
@@ -95,7 +95,8 @@ pub(crate) struct Page {
     pub(crate) headers: http::HeaderMap,
 }
 
-/// Sends `GET path` and returns the body. `time_limit` applies to each step.
+/// Sends `GET path` and returns the body. `time_limit` applies separately to the wait for the response headers and to
+/// each chunk of the body.
 pub(crate) fn get(url: &str, path: &str, time_limit: Duration) -> Result<Vec<u8>, RequestError> {
     get_with(url, path, &[], time_limit)
 }

@@ -19,7 +19,8 @@ struct Presented {
 }
 
 impl Scripted {
-    /// The state for a caller, checked against `schema`.
+    /// Calls the module's `present` function to get the state that `viewer` may see. Checks the result against
+    /// `schema`.
     pub(super) fn call_present(
         &self,
         schema: &Variant,
@@ -48,8 +49,8 @@ impl Scripted {
         Ok(presented)
     }
 
-    /// Hides a module error's text from the caller, as it may quote what `present` omits. The module's log has the
-    /// text.
+    /// Hides a module error's text from the caller, because it may quote state that the `present` function hides. The
+    /// text remains in the module's log.
     pub(super) fn masked(&self, subject: &str, failure: Failure) -> Failure {
         if self.manifest().presented.is_none() || !failure.is_of_module() {
             return failure;

@@ -16,7 +16,7 @@ use crate::runtime::types::TypeRegistry;
 use crate::runtime::types::decider::Decider;
 use crate::runtime::unique::{UniqueValue, claims_of};
 
-/// One stream under one version of a module.
+/// Replays one stream with one version of a module.
 #[expect(
     missing_debug_implementations,
     reason = "states do not implement `Debug`"
@@ -39,10 +39,10 @@ impl Replay {
         })
     }
 
-    /// Folds the next records, unless an earlier one has failed. It blocks.
+    /// Folds the next records, unless an earlier record has failed. Blocks the thread.
     ///
     /// # Errors
-    /// When the code cannot be run now.
+    /// When the module's code is temporarily unavailable.
     pub fn fold(&mut self, records: &[Record]) -> Result<(), Failure> {
         let Some(first) = records.first().filter(|_| self.failure.is_none()) else {
             return Ok(());
@@ -67,10 +67,11 @@ impl Replay {
         state.filter(|_| self.failure.is_none())
     }
 
-    /// The state's distinct unique values, or a `unique` function's error. It blocks.
+    /// Returns the values that the `unique` functions produce for the state, without duplicates, or a function's
+    /// error. Blocks the thread.
     ///
     /// # Errors
-    /// When the code cannot be run now.
+    /// When the module's code is temporarily unavailable.
     #[doc(hidden)]
     pub fn unique_values(&self, id: &str) -> Result<Result<Vec<UniqueValue>, RuleError>, Failure> {
         if !self.rules.has_unique() || self.failure.is_some() || self.folded.sequence == 0 {
@@ -82,7 +83,8 @@ impl Replay {
         }
     }
 
-    /// Upcasts synthetic data of an earlier `event`, and returns the resulting events' names and data. It blocks.
+    /// Upcasts sample data for an older version of an event. Returns the names and data of the resulting events.
+    /// Blocks the thread.
     ///
     /// # Errors
     /// See [`ScriptError`].

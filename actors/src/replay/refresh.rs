@@ -1,8 +1,8 @@
 //! Brings a stream's snapshots up to date from the journal, in small steps and without an actor. Every
 //! replica does this for itself, so a new leader has snapshots.
 //!
-//! Invariants: past snapshots are added in order, so the last usable one marks the progress. A fold starts only
-//! from a snapshot of the running code, so it replaces those of other code.
+//! Invariants: historical snapshots are added in order, so a refresh can resume from the last usable one. A refresh
+//! never starts from a snapshot that another code version wrote. It replays those events and replaces the snapshot.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -114,7 +114,8 @@ pub(crate) struct Refresh {
     compares_hashes: bool,
     /// The first event after which the state differs from the recorded one.
     diverged: Option<u64>,
-    /// The newest snapshot's sequence number, if earlier code wrote it. It stays in use until the fold reaches it.
+    /// The newest snapshot's sequence number, if older code wrote that snapshot. The snapshot stays in use until this
+    /// refresh has replayed the stream that far.
     unverified: Option<u64>,
 }
 
@@ -135,7 +136,8 @@ impl SnapshotRefresh for Refresh {
                 error @ (RefreshError::Load(LoadError::Fold { .. })
                 | RefreshError::Unstorable { .. }),
             ) if self.unverified.is_some() => {
-                // The snapshot cannot be replaced. Invalidate it with an empty one, so loads replay.
+                // The running code cannot produce a replacement for the snapshot that older code wrote. Overwrite it
+                // with an empty snapshot, so that loading the aggregate replays its events.
                 journal.save_snapshot(self.target.shard, &self.target.stream, Vec::new());
                 Err(error)
             }
@@ -235,7 +237,7 @@ impl Refresh {
         Ok(fits.then_some((folded, maker)))
     }
 
-    /// Returns whether more may follow.
+    /// Folds the next chunk of records. Returns whether more records may remain.
     fn fold_chunk(&mut self, journal: &dyn Journal) -> Result<bool, RefreshError> {
         let before = self.folded.sequence;
         let missing = self.target.sequence.saturating_sub(before);
@@ -245,8 +247,8 @@ impl Refresh {
         let limit = usize::try_from(missing).map_or(CHUNK, |missing| missing.min(CHUNK));
         let Target { shard, stream, .. } = &self.target;
         let records = journal.peek_stream(*shard, stream, before + 1, limit)?;
-        // For a module, each fold is a call into the JavaScript engine, so split the records only where a snapshot may
-        // be due.
+        // For a module, each fold is a call into the JavaScript engine. To save calls, fold all records of a snapshot
+        // interval at once.
         let interval = match self.rules.revision() {
             Some(_) => self.target.interval.max(1),
             None => 1,

@@ -19,7 +19,7 @@ use crate::replay::fold::guarded;
 
 /// The claim namespace for signed request bodies.
 const SIGNATURES: &str = "_inbox_signature";
-/// The claim namespace that records which aggregate stores a transaction's idempotency key.
+/// The namespace of the `Claim` aggregates that record where each transaction's idempotency key is stored.
 const HOMES: &str = "_inbox_home";
 
 /// Why an inbox was not accepted.
@@ -32,7 +32,7 @@ pub enum InboxError {
     /// Two inboxes have the same name.
     #[error("there are two inboxes called `{0}`")]
     Taken(&'static str),
-    /// Its events are not an enum.
+    /// The inbox's event type is not an externally tagged enum.
     #[error("the events of the inbox `{0}` must be an externally tagged enum")]
     NotAnEnum(&'static str),
 }
@@ -84,19 +84,19 @@ pub struct InboxCommand {
     pub retryable: Vec<String>,
 }
 
-/// Retries must find a transaction's idempotency key at the same aggregate, its
-/// [home](crate::format::effects::transactions). An inbox stores no request, and a deployment may change the
-/// participants, so the first attempt records the home in a claim.
+/// A transaction's idempotency key is stored at one participant, its [home](crate::format::effects::transactions), and
+/// retries must look there. But an inbox maps each retry afresh, so a deployment may change the participants. The
+/// first attempt therefore records the home in a `Claim` aggregate.
 impl InboxCommand {
-    /// The claim that records which aggregate stores the idempotency key.
+    /// The name of the `Claim` aggregate that records where this transaction's idempotency key is stored.
     #[doc(hidden)]
     #[must_use]
     pub fn home_claim(&self) -> StreamName {
         StreamName::new(Claim::TYPE, &claims::id(HOMES, &self.key)).expect("a valid id")
     }
 
-    /// Builds the command that records `home`, the aggregate that stores the idempotency key, as the claim's owner. The
-    /// `_inbox/` prefix keeps the claim from being released when `home` is erased.
+    /// Builds the `Claim` command that records `home` as the aggregate that stores the idempotency key. Without the
+    /// `_inbox/` prefix on the owner, erasing `home` would release the claim.
     #[doc(hidden)]
     #[must_use]
     pub fn claim_for(home: &StreamName) -> ClaimCommand {
@@ -104,7 +104,7 @@ impl InboxCommand {
         ClaimCommand::Claim { owner }
     }
 
-    /// Parses the recorded aggregate from the claim's JSON state.
+    /// Parses a `Claim`'s JSON state, and returns the aggregate that stores the idempotency key.
     #[doc(hidden)]
     #[must_use]
     pub fn home_in(state: &str) -> Option<StreamName> {
@@ -130,7 +130,7 @@ pub struct InboxDefinition {
     pub(crate) mapping: Mapping,
 }
 
-/// Maps a body, and returns its id.
+/// Maps a request body to commands. Returns the event id that the inbox found in the request, if any.
 type MapJson = fn(&[u8], &Headers, &mut Commands) -> Result<Option<String>, Mismatch>;
 
 #[derive(Debug)]
@@ -182,8 +182,8 @@ impl InboxDefinition {
         })
     }
 
-    /// Whether it is an [`Inbox`], which declares its event types. Other kinds ignore an event by returning no
-    /// commands.
+    /// Whether the inbox implements [`Inbox`], and so declares the event types that it handles. Other inboxes receive
+    /// every event, and ignore one by returning no commands.
     #[must_use]
     pub fn is_typed(&self) -> bool {
         matches!(self.mapping, Mapping::Typed { .. })
@@ -261,7 +261,8 @@ impl InboxDefinition {
         Ok((id, commands))
     }
 
-    /// Checks that the target has this command. Only an [`Inbox`] is restricted to client-visible commands.
+    /// Checks that the target aggregate has this command. An inbox that implements [`Inbox`] may send only the
+    /// commands that clients can send. Other inboxes may send any.
     ///
     /// # Errors
     /// [`MappingError::Failed`] or [`MappingError::Module`].

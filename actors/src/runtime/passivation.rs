@@ -53,7 +53,7 @@ async fn follow_deployments(services: &Services, shards: &[ShardHandle]) {
 async fn release_replaced_code(term: &ShardTerm) {
     for batch in with_replaced_code(term).chunks(RELEASE_BATCH) {
         for (stream, occupancy) in batch {
-            // A request may have reloaded it during a pause.
+            // A request may have switched the aggregate to the new code during a pause between batches.
             if term.holds_replaced_code(stream, occupancy) {
                 term.passivate(stream);
             }
@@ -100,7 +100,7 @@ async fn enforce_limits(services: &Services, shards: &[ShardHandle]) {
     }
 }
 
-/// How many shards each idle sweep scans, to cover all in time.
+/// How many shards each idle sweep must scan, so that every shard is scanned within `idle_ns / IDLE_SHARE`.
 fn shards_per_sweep(idle_ns: u64, shards: usize) -> usize {
     let sweeps = idle_ns / IDLE_SHARE / IDLE_SWEEP_INTERVAL.as_nanos() as u64;
     shards
@@ -141,8 +141,9 @@ fn sweep(services: &Services, terms: &[Arc<ShardTerm>], excess: usize) {
     }
 }
 
-/// Passivates aggregates with large states or key filters, least recently used first, until they fit. The most
-/// recently used large state stays; otherwise a state above the limit would be reloaded for every command.
+/// Passivates aggregates with large states or Bloom filters, least recently used first, until the rest fit in
+/// `max_resident_bytes`. The most recently used large state always stays. Otherwise a state that exceeds the limit on
+/// its own would be reloaded for every command.
 fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
     let mut large = Vec::new();
     for term in terms {

@@ -31,7 +31,7 @@ pub enum PublicationError {
     /// The publication has no mapping, or its version is 0.
     #[error("the publication `{0}` needs a mapping and a version of at least 1")]
     Empty(&'static str),
-    /// Its events are not an enum.
+    /// The publication's event type is not an externally tagged enum.
     #[error("the events of the publication `{0}` must be an externally tagged enum")]
     NotAnEnum(&'static str),
     /// An event's name is not URL-safe.
@@ -58,8 +58,8 @@ pub struct PublicEvent {
     pub sequence_number: u64,
     /// Above 0 for the later parts of a stored event that an upcaster splits.
     pub part: usize,
-    /// The sequence number of the aggregate's previous public event, or 0 if this is the first. `None` without
-    /// [`Publication::PREVIOUS_SEQUENCE`], for an erasure, and where it was not found.
+    /// The sequence number of the aggregate's previous public event, or 0 if this is the first. `None` if
+    /// [`Publication::PREVIOUS_SEQUENCE`] is off, if this is an erasure, or if the previous event was not found.
     pub previous_sequence: Option<u64>,
     /// Its fields.
     pub data: Box<RawValue>,
@@ -219,7 +219,7 @@ impl PublicationDefinition {
         types.copied().collect::<BTreeSet<_>>().into_iter()
     }
 
-    /// Whether it maps the events of this type, and not just its erasures.
+    /// Whether the publication maps this aggregate type's events. Returns `false` if it maps only the type's erasures.
     #[doc(hidden)]
     #[must_use]
     pub fn maps_events_of(&self, aggregate_type: &str) -> bool {

@@ -1,4 +1,4 @@
-// The base of the objects that an application holds.
+// The base class of the objects that this library returns to applications.
 
 /** The custom tag stops Vue from wrapping these objects in proxies, which would break private fields. */
 export class Handle {

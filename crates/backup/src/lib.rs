@@ -1,4 +1,4 @@
-//! Continuous backup to an object store, and the ways to make a data directory from outside data.
+//! Continuous backup to an object store, and the creation of data directories by restore or import.
 //!
 //! Everything derives from the log, so a backup is each shard's committed records, split into immutable segments. It
 //! holds no votes and no node identity.
@@ -8,8 +8,9 @@
 //!                                          CloudEvents -> import --^
 //! ```
 //!
-//! Invariants: only a purge changes a segment, and a segment is deleted only once a pack holds its records; a restore
-//! either yields a history in which every effect has its cause, or leaves nothing behind.
+//! Invariants: only a purge changes a segment. A segment is deleted only after it has been merged into a larger
+//! object, a pack. A successful restore never keeps a record without the record that caused it, and a failed restore
+//! leaves nothing behind.
 
 #![allow(
     missing_docs,

@@ -18,7 +18,7 @@ pub enum Call {
     /// Starts a purge. Returns how many aggregates were awaiting one.
     Request(Reply<u64>),
     Locate(StreamName, Reply<Located>),
-    /// Lists the [`Obstacle`]s to purges up to `position`. `timeout` applies per member.
+    /// Lists each [`Obstacle`] that delays the purges up to `position`. `timeout` applies to each member.
     Check {
         position: u64,
         timeout: Duration,
@@ -26,9 +26,9 @@ pub enum Call {
     },
     /// Returns the shard's purge progress. The duration is the timeout for each member.
     Progress(Duration, Reply<ShardProgress>),
-    /// Erases and purges the schedules for `targets` that are stored in data format 2. `age` is how long the caller has
-    /// known about its own purge. If the shard may have such schedules, returns the position of the purge record that
-    /// covers them.
+    /// Erases and purges the scheduled commands for `targets` that are stored in data format 2. If this shard may have
+    /// any, returns the position of the purge record that covers them. `age` is the time since the caller learned of
+    /// the purge. A cached scan for schedules is discarded if it is older than that.
     PurgeSchedules {
         targets: Vec<StreamName>,
         age: Duration,
@@ -54,7 +54,7 @@ pub enum Located {
     NotErased,
     /// The aggregate is erased, but no purge record lists it yet. Holds the reasons for the delay.
     Unlisted(Vec<Obstacle>),
-    /// The position of the aggregate's purge record, and of the purge records for its schedules in other shards.
+    /// The positions of the purge records that cover the aggregate, and its scheduled commands in other shards.
     Listed(Vec<Position>),
 }
 

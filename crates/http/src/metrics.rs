@@ -12,11 +12,11 @@ use metrics::{Unit, describe_histogram, gauge, histogram};
 
 /// Requests answered. Labels: `route`, `status`.
 pub const REQUESTS: &str = "phalanx_http_requests_total";
-/// Time from a complete request head to the answer. Labels: `route`.
+/// Time from receiving the request headers to responding. Labels: `route`.
 pub const REQUEST_DURATION: &str = "phalanx_http_request_duration_seconds";
 /// Open connections.
 pub const CONNECTIONS: &str = "phalanx_http_connections";
-/// Connections beyond the limit, including those of probes.
+/// Connections that arrived while the node was at its connection limit, including health probes.
 pub const CONNECTIONS_REFUSED: &str = "phalanx_http_connections_refused_total";
 /// Messages sent on streams.
 pub const STREAMED: &str = "phalanx_event_stream_events_total";
@@ -63,7 +63,7 @@ impl HttpMetrics {
         describe_histogram!(
             REQUEST_DURATION,
             Unit::Seconds,
-            "Time from a complete request head to the answer"
+            "Time from receiving the request headers to responding"
         );
         describe_gauge!(CONNECTIONS, "Open HTTP connections");
         describe_counter!(
@@ -72,7 +72,7 @@ impl HttpMetrics {
         );
         describe_counter!(STREAMED, "Events sent on event streams");
         describe_counter!(LIVE_RUNS, "Runs of live queries");
-        describe_counter!(FRESH_READS, "Reads of the command model");
+        describe_counter!(FRESH_READS, "Direct reads of an aggregate's state");
         describe_counter!(
             LATE_READS,
             "Reads that used `after=` long after the aggregate's last write"

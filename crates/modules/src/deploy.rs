@@ -36,7 +36,7 @@ const MAX_ATTEMPTS: usize = 10;
 /// How long a failed deployment waits to learn whether another superseded it.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-const CHECK_BACKLOG: &str = "too many earlier deployments still await their background check, so their views are rebuilt instead of being \
+const CHECK_BACKLOG: &str = "too many earlier deployments are still waiting for a background check, so their views will be rebuilt rather than \
  checked";
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub struct Deployment {
 /// A revision that has passed its checks.
 struct Proposal {
     index: Index,
-    /// The sources and manifests to store, excluding the index.
+    /// The module sources and manifests to store. `index` is serialized and added later.
     texts: Texts,
     unreadable: Unreadable,
     sampled: u64,
@@ -122,8 +122,8 @@ impl Modules {
                 match Box::pin(self.attempt(&deployment, arrival, outbox.as_deref())).await {
                     Ok(None) => {}
                     Ok(Some(deployed)) => return Ok(deployed),
-                    // Clients retry after these errors, and the retry would count as a new request that may undo a
-                    // concurrent deployment. So check for such a deployment now.
+                    // Clients retry after these errors. If a concurrent deployment has replaced this version, the
+                    // retry would look like a new request and undo that deployment. So report the conflict instead.
                     Err(error @ (DeployError::Failed(_) | DeployError::Unfinished(_))) => {
                         if let Ok(newest) = self.newest(OVERTAKEN_TIMEOUT).await {
                             refuse_if_overtaken(&deployment, arrival, &newest)?;
@@ -155,7 +155,7 @@ impl Modules {
             return Ok(None);
         }
         refuse_if_overtaken(deployment, arrival, &before)?;
-        // After a recovery, a shard may know a higher revision than the modules' head stream does.
+        // After a recovery, a shard may know a higher revision than the one stored in `head`.
         let newest = self.model.revisions().newest_known().max(head.revision);
         let (mut answers, mut versions) = (Vec::new(), Vec::new());
         for (name, candidate) in &deployment.candidates {
@@ -178,7 +178,8 @@ impl Modules {
                 answer.warnings.extend_from_slice(&proposal.warnings);
                 answer.plan = Some(proposal.plan.clone());
             }
-            // Retry if the head moved: leaders on a later revision skip sampling, leaving the plan empty.
+            // Repeat a dry run if another deployment was stored meanwhile. Leaders that already run the newer revision
+            // sample no aggregates for this one, so the plan could be empty.
             if options.dry_run
                 && Box::pin(log::read_head(&self.router, REQUEST_TIMEOUT))
                     .await?
@@ -359,8 +360,8 @@ impl Modules {
         let review = reviewer.review(*found.survey.unwrap_or_default(), &mut index);
         let reasons = [found.reasons, review.reasons].concat();
         if !reasons.is_empty() {
-            // An event that the new code cannot read may have been stored since the last search. If so, report that
-            // event instead of these reasons.
+            // Search again for events that the new code cannot read, since one may have just been stored. Report such
+            // an event in preference to `reasons`.
             let hits = unreadable.search.run().await?;
             refuse(unreadable.reasons(&hits))?;
         }
@@ -406,7 +407,8 @@ impl Modules {
         })
     }
 
-    /// Replaces the head that was read at `sequence`. Returns `false` if another deployment came first.
+    /// Stores and activates the proposed revision, by compare-and-set on `sequence`. Returns `false` if another
+    /// deployment came first.
     async fn store(&self, sequence: u64, proposal: Proposal) -> Result<bool, DeployError> {
         let Proposal {
             index,

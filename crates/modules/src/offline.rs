@@ -18,7 +18,7 @@ use super::error::LoadError;
 use super::loader::{EngineOptions, Installed, Loader, NewVersion};
 
 impl Stored {
-    /// The newest revision among the records of `_modules`, in their log's order.
+    /// Reads the newest module revision from the records of `_modules`, which must be in log order.
     pub fn of_records(records: &[Record]) -> Result<Option<Self>, LoadError> {
         let content = |stream: StreamName| {
             modules::content_of(records.iter().rfind(|it| it.stream == stream)?)
@@ -98,7 +98,8 @@ impl OfflineModules {
         Ok(OfflineTypes(revision.types))
     }
 
-    /// The `_modules` streams that seed a new cluster with these modules. The head is last.
+    /// The `_modules` streams that seed a new cluster with these modules. The stream that points to the active
+    /// revision comes last.
     pub fn streams(&self) -> Vec<(StreamName, Content)> {
         let Installed {
             index,

@@ -17,9 +17,10 @@ pub(super) const DEFINITION: &str = "definition/";
 pub(super) const REVISION: &str = "revision";
 /// `assignment/<name>` is an [`Assignment`].
 pub(super) const ASSIGNMENT: &str = "assignment/";
-/// The revision that the shard's assignments were copied from.
+/// The key for the `REVISION` at which this shard last copied the subscription definitions.
 pub(super) const ASSIGNED_REVISION: &str = "assigned-revision";
-/// `checkpoint/<name>` is a position number. Without it, delivery begins at the assignment's start.
+/// The key `checkpoint/<name>` holds a subscription's checkpoint position. If the key is missing, delivery begins at
+/// `Assignment::start`.
 pub(super) const CHECKPOINT: &str = "checkpoint/";
 /// `parked/<name>` is a list of [`Parked`]. The purge redacts their reasons (`phalanx_actors::format::erasure`).
 pub(super) const PARKED: &str = "parked/";
@@ -27,7 +28,7 @@ pub(super) const PARKED: &str = "parked/";
 pub(super) const AHEAD: &str = "ahead/";
 /// No [`Ahead`] is added once the store reaches this size, because the whole store must fit one record.
 pub(super) const MAX_AHEAD_STORE_BYTES: usize = 1 << 20;
-/// `delivered/<name>` is a [`Delivered`], until the checkpoint has passed it.
+/// The key `delivered/<name>` holds a [`Delivered`], until the checkpoint has passed all of its positions.
 pub(super) const DELIVERED: &str = "delivered/";
 
 /// A subscription as the operator defined it.
@@ -78,13 +79,13 @@ pub(super) struct Delivered {
     /// The number of groups. An aggregate's group is its shard hash modulo this number, which usually equals the shard
     /// that it was in before resharding.
     pub(super) groups: u64,
-    /// The last delivered position of each group.
+    /// The last delivered position of each group of aggregates; see `groups`.
     pub(super) until: BTreeMap<u64, u64>,
 }
 
 impl Delivered {
-    /// Returns `stored`, or an empty value if the subscription has had a seek since the restore. The check is needed
-    /// because release 0.2.0 does not remove the stored value on a seek.
+    /// Returns `stored`, unless a seek has moved the subscription since resharding. In that case `stored` is stale,
+    /// and an empty value is returned. Release 0.2.0 leaves such stale values behind.
     pub(super) fn of(assignment: &Assignment, stored: Option<Self>) -> Self {
         let start = assignment.start;
         let applies = start == Start::restored(start.after);
@@ -107,7 +108,7 @@ impl Delivered {
     }
 }
 
-/// One shard's copy of a definition.
+/// One shard's copy of a subscription's definition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Assignment {
     pub(super) id: u64,
@@ -129,7 +130,8 @@ impl Assignment {
     }
 }
 
-/// Identifies a message within its aggregate: sequence number, and part if an upcaster splits the event.
+/// Identifies a message within its aggregate, by sequence number and part index. An event has several parts only if an
+/// upcaster splits it.
 pub(super) type Place = (u64, usize);
 
 /// An aggregate's acknowledged progress beyond the checkpoint.
@@ -173,7 +175,8 @@ pub struct Parked {
     pub parked_at: Timestamp,
     /// Whether a retry or skip is in progress.
     pub is_retrying: bool,
-    /// Whether the sink may be at fault instead, so the message is retried automatically.
+    /// Whether the failure may be the sink's fault rather than the message's. If so, the message is retried
+    /// automatically.
     #[serde(default)]
     pub is_provisional: bool,
     pub(super) position: u64,

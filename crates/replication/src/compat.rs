@@ -1,4 +1,4 @@
-//! Released methods that have been renamed.
+//! The old names of renamed methods, kept for compatibility with earlier releases.
 
 use std::collections::BTreeSet;
 

@@ -44,7 +44,7 @@ pub enum Event {
     Saved { account: Account },
     Followed { user: String },
     Unfollowed { user: String },
-    // Only older data directories have these.
+    // The remaining events are no longer written, but older data directories contain them.
     ChangeRequested { account: Account },
     UsernameClaimed {},
     UsernameTaken {},

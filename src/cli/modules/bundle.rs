@@ -55,7 +55,7 @@ pub(crate) enum BundleError {
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{} is empty", file.display())]
     Empty { file: PathBuf },
-    #[error("{}:{line} is not valid UTF-8: save the file in that encoding", file.display())]
+    #[error("{}:{line} is not valid UTF-8: save the file as UTF-8", file.display())]
     Encoding { file: PathBuf, line: usize },
     #[error(transparent)]
     Tool(#[from] ToolError),

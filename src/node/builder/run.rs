@@ -81,8 +81,8 @@ impl NodeBuilder {
         }
     }
 
-    /// Runs the node. If a task panics, even during startup or shutdown, returns that panic within a time
-    /// limit.
+    /// Runs the node. If a task panics, even during startup or shutdown, the node gets a limited time to stop. The
+    /// panic is then returned as the error.
     async fn run_supervised(self, settings: Settings) -> Result<Stopped, NodeFailure> {
         let tasks = Tasks::default();
         let limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
@@ -118,7 +118,7 @@ impl NodeBuilder {
         let mut started = tokio::select! {
             node = &mut starting => Some(node?),
             signal = signals.next() => {
-                tracing::info!(signal, "asked to stop while starting; will stop once it has started");
+                tracing::info!(signal, "asked to stop while starting; will stop once startup completes");
                 None
             }
         };

@@ -1,8 +1,8 @@
 //! Handles configured peers that are not members of the data directory's cluster.
 //!
-//! Such peers appear when a cluster grows, or when machines first started without their peer list. An empty
-//! single-node cluster starts over with its peers. Other clusters probe whether the peers form a separate cluster; if
-//! so, a single-node cluster stops serving.
+//! Such peers appear when a cluster grows, or when machines were first started without their peer list. A single-node
+//! cluster without data is discarded, and the node starts again with its peers. Otherwise the node probes whether the
+//! peers form a separate cluster. If they do, and this node is the only member of its own cluster, it stops serving.
 //!
 //! Invariant: a node probes before it listens and again afterwards. So if two start at once, one detects the other,
 //! and a starting single-node cluster never stops a running one.

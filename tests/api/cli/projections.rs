@@ -231,5 +231,5 @@ fn what_goes_wrong_says_what_to_do_and_has_an_exit_code() {
     fixture.node.stop();
     let (code, _, error) = phalanx(&url, &["list"]);
     assert_eq!(code, 1);
-    assert!(error.contains("failed to ask"), "{error}");
+    assert!(error.contains("request to http"), "{error}");
 }

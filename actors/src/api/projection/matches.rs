@@ -1,7 +1,7 @@
 //! Finds stored and unsaved rows by the value of a column.
 //!
-//! Invariant: once a value's stored rows are loaded, its candidates include every row that has the
-//! value now, or had it before the running event. They may include others.
+//! Invariant: once the stored rows with a value are loaded, `Candidates` lists every row that has that value, or had
+//! it before the current event. It may also list rows that do not match.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -47,7 +47,8 @@ pub(super) struct Candidates {
     pub(super) is_complete: bool,
 }
 
-/// Candidates by table, column and value, for the columns that were scanned since the last commit.
+/// An index from table, column and value to the rows that may match. It covers the columns that were scanned since the
+/// last commit.
 #[derive(Debug, Default)]
 pub(super) struct Matches(HashMap<(usize, usize), HashMap<Value, Candidates>>);
 

@@ -27,11 +27,11 @@ pub(crate) enum AggregateMessage {
     Assign(Box<AggregateArguments>),
 }
 
-/// What a command requests. A stored reply takes precedence.
+/// What the actor does for a command, unless a reply is already stored under the command's idempotency key.
 pub(crate) enum Instruction {
     /// One of the aggregate's own commands.
     Decide(AnyCommand),
-    /// The built-in erasure.
+    /// Erase the aggregate.
     Erase,
     /// Reply with this answer, without deciding.
     Answer(Box<Answer>),
@@ -57,7 +57,7 @@ pub(crate) struct Key {
     pub(crate) hash: u128,
     /// The key is known to be unused, so no lookup is needed.
     pub(crate) is_new: bool,
-    /// The key may be retried, so the journal must index it.
+    /// The command may be retried with this key, so the journal must index the key.
     pub(crate) remembered: bool,
     /// See [`CommandRequest::request_id`](crate::api::request::CommandRequest::request_id).
     pub(crate) request_id: Option<u64>,
@@ -97,7 +97,8 @@ impl Key {
         Self::new(self.text.clone(), true, false, None, None)
     }
 
-    /// Whether an effect sent the command. Its key is then unique and never quoted.
+    /// Whether an effect sent the command. An effect's idempotency key is unique, and unlike a client's it is never
+    /// wrapped in quotation marks.
     pub(crate) fn is_of_effect(&self) -> bool {
         self.lasting.as_ref().is_some_and(|key| key.cause.is_some())
     }
@@ -107,7 +108,8 @@ impl Key {
         self.lasting.as_ref()?.timer.as_ref()
     }
 
-    /// If the request is a [`Refusal::command`] and this key never expires, returns the refusal to store under the key.
+    /// Handles the internal command built by [`Refusal::command`], and returns the refusal to store under this key.
+    /// Returns `None` for any other command, or if this key can expire.
     pub(crate) fn refusal(&self, request: &CommandRequest) -> Option<Answer> {
         self.lasting.as_ref()?;
         Refusal::answer_from_request(request)
@@ -126,7 +128,8 @@ impl Key {
         }
     }
 
-    /// The key with quotes added or removed, and its hash; `None` for new keys and effects.
+    /// Clients may send a key with or without quotation marks. Returns the other form and its hash, or `None` if the
+    /// key is known to be unused or belongs to an effect.
     pub(crate) fn other_spelling(&self) -> Option<(String, u128)> {
         if self.is_new || self.is_of_effect() {
             return None;
@@ -136,15 +139,15 @@ impl Key {
         Some((text, hash))
     }
 
-    /// Whether a stored reply should be marked as replayed. It is, unless `stored_by` is this request's own id.
+    /// Whether to mark a stored reply as replayed. Returns `false` only if this same request stored the reply.
     pub(crate) fn replays(&self, stored_by: Option<u64>) -> bool {
         stored_by.is_none() || stored_by != self.request_id
     }
 }
 
 impl AggregateMessage {
-    /// The idempotency key to look up for this message. A transaction has one only if this aggregate may have stored
-    /// it.
+    /// The idempotency key to look up for this message. For a transaction, returns `None` unless an earlier attempt
+    /// may have stored the key at this aggregate.
     pub(crate) fn key(&self) -> Option<&Key> {
         match self {
             Self::Command(command) => Some(&command.key),

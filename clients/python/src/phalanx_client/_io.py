@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 # httpx keeps 20 of its 100 connections by default, and would close the others after each request.
 _LIMITS = httpx.Limits(max_connections=100, max_keepalive_connections=100)
-# Streams and pulls hold a connection for long, so they have a pool of their own.
+# Streams and long polls occupy a connection for a long time, so they have their own pool.
 _STREAM_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=100)
 _STOP_POLL_S = 0.1
 
@@ -66,7 +66,7 @@ class Exchange:
 
 
 class Signal(ABC):
-    """Wakes one waiter from any thread. A `set` without a waiter ends the next `wait`."""
+    """`set` wakes one waiter, from any thread. If nobody is waiting, the next `wait` returns at once."""
 
     @abstractmethod
     def set(self) -> None: ...
@@ -107,7 +107,7 @@ class _TaskSignal(Signal):
 
 
 class Io(ABC):
-    """Connections, pauses and callbacks. A process never uses the connections of another."""
+    """Sends requests, sleeps and runs callbacks. A forked process never uses its parent's connections."""
 
     is_closed = False
 
@@ -130,12 +130,12 @@ class Io(ABC):
         """Returns a callback's result, awaiting it if needed."""
 
     async def call(self, function: Callable[[T], object], argument: T) -> None:
-        """Runs a callback that may block, without holding up what `spawn` has started."""
+        """Runs a callback that may block, without stalling the coroutines started by `spawn`."""
         await self.resolve(function(argument))
 
     @abstractmethod
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], object]:
-        """Runs a coroutine concurrently. The returned function cancels a task; a thread must end by itself."""
+        """Runs a coroutine concurrently. Returns a cancel function, which has no effect with blocking I/O."""
 
     @abstractmethod
     async def close(self) -> None: ...
@@ -150,7 +150,8 @@ class Io(ABC):
 class BlockingIo(Io):
     def __init__(self, factory: Callable[[], httpx.Client] | None) -> None:
         self._factory = factory
-        # A forked child keeps its parent's entries, so that it never finalises their sockets.
+        # A forked child keeps references to its parent's clients, so that garbage collection never
+        # closes their sockets.
         self._clients: dict[tuple[int, bool], httpx.Client] = {}
         self._client(is_stream=False)
 

@@ -1,5 +1,6 @@
-// Live queries on a node without `/v1/live`: a query is repeated whenever its view changes. The change stream is
-// opened first, so no change falls between the two, and changes that arrive during a request are covered by one more.
+// Live queries for nodes without `/v1/live`: the query is repeated whenever its view changes. The change stream is
+// opened before the first query, so no change is missed. Changes that arrive during a request trigger one more
+// request.
 
 import { Feed } from "./changes.js";
 import type { PhalanxError } from "../errors.js";
@@ -97,8 +98,8 @@ export class Refetcher {
       } catch (error) {
         if (refusesPositions(error)) this.#floors.forget();
         else if (!this.#transport.isTransient(error)) throw error;
-        // Refused positions may also have come from a change stream. That stream's next `reset` message replaces them,
-        // so a retry can succeed.
+        // If the node refused the `after` positions, some of them may have come from a change stream. The stream's
+        // next `reset` message replaces those, so a retry can succeed.
         onRetry(error as PhalanxError);
         this.#transport.report(error as PhalanxError);
         await this.#transport.pause(++failures, signal);

@@ -1,7 +1,8 @@
 //! Tracks the old object versions that a purge leaves in a versioned S3 bucket. Only the bucket's owner can remove them,
 //! so the purge records each one and waits for it to disappear.
 //!
-//! Merged segments need no tracking. They became old versions before their pack did, so they expire no later than it.
+//! Segments that were merged into a larger object, a pack, need no tracking. They were deleted before the purge
+//! replaced the pack, so their old versions expire no later than the old version of the pack.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
@@ -41,8 +42,8 @@ pub(super) async fn record_replaced(
     folder.store.replace(&name, note).await
 }
 
-/// Returns the position up to which purges had been applied to every old object version that still exists, or `None` if
-/// there is no such version. `from` is a known lower bound.
+/// Finds the old object version that has missed the most purges and still exists. Returns the position up to which it
+/// is purged, or `None` if no old version remains. `from` is a known lower bound of the result.
 pub(super) async fn clean_through(
     folder: &ShardFolder,
     from: u64,

@@ -8,7 +8,7 @@ use phalanx_base::util::{blocking, files};
 
 use crate::store::Store;
 
-/// A file in the data directory that holds the URL.
+/// The file in the data directory that holds the backup's URL.
 const FILE: &str = "backup-url";
 
 #[derive(Debug)]

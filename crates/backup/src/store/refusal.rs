@@ -23,7 +23,7 @@ const TRANSIENT_CODES: [&str; 5] = [
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) struct Refusal {
     status: StatusCode,
-    /// Empty without a body, as after a `HEAD` to S3 or from a proxy.
+    /// Empty if the response has no error body, such as S3's response to `HEAD` or an error from a proxy.
     code: String,
     message: String,
     /// The bucket's region, if the request was redirected.

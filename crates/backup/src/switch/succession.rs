@@ -1,7 +1,8 @@
 //! Records a standby as its source's successor.
 //!
-//! Invariant: a planned promotion begins only after the standby has applied a seal in all shards, and the store
-//! records it as that seal's successor.
+//! A seal is a record in each shard's log after which the source serves no clients. Invariant: a planned promotion
+//! begins only after the standby has applied the seal in all shards, and the backup store names the standby as the
+//! successor.
 
 use std::time::Duration;
 
@@ -31,16 +32,16 @@ pub(super) fn is_drained(copied: &Copied, seal: u64) -> bool {
     !copied.seals.is_empty() && copied.seals.iter().all(|it| *it == Some(seal))
 }
 
-/// Whether a planned promotion may begin. While the standby has yet to apply the seal, this checks whether the source
-/// was unsealed each time `next_unseal_check` is reached.
+/// Whether a planned promotion may begin. The standby must first apply the seal, the record with which the source
+/// stopped serving. Until then, this checks at each `next_unseal_check` whether the source has resumed serving.
 pub(super) async fn planned(
     context: &Context,
     origin: Origin,
     copied: &Copied,
     next_unseal_check: &mut Instant,
 ) -> Result<bool, FollowError> {
-    // If the store already names this standby as the successor, the source can no longer be unsealed. So promote
-    // without waiting for a request.
+    // If the backup store already names this standby as the successor, the source cluster can never resume serving. So
+    // promote the standby without waiting for a request.
     if context.read(|it| it.won_seal.is_some_and(|seal| is_drained(copied, seal))) {
         return Ok(true);
     }
@@ -75,7 +76,8 @@ fn refusal(current: CurrentSeal, seal: u64, me: &Successor) -> Option<Refusal> {
     }
 }
 
-/// Takes over from a lost source. Returns the seal's number, or `None` if the backup is lost too.
+/// Takes over from a source cluster that was lost. Returns the seal number under which the backup records the
+/// takeover, or `None` if recording it failed.
 pub(super) async fn unplanned(
     context: &Context,
     origin: Origin,
@@ -127,7 +129,8 @@ pub(super) async fn announce(context: &Context, promotion: &Promotion) {
 /// Makes one attempt to record the promotion. Returns `false` if it must be tried again.
 async fn try_announce(context: &Context, promotion: &Promotion) -> Result<bool, BackupError> {
     let folder = context.folder(promotion.origin);
-    // No registration means that the folder was deleted, or reused by another cluster.
+    // If this standby is no longer registered in the source's backup folder, the folder was deleted or reused by
+    // another cluster.
     let Some(standby) = monitor::registered(context, &folder).await? else {
         return Ok(!promotion.predecessors.is_empty());
     };

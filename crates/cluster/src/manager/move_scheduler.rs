@@ -13,13 +13,13 @@ use tokio::time::Instant;
 
 use crate::membership::placement::{MAX_CONCURRENT_MOVES, Move, ReplicaSet};
 
-/// How long a learner may make no progress before other steps go first.
+/// How long a learner may make no progress before other replica moves take priority.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct MoveScheduler {
     newest: u64,
-    /// For each shard, when its step was last refused, as a counter that starts at 1.
+    /// The order in which the shards' moves were last refused. Numbers start at 1, and higher means more recent.
     refused: BTreeMap<ShardId, u64>,
     /// The lowest learner lag of each shard, and when it was reached.
     lowest_lag: BTreeMap<ShardId, (u64, Instant)>,
@@ -31,7 +31,7 @@ impl MoveScheduler {
         self.refused.len()
     }
 
-    /// Records the learners' lag by shard. A step whose learner has stalled counts as refused.
+    /// Records each shard's learner lag. If a learner has stalled, its move goes to the back of the queue.
     pub(super) fn record_lags(&mut self, building: &BTreeMap<ShardId, u64>) {
         let now = Instant::now();
         self.lowest_lag
@@ -52,8 +52,8 @@ impl MoveScheduler {
         lowest_lag.is_some_and(|(_, since)| since.elapsed() >= STALL_TIMEOUT)
     }
 
-    /// Returns two lists: the steps to take now, and steps that remove stalled learners to make room for them. A
-    /// removed learner keeps its log and later resumes from it.
+    /// Returns two lists of membership changes. The first holds the planned steps to run now. The second removes
+    /// stalled learners, to make room for those steps. A removed learner keeps its log and later resumes from it.
     ///
     /// A step has priority if it was never refused or its learner is making progress. The others are ordered by
     /// when they were refused, oldest first.

@@ -8,7 +8,7 @@ use phalanx_actors::request::Answer;
 use super::Cluster;
 use crate::protocol::{OperationResult, Reply, RequestError};
 
-/// An upper bound on a message's overhead, and on the size of each event in a comparison.
+/// An upper bound on a message's size without its states. Also used as the bound for each event in `Reply::Compared`.
 const ENVELOPE_BYTES: usize = 1024;
 
 impl Cluster {
@@ -39,7 +39,7 @@ impl Cluster {
             return Ok(());
         }
         let detail = format!(
-            "the answer holds {bytes} bytes of state; transport.max_message_bytes allows {limit}"
+            "the response has {bytes} bytes of state; transport.max_message_bytes allows {limit}"
         );
         Err(RequestError::StateTooLarge { detail })
     }

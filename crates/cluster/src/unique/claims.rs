@@ -1,7 +1,9 @@
-//! Claims one unique value, asking its listed holders whether they still have it.
+//! Reserves a unique value. The value's claim lists the aggregates that may have it, called holders. Each is asked
+//! whether it still does.
 //!
-//! Invariant: a holder is removed only by compare-and-set on the claim's generation, read before the holder was
-//! found to lack the value. Claiming the value again raises the generation.
+//! Invariant: the claim's generation is read before a holder is asked, and the holder is removed only by
+//! compare-and-set on that generation. If the holder claims the value again meanwhile, the generation rises and the
+//! removal fails.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -52,8 +54,8 @@ pub(super) async fn holding(
     }
     let mut decided = pin!(shard.decided(aggregate));
     if decided.as_mut().now_or_never().is_none() {
-        // Check the committed state before waiting, so that two aggregates swapping values are both rejected at
-        // once.
+        // Check the committed state first. If two aggregates try to swap values, both commands are then rejected at
+        // once instead of waiting for each other.
         if committed(leadership, aggregate, claim).await? == Holding::Has {
             return Ok(Holding::Has);
         }
@@ -110,8 +112,9 @@ impl Claim {
         self.holders.iter().any(|id| id == aggregate.id())
     }
 
-    /// Removes the holders that lack the value, and returns the ids of those that have it. Holders in `exempt` are
-    /// neither checked nor removed, because they keep their values if the current command is never stored.
+    /// Asks each listed aggregate whether it still has the value. Removes those that do not, and returns the ids of
+    /// those that do. Aggregates in `exempt` stay listed without being asked: the current command may never be stored,
+    /// and they would then keep their values.
     async fn ask_holders(
         &mut self,
         router: &Router,
@@ -180,7 +183,8 @@ impl Claim {
 }
 
 pub(super) enum Claimed {
-    /// The value was claimed. If there is a position, a restore must include it to keep the command's events.
+    /// The value was claimed. If a position is given, the command's events depend on the record there: a restore that
+    /// lacks that record drops them.
     Granted(Option<Position>),
     Taken,
 }
@@ -193,8 +197,9 @@ pub(super) async fn take(
     is_dry_run: bool,
 ) -> Result<Claimed, Failure> {
     let (stream, holder) = (&gain.value.claim, &gain.holder);
-    // Most values are new, so try to create the claim without reading it first. The events need not depend on a new
-    // claim: if a restore loses it, the backfill that follows recreates it.
+    // Most values are new, so try to create the claim without reading it first. A restore may keep the command's
+    // events even if it loses this new claim, because the backfill after the restore recreates the claim. So no
+    // position is returned.
     if !is_dry_run
         && Claim::default()
             .store_with(router, stream, holder)

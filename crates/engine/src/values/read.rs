@@ -1,5 +1,5 @@
-//! Parses a request as `JSON.parse` does, freezing its states on the way. The node has checked that it is
-//! JSON.
+//! Parses a request like `JSON.parse`, and freezes the aggregate states in it. The node has already checked that the
+//! request is valid JSON.
 
 use rquickjs::{Array, Atom, Object, Value};
 

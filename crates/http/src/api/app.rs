@@ -131,7 +131,7 @@ pub struct App {
     pub(crate) roles: BTreeSet<Role>,
     pub(crate) callers: Callers,
     pub(crate) auditor: Auditor,
-    /// The capacity that callers share under `[auth]`, sized by the node's settings.
+    /// Divides limited resources, such as open streams, among callers when `[auth]` is configured.
     pub pools: Pools,
     pub(crate) tickets: Tickets,
     pub(crate) claims: ClaimLookups,

@@ -29,7 +29,7 @@ pub(crate) struct TypeReasons {
     aggregate_type: &'static str,
     after_write: Counter,
     declared: Vec<Reason>,
-    /// The `justifications` member of problems.
+    /// The declared justifications, as listed in the `justifications` field of error responses.
     listed: Value,
     views: Value,
 }
@@ -80,8 +80,8 @@ impl TypeReasons {
         let Some(name) = name else {
             return Err(self.list(Problem::new(
                 Code::JustificationRequired,
-                "send `after=` with the position of a command reply, or name a declared reason in \
-                 Phalanx-Justification, or query a read model",
+                "this read needs a justification: send `after=` with the position of a command reply, \
+                 name a declared reason in Phalanx-Justification, or query a read model",
             )));
         };
         let reason = self.declared.iter().find(|r| r.declared.name == name);

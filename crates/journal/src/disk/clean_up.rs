@@ -28,7 +28,7 @@ use crate::format::rows;
 
 /// A key that no row uses.
 const UNUSED_KEY: &[u8] = b"none";
-/// Sorts after every key that begins with a shard.
+/// Sorts after every key that begins with a shard id.
 const LAST_KEY: [u8; 5] = [u8::MAX; 5];
 /// Several blob files are copied in one batch, as long as the free space is at least this multiple of their
 /// live bytes.
@@ -86,8 +86,8 @@ struct FileNotRemoved(String);
 
 #[derive(Debug)]
 pub(super) struct CleanUp {
-    /// The reclaimer's epoch when this clean-up began. If the epoch changes, the clean-up is abandoned,
-    /// because discards add garbage, and shutdown aborts compactions.
+    /// The reclaimer's epoch when this clean-up began. The epoch changes when a replica is discarded, which adds
+    /// garbage, and at shutdown, which aborts compactions. In both cases the clean-up is abandoned.
     epoch: u64,
     /// The number of the newest write-ahead log when the clean-up began.
     last_log: u64,

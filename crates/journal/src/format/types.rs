@@ -225,7 +225,7 @@ pub enum StorageFailure {
     Refused {
         /// The shard.
         shard: ShardId,
-        /// What a check found.
+        /// A description of the damage.
         reason: String,
     },
     /// The write was out of log order. Nothing was written.
@@ -312,7 +312,7 @@ pub enum OpenError {
         file: PathBuf,
         /// The affected shards.
         shards: String,
-        /// What a check found.
+        /// A description of the damage.
         reason: String,
     },
     /// A read failed during a shard's startup check. This may be transient, so it is not damage.

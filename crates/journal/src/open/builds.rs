@@ -23,7 +23,7 @@ static RUNNING: LazyLock<u64> = LazyLock::new(|| {
     // Prefer `/proc`: the executable may have been replaced on disk since startup.
     let program = File::open("/proc/self/exe").or_else(|_| File::open(std::env::current_exe()?));
     program.and_then(identify).unwrap_or_else(|error| {
-        phalanx_base::warn!(%error, "failed to read the running binary; each start counts as a different binary");
+        phalanx_base::warn!(%error, "failed to read the running binary; every restart will be treated as a change of binary");
         rand::random()
     })
 });

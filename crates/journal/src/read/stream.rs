@@ -24,7 +24,7 @@ const LOOKUP_BATCH_ROWS: usize = 16;
 /// The minimum number of adjacent rows for which a scan is faster than point lookups.
 const MIN_SCAN_ROWS: usize = 4;
 
-/// A stream row with the sequence number from its key.
+/// A row of the stream index, with the sequence number parsed from its key.
 #[derive(Debug, Clone, Copy)]
 struct Located {
     sequence: u64,
@@ -106,7 +106,7 @@ impl Shared {
                 let run = run_bytes(shard, located, row)?;
                 open_run(shard, stream, located, run, &mut records)?;
             }
-            // The first run may begin before `from_sequence`.
+            // The first log row may include records before `from_sequence`.
             let before = |record: &Record| {
                 let next = record.first_sequence + u64::from(record.event_count);
                 next <= from_sequence
@@ -117,7 +117,7 @@ impl Shared {
             bytes += new.map(|record| record.bytes.len()).sum::<usize>();
             rest = tail;
         }
-        // The last run may exceed `limit`.
+        // A log row can hold several records, so more than `limit` may have been read.
         records.truncate(limit);
         Ok(records)
     }
@@ -166,7 +166,7 @@ impl Shared {
             match Located::parse(key, value) {
                 Ok(row) if row.sequence == next && row.row.event_count > 0 => {
                     next = row.next_sequence();
-                    // The first run may begin before `from`, so count it as one record.
+                    // The first row may include records before `from`, so count only one of its records.
                     let counted = if located.is_empty() {
                         1
                     } else {
@@ -356,7 +356,7 @@ fn run_bytes(shard: &Shard, located: &Located, row: Option<Bytes>) -> Result<Byt
     Ok(run)
 }
 
-/// Reads a run's records, and checks them against the stream row.
+/// Decodes the records of one log row, and checks them against the stream's index row.
 fn open_run(
     shard: &Shard,
     stream: &StreamName,
@@ -376,7 +376,7 @@ fn open_run(
             && head.event_count > 0
             && head.stream == stream.as_str();
         if !matches {
-            let reason = format!("it is not event {sequence} of {stream}");
+            let reason = format!("it does not hold event {sequence} of {stream}");
             return Err(shard.corrupt(located.log_row(), reason));
         }
         let record = Record {

@@ -27,7 +27,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// An unauthenticated connection exceeded [`MAX_BYTES`].
 #[derive(Debug, thiserror::Error)]
-#[error("it sent more than {MAX_BYTES} bytes before completing the handshake")]
+#[error("the peer sent more than {MAX_BYTES} bytes before completing the handshake")]
 struct TooLong;
 
 /// The unauthenticated connections, in arrival order.
@@ -56,7 +56,7 @@ struct Waiting {
 pub(crate) type Eviction = oneshot::Receiver<()>;
 
 impl UnauthenticatedConnections {
-    /// Waits until there is room for one more.
+    /// Waits until there is room for another connection.
     pub(crate) async fn room(&self) -> Option<OwnedSemaphorePermit> {
         // The semaphore is never closed.
         Arc::clone(&self.room).acquire_owned().await.ok()

@@ -1,7 +1,7 @@
-//! Holds each view back until it has caught up with the ends of all shards.
+//! Stops each view from serving queries until it has caught up with all shards.
 //!
-//! This applies at startup, and whenever a view's offsets move backwards, whatever the cause. The view becomes
-//! `Whole` on reaching the commit positions of that moment. Later lag does not hold it back.
+//! This applies at startup, and whenever a view's offsets move backwards for any reason. The view must reach the
+//! positions that were committed at that time, and is then marked `Whole`. It keeps serving if it lags later.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,8 +19,8 @@ use crate::state::entry::Entry;
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 
 impl Views {
-    /// Keeps the views from serving queries until [`Self::catch_up_with`] releases them. If `ends` is given, views that
-    /// have already reached it serve queries immediately.
+    /// Stops the views from serving queries until [`Self::catch_up_with`] finds that they have caught up. `ends` holds
+    /// each shard's end position, if known. Views that have already reached them all serve queries immediately.
     #[doc(hidden)]
     pub fn hold_back(&self, ends: Option<&[u64]>) {
         self.0.tracks_coverage.store(true, Ordering::Relaxed);
@@ -38,7 +38,8 @@ impl Views {
         }
     }
 
-    /// Marks views stale after this node may have missed events. Other nodes keep a shared store current.
+    /// Marks the views as stale, because this node may have missed events. Does nothing for a shared database, which
+    /// other nodes keep up to date.
     #[doc(hidden)]
     pub fn mark_stale(&self) {
         if !self.is_shared() {
@@ -50,7 +51,8 @@ impl Views {
         }
     }
 
-    /// Lets each view serve queries once it reaches `ends` (by shard). Runs until dropped.
+    /// Lets each view serve queries once it has reached `ends`, which holds one position per shard. Runs until the
+    /// future is dropped.
     #[doc(hidden)]
     pub async fn catch_up_with(&self, ends: &[u64]) {
         self.0.on_demand.require(Some(ends));
@@ -87,8 +89,8 @@ impl Views {
         for (progress, end) in build.shards.iter().zip(ends) {
             progress.wait(*end).await;
         }
-        // New events arrive while catching up, so repeat. Stop once rounds no longer shrink, or a view that
-        // cannot keep up would never answer.
+        // New events arrive while the view catches up, so repeat. Stop if an iteration is no faster than the previous
+        // one. Otherwise a view that cannot keep up would never serve queries.
         let mut before = Duration::MAX;
         loop {
             let round = Instant::now();

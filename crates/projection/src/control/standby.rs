@@ -1,8 +1,8 @@
-//! Polls read models that another node writes, and publishes their offsets and live builds to
-//! queries.
+//! Polls a database of views that another node writes. Tells queries which tables serve each view, and which offsets
+//! they have reached.
 //!
-//! Invariant: a build's published offsets were committed before the rows of any response that
-//! relies on them were read.
+//! Invariant: a query sees only committed offsets, and reads its rows afterwards. So the rows are never older than the
+//! offsets that the response relies on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,7 +103,8 @@ pub(crate) async fn poll_metadata(
 }
 
 impl PolledMetadata {
-    /// Fails if the database belongs to another cluster or history; its rows are then not served.
+    /// Fails if the database belongs to another cluster, or was built from logs that differ from this cluster's. Its
+    /// rows are then not served.
     pub(crate) fn check(&self, owner: &str, ends: &[ShardEnd]) -> Result<(), StoreError> {
         if let Some(found) = self.owner.as_ref().filter(|found| *found != owner) {
             return Err(foreign(found, owner));
@@ -117,7 +118,7 @@ impl PolledMetadata {
         Ok(())
     }
 
-    /// The log positions and fingerprints behind the stored rows.
+    /// Identifies the logs that the stored rows were built from, by each shard's position and log fingerprints.
     pub(crate) fn sources(&self) -> Sources {
         let offsets = self.offsets.iter().map(|((_, shard), at)| (*shard, *at));
         history::sources(offsets, &self.notes)

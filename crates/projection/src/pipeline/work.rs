@@ -24,8 +24,8 @@ use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
 use crate::store::purges::Inventory;
 
-/// The row limit of batches and transactions, so that queries wait only briefly. It is higher without readers,
-/// so hot rows are written less often.
+/// The maximum number of rows per batch or transaction. It keeps waits short for queries. While nobody reads the
+/// views, the limit is higher, so that frequently changed rows are written less often.
 pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
     if reader_activity.is_idle() {
         16_384
@@ -34,8 +34,8 @@ pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
     }
 }
 
-/// The backlog above which a rebuild uses a bulk load. A smaller backlog is not worth staging. The threshold is lower
-/// if the buffer is small.
+/// The number of pending events above which a rebuild uses a bulk load. For fewer events, a bulk load is not worth its
+/// overhead. A small buffer lowers the threshold.
 pub(crate) fn far_behind_events(buffer_bytes: usize) -> u64 {
     match buffer_bytes {
         0 => u64::MAX,
@@ -48,13 +48,13 @@ pub(crate) fn far_behind_events(buffer_bytes: usize) -> u64 {
 pub(crate) struct Update {
     /// The offset move for each shard that advanced.
     pub(crate) moves: Vec<OffsetMove>,
-    /// Holds the changed rows. The reply returns it.
+    /// Holds the changed rows. The writer hands the workspace back in its reply.
     pub(crate) workspace: Option<Box<Workspace>>,
     /// Dead letters to store, or delete if `None`, in order.
     pub(crate) letters: Vec<(StreamName, Option<StoredDeadLetter>)>,
     pub(crate) notes: Vec<Note>,
-    /// Records that may be added to the view's sample. A node that projects a delegated shard sends them to the writing
-    /// node in its `Report`.
+    /// Candidates for the view's event sample, which is used to detect that a new binary produces different rows. A
+    /// node that projects a shard on behalf of the writing node sends them in its `Report`.
     pub(crate) picks: Picks,
     pub(crate) purges: Purges,
     /// The number of events handled.
@@ -63,7 +63,7 @@ pub(crate) struct Update {
     pub(crate) is_out_of_turn: bool,
     /// Commit without waiting for other batches, because the projector has more work.
     pub(crate) is_urgent: bool,
-    /// If set, the view has no readers, and the writer may throttle the transaction until then.
+    /// Set if nobody is reading the view. The writer may then slow the transaction down until this deadline.
     pub(crate) paced_until: Option<tokio::time::Instant>,
 }
 
@@ -108,7 +108,7 @@ pub(crate) enum Read {
 
 /// The writer's control operations, each in its own transaction.
 pub(crate) enum Control {
-    /// Creates the next build: empty, or in PostgreSQL a copy.
+    /// Creates new tables for a view. They start empty, or in PostgreSQL as a copy of `original` if that is given.
     Create {
         definition: Arc<ProjectionDefinition>,
         original: Option<Arc<Build>>,
@@ -123,7 +123,8 @@ pub(crate) enum Control {
     Drop {
         build: Arc<Build>,
     },
-    /// Reads a build's stored offsets. Also loads its purge horizon and notes.
+    /// Reads a view build's stored offsets. Also loads its metadata, and the position of the last purge applied to its
+    /// rows in each shard.
     Offsets {
         build: Arc<Build>,
         reply: oneshot::Sender<Result<Vec<u64>, StoreError>>,
@@ -133,7 +134,8 @@ pub(crate) enum Control {
         paused: bool,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Plans the builds of views that a deployment has added or changed. `stopped` no longer have projectors.
+    /// For each view that a deployment added or changed, chooses the tables to serve and whether to rebuild. `stopped`
+    /// lists the view builds whose projectors have been stopped.
     Plan {
         stopped: Vec<Arc<Build>>,
         definitions: Vec<Arc<ProjectionDefinition>>,
@@ -144,12 +146,13 @@ pub(crate) enum Control {
         truncate: bool,
         reply: oneshot::Sender<bool>,
     },
-    /// Replaces the file with an empty one.
+    /// Replaces the SQLite file with an empty database.
     StartOver {
         definitions: Vec<Arc<ProjectionDefinition>>,
         reply: oneshot::Sender<Result<Vec<Planned>, StoreError>>,
     },
-    /// Tries to take a shared database's writer lock, and on success plans the builds.
+    /// Tries to take a shared database's writer lock. On success, chooses which tables serve each view and which views
+    /// to rebuild.
     AcquireLock {
         feed: Arc<dyn Feed>,
         ends: Vec<ShardEnd>,
@@ -180,7 +183,7 @@ pub(crate) enum Control {
 }
 
 pub(crate) enum PurgeWork {
-    /// Records purges as seen or completed.
+    /// Stores which purge records have been read from the log, and which purges are complete.
     Note {
         purges: Purges,
         reply: oneshot::Sender<Result<(), StoreError>>,
@@ -201,9 +204,10 @@ pub(crate) enum PurgeWork {
     },
 }
 
-/// Requests for sharing shards between nodes. On failure, the writer drops `reply`.
+/// Requests for dividing a view's projection work among nodes, by shard. On failure, the writer drops `reply`.
 pub(crate) enum LoanWork {
-    /// Announces again which views this node can project, and drops the cached state of builds not in `filled`.
+    /// Announces which views this node can help to project. `filled` lists the view builds that it is still helping
+    /// with. The cached state of all others is dropped.
     Offer {
         offer: Offer,
         filled: Vec<BuildId>,
@@ -212,18 +216,21 @@ pub(crate) enum LoanWork {
     Offers {
         reply: oneshot::Sender<BTreeMap<SessionId, Offer>>,
     },
-    /// Lends shards to other nodes. The build must not already have a loan, or a running projector in those shards.
+    /// Delegates the projection of some shards to other nodes. `build` must have no delegated shards yet, and no
+    /// running projector for these shards.
     Lend {
         build: Arc<Build>,
         loan: Loan,
         reply: oneshot::Sender<()>,
     },
-    /// Ends a build's shard loan, and publishes everything that the borrowing nodes committed.
+    /// Takes back the shards whose projection was delegated to other nodes. Makes all progress that those nodes
+    /// committed visible to queries.
     Recall {
         build: Arc<Build>,
         reply: oneshot::Sender<()>,
     },
-    /// Reads and publishes the commits that other nodes have reported. Replies whether more may remain.
+    /// Reads the commits that other nodes have reported, and makes that progress visible to queries. Replies whether
+    /// more reports may remain.
     Collect { reply: oneshot::Sender<bool> },
 }
 
@@ -346,7 +353,7 @@ impl WriterHandle {
 
     /// Queues a build for removal.
     pub(crate) async fn drop_build(&self, build: Arc<Build>) {
-        // If the writer is gone, the next startup drops the build.
+        // If the writer has stopped, the tables are dropped at the next startup.
         let _gone = self
             .sender
             .send(Work::Control(Control::Drop { build }))
@@ -357,7 +364,7 @@ impl WriterHandle {
         self.sender.is_closed()
     }
 
-    /// Returns when a query waits for a view.
+    /// Completes as soon as any query is waiting for a view.
     pub(crate) async fn hurried(&self) {
         let mut waiting = self.waiting.subscribe();
         // The sender lives as long as `self`: waiting cannot fail.

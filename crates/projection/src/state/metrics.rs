@@ -10,8 +10,8 @@ use super::store_status::StoreRole;
 
 /// Committed events not yet in the view. Labels: `projection`.
 pub(crate) const LAG_EVENTS: &str = "phalanx_projection_lag_events";
-/// Age of the oldest event that the view lacks, or time since the node was cut off; up to twice
-/// `projections.unread_interval_ms` while no view is read. Labels: `projection`.
+/// Age of the oldest event that the view lacks, or time since the node lost contact with the cluster. While no view is
+/// being read, up to twice `projections.unread_interval_ms` is normal. Labels: `projection`.
 pub(crate) const LAG_SECONDS: &str = "phalanx_projection_lag_seconds";
 /// Events handled, rebuilds included. Labels: `projection`.
 pub(crate) const EVENTS_TOTAL: &str = "phalanx_projection_events_total";
@@ -19,12 +19,12 @@ pub(crate) const EVENTS_TOTAL: &str = "phalanx_projection_events_total";
 pub(crate) const EVENTS_PER_SECOND: &str = "phalanx_projection_events_per_second";
 /// Aggregates with a dead letter. Labels: `projection`.
 pub(crate) const DEAD_LETTERS: &str = "phalanx_projection_dead_letters";
-/// Progress of a rebuild; 1 without one. Labels: `projection`.
+/// Progress of a rebuild, from 0 to 1. It is 1 if no rebuild is running. Labels: `projection`.
 pub(crate) const REBUILD_RATIO: &str = "phalanx_projection_rebuild_ratio";
-/// The average rate of a rebuild; 0 without one. Labels: `projection`.
+/// The average rate of a rebuild, or 0 if none is running. Labels: `projection`.
 pub(crate) const REBUILD_RATE: &str = "phalanx_projection_rebuild_events_per_second";
-/// The estimated time left of a rebuild; 0 without one, infinite before there is a rate. Labels:
-/// `projection`.
+/// The estimated time until a rebuild completes, or 0 if none is running. It is infinite until the rate is known.
+/// Labels: `projection`.
 pub(crate) const REBUILD_SECONDS: &str = "phalanx_projection_rebuild_seconds_left";
 /// 1 once the view has caught up on this node. See `docs/projections/operating.md`. Labels: `projection`.
 const WHOLE: &str = "phalanx_projection_whole";
@@ -38,7 +38,8 @@ const COMMIT_SECONDS: &str = "phalanx_projection_commit_duration_seconds";
 /// Times that the SQLite file was found damaged.
 const DAMAGE_TOTAL: &str = "phalanx_projection_damage_total";
 
-/// Periodic scrubs: `whole`, `damaged`, `put-off`, `failed`. Labels: `result`.
+/// Periodic integrity checks of read models: `whole` (intact), `damaged`, `put-off` (postponed) or `failed`. Labels:
+/// `result`.
 const CHECKS_TOTAL: &str = "phalanx_projection_checks_total";
 
 /// Times that a new binary produced different rows for a view whose version was unchanged. See `docs/rust/views.md`.
@@ -107,7 +108,7 @@ pub(crate) fn differed(projection: &'static str) {
     counter!(DIFFERENCES_TOTAL, "projection" => projection).increment(1);
 }
 
-/// Sets whether a view has caught up, and creates its counter at 0.
+/// Sets the gauge that shows whether a view has caught up. Also creates its `DIFFERENCES_TOTAL` series at 0.
 pub(crate) fn show_whole(projection: &'static str, is_whole: bool) {
     counter!(DIFFERENCES_TOTAL, "projection" => projection).increment(0);
     gauge!(WHOLE, "projection" => projection).set(f64::from(u8::from(is_whole)));

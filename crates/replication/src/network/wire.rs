@@ -1,7 +1,7 @@
 //! The wire format of Raft messages, independent of openraft's own encodings. Decoding is strict.
 //!
-//! Invariant: records are sent exactly as sealed, so every replica stores the same bytes, and each
-//! is validated when it is decoded here.
+//! Invariant: records are never re-encoded, so every replica stores the same bytes. Each record is validated when it
+//! is decoded here.
 //!
 //! ```text
 //! append:  shard u32 LE | count u32 LE | head (bincode) | entry ...
@@ -147,7 +147,7 @@ fn length(len: usize) -> Result<u32, CodecError> {
     })
 }
 
-/// Decodes an append after its shard id. Records share the message's memory.
+/// Decodes an `AppendEntries` message whose shard id has already been read. The records share the message's memory.
 pub(crate) fn append_from_bytes(
     mut message: Bytes,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {

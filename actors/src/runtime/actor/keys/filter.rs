@@ -1,11 +1,11 @@
 //! A Bloom filter of one aggregate's idempotency keys, which lets new keys skip the journal lookup.
 //!
-//! Commands fill it from the index page by page, in hash order, so no command waits for a long scan, and the scan
-//! costs about as much as the lookups meanwhile. A full filter is rebuilt larger, without the keys that have left
-//! the index.
+//! The filter is filled from the journal's key index in hash order, one page every few commands. So no command waits
+//! for a long scan, and filling costs about as much as those commands' own lookups. A full filter is rebuilt with more
+//! capacity, which also drops the keys that are no longer indexed.
 //!
-//! Invariant: no false negatives for keys that are indexed, or will be in this term. Each such key was indexed or
-//! pending at the first page read, or is inserted on append.
+//! Invariant: there are no false negatives for keys that are indexed now or later in this Raft term. The scan adds the
+//! keys that were indexed or pending when it began. Later keys are added when their commands are appended.
 
 use crate::api::names::StreamName;
 use crate::runtime::shard_term::ShardTerm;

@@ -94,7 +94,7 @@ fn item(index: usize, text: &RawValue) -> Result<ListItem, InvalidTransaction> {
     })
 }
 
-/// Rebases a failure's pointer from an item's `member` to the list's body.
+/// Makes a failure's JSON pointer relative to the whole request body, by prepending the path to the item's `member`.
 fn located(index: usize, member: &str, mut failure: Failure) -> Failure {
     failure.pointer = (failure.pointer).map(|rest| format!("/commands/{index}{member}{rest}"));
     failure

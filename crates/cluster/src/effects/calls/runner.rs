@@ -15,7 +15,7 @@ const THREADS: usize = 2;
 /// Why a handler produced no result.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunError {
-    #[error("this node has no handler for it; deploy a binary or a module that has one")]
+    #[error("this node has no handler for the call; deploy a binary or a module that has one")]
     NoHandler,
     #[error("failed to start the handler's threads: {0}")]
     Threads(#[from] io::Error),

@@ -47,7 +47,8 @@ pub(crate) fn withhold(
     true
 }
 
-/// Fails if a claim that has not been looked up could permit event data in the reply.
+/// Fails if the caller's permission to see event data in the reply may depend on an authorization claim whose values
+/// are still unknown.
 pub(super) fn require_claims(
     app: &App,
     caller: &Caller,

@@ -97,7 +97,8 @@ pub(super) fn read(
             false => Err(not_json("CloudEvents must be in the JSON format")),
         };
     }
-    // The signature does not cover `ce-` headers, so they must not reinterpret a signed structured event.
+    // If a signed body is itself a CloudEvent, ignore the `ce-` headers. They are not signed, so an attacker could add
+    // them to make the body pass for the data of another event.
     if is_signed && let Ok(events) = structured(body) {
         return Ok(events);
     }

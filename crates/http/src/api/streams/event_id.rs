@@ -27,10 +27,10 @@ const PARTIAL: &str = "only";
 pub(super) enum IdError {
     #[error("positions must be `start`, `now` or a list such as 0:17,3:204, each shard once")]
     Malformed,
-    #[error("it names shard {0} twice: join only ids of consumers that have no shard in common")]
+    #[error("the id names shard {0} twice; ids can be joined only if they have no shard in common")]
     Repeated(ShardId),
     #[error(
-        "the id is from a stream with other `shards`, and has no position in the shards {0:?}. Remove them from \
+        "the id has no position in the shards {0:?}, because its stream did not include them. Remove them from \
          `shards`, or append a comma and the last id of the consumer that read them. To read a shard from its \
          start, append `,SHARD:0`"
     )]
@@ -70,7 +70,8 @@ impl Seen {
         self.number - u64::from(self.parts > 0)
     }
 
-    /// Whether the reader has seen this zero-based part of the event at `number`.
+    /// Whether the reader has seen the event at position `number`. If an upcaster split the event, `part` selects one
+    /// of its parts, starting at 0.
     pub(super) fn covers(self, number: u64, part: usize) -> bool {
         let within = number == self.number && (self.parts == 0 || part < self.parts);
         number < self.number || within

@@ -188,7 +188,7 @@ async fn from_postgres(
     text: String,
     values: &[&SqlValue],
 ) -> Result<SqlRows, FetchError> {
-    // A cached statement would keep the types of its first values.
+    // Do not cache the prepared statement: it would keep the parameter types of its first execution.
     let mut query = postgres::query(text).persistent(false);
     for value in values {
         query = match value {

@@ -1,7 +1,7 @@
 //! Scans an application's SQL for names and placeholders. The database does the parsing.
 //!
-//! Invariant: what passes has balanced parentheses and no `;`, so it can stand as a subquery, where neither database
-//! accepts a write.
+//! Invariant: an accepted statement has balanced parentheses and no `;`, so it can safely be wrapped in a subquery.
+//! Neither SQLite nor PostgreSQL allows writes in a subquery.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -111,7 +111,7 @@ impl ClaimWatch {
     }
 }
 
-/// A stream whose permissions were fixed at its admission.
+/// A response stream that was authorized once, when it was opened.
 struct Guarded {
     watch: ClaimWatch,
     admitted: Arc<Caller>,
@@ -144,7 +144,8 @@ impl Guarded {
     }
 }
 
-/// Ends a stream when its caller loses a claim value, or a claim cannot be read. A download then fails.
+/// Wraps a streaming body so that it ends when one of the caller's authorization claims loses a value or cannot be
+/// read. A download ends with an error.
 pub(crate) fn guard(app: &Arc<App>, parts: &Parts, body: Body, is_download: bool) -> Body {
     let permission = parts.extensions.get::<Rules>().map(|it| it.permission);
     // Skip `Authenticated` endpoints, whose handlers authorize the caller with their own `ClaimWatch`.

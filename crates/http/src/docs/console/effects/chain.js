@@ -53,7 +53,7 @@ class Chain {
   wanted = new Set();
   /** The event ids already requested. @type {Set<string>} */
   asked = new Set();
-  /** For each time that was searched, the aggregates that stored events then. @type {Map<string | null, string[]>} */
+  /** The aggregates that stored events at each searched timestamp. @type {Map<string | null, string[]>} */
   participants = new Map();
   sagas = 0;
   isPartial = false;
@@ -89,8 +89,8 @@ class Chain {
   /** Adds the other events of the chain's transactions, and returns their links. */
   async readTransactions() {
     const known = new Map(this.events);
-    // Events do not record whether they belong to a transaction. So search for other events stored with each one,
-    // unless a saga step shows that a single command stored it.
+    // Events do not record whether they belong to a transaction, so search for other events with the same timestamp.
+    // Skip the search if a saga step shows that the event came from an ordinary command.
     const ofCommands = [...this.steps.values()].flatMap((step) => [replyOf(step), isTransaction(step) ? "" : eventOf(step)]);
     const skipped = new Set(ofCommands.map((id) => known.get(id)?.time));
     for (const event of known.values()) {

@@ -20,7 +20,7 @@ const MAX_GROUPS = "1000";
 /** Refresh rarely, because each refresh reads all matching rows. */
 const REFRESH_MS = 60_000;
 const DAY_MS = 86_400_000;
-/** Each bucket's usual length, and how many characters of its start form its label. */
+/** Each time bucket's typical duration. Its label is its start timestamp, truncated to `characters`. */
 const BUCKETS = new Map([
   ["minute", { ms: 60_000, characters: 16 }],
   ["hour", { ms: 3_600_000, characters: 16 }],
