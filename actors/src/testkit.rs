@@ -220,8 +220,8 @@ impl<A: Aggregate> Given<A> {
         let state = &self.state;
         let json = as_json(state);
         let write = |encoding: Encoding, out: &mut Vec<u8>| encoding.append(out, state);
-        // Equal JSON is enough. A field that serde skips keeps a node from taking snapshots, but causes no wrong
-        // answers.
+        // Accept a decoded state whose JSON is equal, even if it lost a field that serde skips. A node would take no
+        // snapshots of such a state, but its answers would still be correct.
         let is_same = |a: &A::State, b: &A::State| as_json(b) == json || payload::debug_eq(a, b);
         payload::append_checked(&mut Vec::new(), state, write, payload::decode, is_same)
             .unwrap_or_else(|e| panic!("a state must round-trip through its stored form: {e}"));

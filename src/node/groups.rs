@@ -23,8 +23,8 @@ use phalanx_replication::group::service::RaftCalls;
 /// stalled disks may be silent for more than a lease, and then acknowledge everything.
 const ABANDON_TIMEOUT_FACTOR: u32 = 5;
 const MONITOR_INTERVAL: Duration = GRANULARITY;
-/// The disk counts as stalled once a committed entry stays unsynced for this many rounds. Commits continue, but no
-/// aggregate can load, and queued work fills the memory.
+/// The disk counts as stalled once a committed entry stays unsynced for this many `MONITOR_INTERVAL`s. During a stall
+/// the followers keep commits going, but no aggregate can load here, and queued work fills the memory.
 const STALL_ROUNDS: u32 = 5;
 /// A disk sync that takes this long triggers a warning.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);

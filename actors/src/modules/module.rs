@@ -37,17 +37,18 @@ pub struct Activation {
     pub name: String,
     /// The module's earlier versions that were not rolled back, followed by this version.
     pub lineage: Vec<u64>,
-    /// The revision that activates it. Its events carry this number.
+    /// The revision that activates this version. The events that this version writes carry this number.
     pub revision: u64,
     /// The module's declarations.
     pub manifest: Arc<Manifest>,
-    /// Its code.
+    /// The module's code.
     pub script: Arc<dyn Script>,
     /// States that were recorded before this revision may differ from those that this code folds from the same events.
     pub refolded: u64,
     /// Development mode: ignores other versions' snapshots, and may run each command twice.
     pub is_development: bool,
-    /// Whether this is replaced code that still updates old view rows. It may read later revisions' events.
+    /// Whether this version has been replaced, and only runs to update the view rows that it built. It may read events
+    /// written by later revisions.
     pub is_former: bool,
 }
 
@@ -78,7 +79,7 @@ impl Activation {
 pub(super) struct Code {
     pub(super) name: String,
     pub(super) version: u64,
-    /// The version history, which decides whose snapshots are usable.
+    /// The module's version history. It determines whether a snapshot written by another version is usable.
     lineage: Builds,
     uses_earlier_snapshots: AtomicBool,
     pub(super) refolded: u64,
@@ -153,7 +154,7 @@ pub struct Module {
 }
 
 impl Module {
-    /// Compiles its schemas and checks its tables. It runs none of the module's code.
+    /// Compiles the module's schemas and checks its tables, without running any of its code.
     ///
     /// # Errors
     /// See [`InvalidModule`].
@@ -230,7 +231,8 @@ impl Module {
         (self.code.uses_earlier_snapshots).store(false, Ordering::Relaxed);
     }
 
-    /// What the `replace` of a retired event returns for these stored records, before any upcasting. It blocks.
+    /// Runs a retired event type's `replace` function on these stored records. Returns the replacement events, without
+    /// upcasting them. This call blocks.
     ///
     /// # Errors
     /// See [`ScriptError`].
@@ -255,7 +257,7 @@ impl Module {
         Ok(parts)
     }
 
-    /// The revision that activated it.
+    /// The revision that activated this module version.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.code.revision

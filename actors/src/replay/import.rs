@@ -19,27 +19,28 @@ use crate::format::state_hash::Hasher;
 /// An event in JSON, in its type's current version. String fields are empty if unknown.
 #[derive(Debug)]
 pub struct ForeignEvent<'a> {
-    /// Its aggregate.
+    /// The aggregate that the event belongs to.
     pub stream: &'a StreamName,
-    /// Its name.
+    /// The event's name.
     pub event_type: &'a str,
-    /// Its fields; `None` stands for `{}`.
+    /// The event's fields; `None` stands for `{}`.
     pub data: Option<&'a RawValue>,
     /// Microseconds since the Unix epoch, not before the stream's previous event.
     pub time_us: i64,
-    /// The command that caused it.
+    /// The command that caused the event.
     pub command: &'a str,
     /// The command's idempotency key. Shown, but not used for deduplication.
     pub causation_id: &'a str,
-    /// That command's W3C `traceparent`.
+    /// The command's W3C `traceparent`.
     pub traceparent: &'a str,
-    /// Its principal and business time.
+    /// The command's principal and `occurred_at` time.
     pub metadata: CommandMetadata<'a>,
 }
 
 /// One aggregate whose history is being imported.
 pub trait StreamImport {
-    /// Folds the aggregate's next event, and returns its record, which has no effects.
+    /// Applies the aggregate's next event to its state, and returns the log record to store. The record triggers no
+    /// effects, such as timers or commands.
     ///
     /// # Errors
     /// When the event does not fit its type, or folding it panics. The import cannot go on then.

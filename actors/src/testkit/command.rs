@@ -5,7 +5,7 @@ use crate::api::request::Failure;
 use crate::format::variant;
 use crate::runtime::types::TypeRegistry;
 
-/// The command that a client's request becomes on a node with `validate_commands()`.
+/// Parses and validates a command from its name and JSON body, as a node with `validate_commands()` would.
 ///
 /// # Errors
 /// The node's refusal. For a body that does not parse or violates the schema, `pointer` names the place.

@@ -1,8 +1,8 @@
 // What a client remembers: the positions of its writes, the idempotency keys whose outcome is unknown, and the
 // timelines of its sequence numbers.
 //
-// A restore starts a new timeline, which uses sequence numbers again. So a condition is sent with the timeline on
-// which its number was read, never merely with the newest one that the client has seen.
+// Restoring a backup starts a new timeline, in which the sequence numbers of lost events are reused. So an `ifMatch`
+// condition is sent with the timeline on which its number was read, which may not be the newest one.
 
 import { hasCode } from "./errors.js";
 
@@ -156,8 +156,8 @@ export class Session {
       return await read();
     } catch (error) {
       if (after && refusesPositions(error)) {
-        // Positions from an earlier timeline may have been lost in a restore. If there are none, the client must have
-        // reached another cluster or a copied data directory, so drop all positions.
+        // If the client has positions from an earlier timeline, a restore may have lost them, so drop those. Otherwise
+        // it must have reached another cluster or a copied data directory, so drop all positions.
         if (timelines.some((timeline) => timeline !== this.#timeline)) this.dropOldPositions();
         else this.#drop(() => true);
       }
@@ -226,8 +226,8 @@ export class Session {
   }
 
   /**
-   * Guesses which timeline a bare sequence number belongs to. After a restore, assumes the old timeline, unless the
-   * client has since returned that number to the application.
+   * Guesses the timeline of a sequence number that was passed without one. After a restore, assumes that the number
+   * was read before the restore, unless the client has since returned it to the application.
    */
   #timelineOf(aggregate: string, sequenceNumber: number): string {
     const current = (this.#timeline ??= "0");

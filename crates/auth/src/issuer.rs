@@ -298,7 +298,7 @@ impl<'a> Loader<'a> {
         match cache.load().await {
             Some(Ok(set)) => {
                 let file = cache.file.display();
-                phalanx_base::warn!(issuer, %file, "using the stored keys of an issuer");
+                phalanx_base::warn!(issuer, %file, "failed to fetch an issuer's keys; using the stored keys");
                 self.replace(set);
             }
             Some(Err(error)) if self.throttle.should_log(&error.to_string()) => {

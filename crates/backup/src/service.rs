@@ -1,5 +1,5 @@
-//! A node's part in the backup: it ships, checks and purges each shard that it leads, reports on them to
-//! other members, and makes named points.
+//! A node's part in the backup. It uploads, checks and purges the backup of each shard that it leads, and reports
+//! their status to other members. It also creates named restore points.
 //!
 //! Commands never wait for any of this: shippers only read the journal.
 
@@ -132,7 +132,8 @@ impl Backup {
             .filter(|_| self.timeline.mode() != Mode::Standby)
     }
 
-    /// Like [`Self::active_worker`], but checks a locally led shard's phase: the cached role may be stale.
+    /// Like [`Self::active_worker`], for a shard that this node leads. Asks the shard itself whether it is in standby
+    /// mode, because the node's cached mode may be stale.
     fn worker_for(&self, shard: ShardId) -> Option<&Worker> {
         let leadership = self.router.local_leadership(shard);
         let is_standby = leadership.is_some_and(|it| it.phase().is_standby());
@@ -158,7 +159,8 @@ impl Backup {
         }
     }
 
-    /// Returns a shard's status. Its leader ships immediately if the store lacks position `needed`.
+    /// Returns a shard's backup status. If position `needed` is not backed up yet, the shard's leader starts an upload
+    /// immediately.
     pub(crate) async fn ship(
         &self,
         shard: ShardId,
@@ -200,8 +202,8 @@ impl Backup {
         Ok(status)
     }
 
-    /// Creates a named point, once all previously acknowledged events are stored and the leaders have checked that it
-    /// is restorable.
+    /// Creates a named restore point. First waits until all previously acknowledged events are backed up, and the
+    /// leaders have checked that the backup can be restored.
     pub async fn make_point(&self, name: &str, within: Duration) -> Result<Point, PointError> {
         if self.timeline.is_drill() {
             return Err(PointError::Drill);
@@ -341,7 +343,9 @@ impl Backup {
     }
 }
 
-/// Asks the shard's leader. If its `backup.url` differs, asks again with this store's position, to get the lag.
+/// Asks the shard's leader for its backup status. A leader with a different `backup.url` does not know how much this
+/// node's backup store holds. In that case, asks again with the stored position, so that the leader can compute the
+/// lag.
 async fn shard_status(
     worker: &Worker,
     shard: ShardId,

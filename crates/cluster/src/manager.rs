@@ -95,12 +95,13 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// Whether this node's disk has no space for commands.
     fn is_full(&self) -> bool;
 
-    /// Whether this node's disk is stuck on entries that its followers have long since committed.
+    /// Whether this leader's disk has still not synced entries that were committed long ago through its followers.
     fn is_stalled(&self) -> bool {
         false
     }
 
-    /// The time that [`Self::set_clock_lead`] is relative to. On a node, that is the cluster's time.
+    /// The current time, against which [`Self::set_clock_lead`] is measured. A real node reads it from the cluster
+    /// clock.
     fn time_of_day(&self) -> Timestamp;
 
     /// Records how far `time_of_day` is ahead of the slowest reported peer clock, and whether a peer's report is
@@ -326,8 +327,9 @@ impl ClusterManager {
         self.members.is_removed()
     }
 
-    /// Pings all peers until the future is dropped. A peer that takes longer than `silence` counts as silent until
-    /// it replies. A repeatedly late peer must reply in time, since a link slower than a lease is useless.
+    /// Pings all peers until the future is dropped. A peer that does not reply within `silence` is marked as silent
+    /// until its reply arrives. After consecutive late replies, only a timely reply clears the mark, because a link
+    /// that is slower than the leader lease is useless.
     ///
     /// The replies determine the clock by which idempotency keys expire. Expiry pauses until every peer has
     /// replied, for `key_lifetime` at most.
@@ -388,8 +390,8 @@ impl ClusterManager {
         self.balancer.balance(interval, None).await;
     }
 
-    /// Like [`Self::balance`], but honors `cluster.leader_zones`. With a zero interval, it moves no leaders and
-    /// only reports that setting to peers.
+    /// Like [`Self::balance`], but honors `cluster.leader_zones`. If `interval` is zero, balancing is off, but this
+    /// node still reports its `cluster.leader_zones` to peers.
     #[doc(hidden)]
     pub async fn balance_in_zones(
         self: Arc<Self>,
@@ -463,8 +465,9 @@ impl ClusterManager {
         self.status.cluster().await
     }
 
-    /// The shards, with the leaders that requests are routed to. After a lost election, that leader's term may be
-    /// older than the local replica's. Not sent to peers, whose quorum checks need the replica's own term.
+    /// Returns each shard's status. If the local replica knows no leader, the leader and term come from the routing
+    /// cache. After a lost election, that term may be older than the replica's. So do not send the result to peers,
+    /// whose quorum checks need the replica's own term.
     #[must_use]
     pub fn known_shards(&self) -> Vec<ShardView> {
         self.status.known_shards()

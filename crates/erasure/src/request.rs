@@ -1,8 +1,8 @@
-//! A shard's running purge, as a hidden aggregate in that shard. Format 3.
+//! Records a shard's running purge as an internal aggregate in that shard. Requires data format 3.
 //!
-//! This aggregate lets the next leader resume a requested purge, and defines which erasures are
-//! part of it. The status does not rely on it: a member may come back with old data after a purge
-//! has ended.
+//! This aggregate lets the next leader resume a requested purge, and defines which erasures the purge covers. The
+//! reported erasure status does not rely on this aggregate, because a member may come back with unpurged data after a
+//! purge has ended.
 
 use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;

@@ -118,7 +118,7 @@ impl Journal {
     /// Opens or formats a journal, checks every shard's end, and starts the writer.
     ///
     /// # Errors
-    /// [`OpenError`] when nothing can be served. Damage to a single shard only refuses that shard:
+    /// [`OpenError`] when nothing can be served. Damage to a single shard only takes that shard out of service:
     /// see [`Journal::shard_health`].
     pub fn open(
         options: &JournalOptions,
@@ -206,7 +206,7 @@ impl Journal {
     /// Whether a shard may be served.
     ///
     /// # Errors
-    /// When the shard is refused. That lasts until the journal is reopened or the replica is
+    /// When the shard is out of service. That lasts until the journal is reopened or the replica is
     /// [discarded](Self::discard).
     pub fn shard_health(&self, shard: ShardId) -> Result<(), JournalError> {
         self.0.shared.readable(shard).map(|_| ())
@@ -256,7 +256,7 @@ impl Journal {
             if kept_end < applied_end || kept_end < first {
                 return Err(StorageFailure::OutOfOrder {
                     shard: state.id,
-                    what: "end of a truncation",
+                    what: "first index to truncate",
                     expected: applied_end.max(first),
                     got: kept_end,
                 });
@@ -390,8 +390,8 @@ impl Journal {
         })
     }
 
-    /// Indexes committed records and advances the applied mark. Needs no fsync: after a crash the mark matches
-    /// the surviving rows, and later entries must be reapplied.
+    /// Indexes committed records and stores how far the log is applied. This needs no fsync: after a crash, the
+    /// stored progress matches the surviving index rows, and later entries must be reapplied.
     pub fn apply(&self, shard: ShardId, records: Vec<AppliedRecord>, applied: Applied) {
         let shared = &self.0.shared;
         let Some(state) = shared.shard(shard) else {
@@ -424,7 +424,7 @@ impl Journal {
     /// The last vote saved.
     ///
     /// # Errors
-    /// When the shard is refused.
+    /// When the shard is out of service.
     pub fn read_vote(&self, shard: ShardId) -> Result<Option<Bytes>, JournalError> {
         Ok(self.0.shared.replicated(shard)?.log.lock().vote.clone())
     }
@@ -443,7 +443,7 @@ impl Journal {
     /// Raft's last purged log id.
     ///
     /// # Errors
-    /// When the shard is refused.
+    /// When the shard is out of service.
     pub fn read_purged(&self, shard: ShardId) -> Result<Option<Bytes>, JournalError> {
         Ok(self.0.shared.replicated(shard)?.log.lock().purged.clone())
     }
@@ -451,15 +451,15 @@ impl Journal {
     /// Where the log begins and ends; `None` when it is empty.
     ///
     /// # Errors
-    /// When the shard is refused.
+    /// When the shard is out of service.
     pub fn log_bounds(&self, shard: ShardId) -> Result<Option<LogBounds>, JournalError> {
         Ok(self.0.shared.replicated(shard)?.log.lock().bounds())
     }
 
-    /// The existing entries of `range`, in order. Stops after `max_bytes`, but not before the first entry.
+    /// The existing entries of `range`, in order. Stops after `max_bytes`, but always includes the first entry.
     ///
     /// # Errors
-    /// On an I/O error, or on damage, which may refuse the shard.
+    /// On an I/O error, or on damage, which may take the shard out of service.
     pub fn read_log(
         &self,
         shard: ShardId,
@@ -469,12 +469,12 @@ impl Journal {
         self.0.shared.read_log(shard, range, max_bytes)
     }
 
-    /// Handles a Raft group's failed log read. An I/O error is fatal. Damage only refuses the shard, whose
-    /// group stops cleanly.
+    /// Handles a Raft group's failed log read. An I/O error is fatal. Damaged data only takes the shard out of
+    /// service, and its group stops cleanly.
     pub fn group_failed(&self, shard: ShardId, error: &JournalError) {
         let JournalError::Io(source) = error else {
-            // A failed read does not take a shard's only replica out of service. Raft cannot continue without
-            // its log, though, so do that here.
+            // Normally, a shard's only replica stays in service after a failed read. But Raft cannot continue without
+            // its log, so take the replica out of service here.
             if let Some(state) = self.0.shared.shard(shard)
                 && state.is_only_replica.load(Ordering::Relaxed)
             {
@@ -491,15 +491,15 @@ impl Journal {
         });
     }
 
-    /// How far the shard is applied.
+    /// How far the shard's log has been applied.
     ///
     /// # Errors
-    /// When the shard is refused.
+    /// When the shard is out of service.
     pub fn applied(&self, shard: ShardId) -> Result<Option<Applied>, JournalError> {
         Ok(self.0.shared.replicated(shard)?.log.lock().applied.clone())
     }
 
-    /// The index of the last entry that is synced; `None` when there is none or the shard is refused.
+    /// The index of the last entry that is synced; `None` when there is none or the shard is out of service.
     #[must_use]
     pub fn synced_index(&self, shard: ShardId) -> Option<u64> {
         let state = self.0.shared.replicated(shard).ok()?;
@@ -509,7 +509,7 @@ impl Journal {
     /// Position number of the last event in the log; 0 when there is none.
     ///
     /// # Errors
-    /// When the shard is refused.
+    /// When the shard is out of service.
     pub fn last_position(&self, shard: ShardId) -> Result<u64, JournalError> {
         Ok(self.0.shared.readable(shard)?.log.lock().last_position())
     }

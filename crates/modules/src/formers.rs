@@ -43,7 +43,7 @@ impl Loader {
 }
 
 impl Modules {
-    /// Records in the proposed `index` which views have rows that the currently active code built.
+    /// Before a deployment, records in the new `index` which views still hold rows built by the code being replaced.
     pub(super) async fn record_formers(
         &self,
         index: &mut Index,
@@ -80,8 +80,8 @@ impl Modules {
         Ok(())
     }
 
-    /// Rebuilds views on which old and new code disagree on this node, while a background check is pending. Runs until
-    /// dropped.
+    /// Rebuilds any view for which this node sees the old and the new code produce different rows. It does so only
+    /// until a deployment's background check has finished. Runs until dropped.
     pub(super) async fn run_cross_checks(&self) {
         let mut installed = self.installed.subscribe();
         loop {
@@ -111,8 +111,8 @@ impl Modules {
         }
     }
 
-    /// Returns whether the background check has confirmed this revision's rows. If the check is still running, starts a
-    /// rebuild of the `differing` views.
+    /// Returns `true` if the background check has finished and the existing view rows are valid for this revision. If
+    /// the check is still running, starts a rebuild of the `differing` views.
     async fn confirm_or_rebuild(
         &self,
         active: &Installed,

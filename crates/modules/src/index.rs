@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 /// How many predecessors of a module's active version are remembered.
 const MAX_LINEAGE: usize = 100;
-/// The most versions listed per module. Older ones move to a separate page, so that the log grows linearly.
+/// The maximum number of versions that the index lists per module. Older ones are archived separately. Every
+/// deployment writes the whole index to the log, which would otherwise grow quadratically.
 const MAX_LISTED_VERSIONS: usize = 32;
 
 /// Sources, manifests and indexes by their SHA-256.
@@ -28,7 +29,7 @@ pub(super) fn sha256(text: &str) -> String {
         .collect()
 }
 
-/// Adds a text, and returns its hash.
+/// Stores `text` under its hash, and returns the hash.
 pub(super) fn add_text(texts: &mut Texts, text: Arc<str>) -> String {
     let hash = sha256(&text);
     texts.insert(hash.clone(), text);
@@ -37,7 +38,7 @@ pub(super) fn add_text(texts: &mut Texts, text: Arc<str>) -> String {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Index {
-    /// Must be first: the log detects the data format from the JSON's prefix.
+    /// Must be the first field, because the required data format is detected from the start of the serialized JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     format: Option<u32>,
     /// 0 before the first deployment.
@@ -45,14 +46,16 @@ pub struct Index {
     pub modules: BTreeMap<String, Entry>,
     /// Every view that a module has ever had.
     views: BTreeMap<String, ViewBuild>,
-    /// The earlier revisions that the background check compares against, oldest first.
+    /// The earlier revisions whose states and view rows are compared with the new code's in the background after a
+    /// deployment. Oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) baselines: Vec<Baseline>,
     /// The type and name of each event whose stored data may hold more than its schema describes, for
     /// example after a rollback.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) narrowed: BTreeSet<(String, String)>,
-    /// Oldest first. Release 0.4.0 drops this field when it handles a deployment, so old view rows then stop updating.
+    /// Earlier revisions whose code still updates the view rows that it built, oldest first. Release 0.4.0 drops this
+    /// field when it handles a deployment, and those rows then stop updating.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) formers: Vec<Former>,
 }
@@ -60,11 +63,11 @@ pub struct Index {
 /// An earlier revision whose code built rows that a node may still serve.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Former {
-    /// The hash of its index.
+    /// The hash of the revision's `Index`.
     pub(super) index: String,
-    /// The hashes of its sources and manifests.
+    /// The hashes of the revision's module sources and manifests.
     pub(super) texts: Vec<String>,
-    /// The version of each view that it built.
+    /// The version of each view whose rows the revision built.
     pub(super) views: BTreeMap<String, u32>,
 }
 
@@ -72,9 +75,9 @@ pub(super) struct Former {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Baseline {
     pub(super) revision: u64,
-    /// The hash of its index.
+    /// The hash of the revision's `Index`.
     pub(super) index: String,
-    /// Views that differ from this baseline are not rebuilt.
+    /// Whether to skip rebuilding a view even if the new code produces different rows than this revision's code.
     pub(super) keeps_rows: bool,
 }
 
@@ -108,33 +111,33 @@ pub struct Entry {
     /// The active version, in case `recent` does not list it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restored: Option<Version>,
-    /// The newest revision that deliberately changed the module's states within one `stateVersion`.
+    /// The newest revision that deliberately changed how events fold into states, without changing `stateVersion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refolded: Option<u64>,
-    /// Set only if `refolded` was raised automatically because states gained fields. Holds the revision of the last
-    /// explicitly requested refold, or 0 if there was none.
+    /// The last value of `refolded` that a deployment explicitly asked for, or 0 if there was none. Set only if
+    /// `refolded` has since been raised automatically, because states gained fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) declared_refold: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Version {
-    /// The hash of its source.
+    /// The hash of the module's source.
     pub sha256: String,
-    /// The hash of its manifest.
+    /// The hash of the module's manifest.
     pub(super) manifest: String,
     pub deployed_at: Timestamp,
     pub deployed_by: Option<String>,
-    /// The external event versions that the handlers were written for, by `type/event`. Recorded when this module
-    /// version is first deployed.
+    /// For events defined outside this module, the versions that its handlers were written for, keyed by `type/event`.
+    /// Recorded when this module version is first deployed.
     pub(super) reads: BTreeMap<String, u16>,
-    /// The newest revision that is known to have activated it.
+    /// The newest revision that is known to have activated this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) activated: Option<u64>,
 }
 
-/// A view's stored version. It only grows, so rows of different definitions are never confused, even under one
-/// declared version.
+/// The version under which a view's rows are stored. It only increases, so rows from different definitions of the view
+/// are never mixed, even if those definitions declare the same version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ViewBuild {
     version: u32,
@@ -203,7 +206,8 @@ impl Index {
         active.flat_map(|version| [&version.sha256, &version.manifest])
     }
 
-    /// The hashes of the indexes, sources and manifests of `formers`. A node can run without them.
+    /// The hashes of the indexes, sources and manifests of the earlier revisions in `formers`. A node can run even if
+    /// these texts are missing.
     pub(super) fn former_texts(&self) -> BTreeSet<&String> {
         let formers = self.formers.iter();
         formers

@@ -44,7 +44,7 @@ pub(crate) enum ExchangeError {
     Unreadable(#[from] BadResponse),
     /// More bytes than the reply's length says, or a head that is too long.
     #[error(
-        "the reply is longer than its Content-Length, or its head is longer than {BUFFER_BYTES} \
+        "the reply is longer than its Content-Length, or its headers are longer than {BUFFER_BYTES} \
          bytes"
     )]
     TooLong,

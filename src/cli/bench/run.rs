@@ -37,7 +37,7 @@ pub enum BenchError {
     Url {
         /// The URL as given.
         url: String,
-        /// What is wrong with it.
+        /// What is wrong with the URL.
         reason: String,
     },
     /// The shard leaders could not be determined.
@@ -51,8 +51,8 @@ pub enum BenchError {
         /// The last answer or error.
         reason: String,
     },
-    /// A thread or its runtime could not be made, or it ended by a panic.
-    #[error("failed to run a thread of the generator: {0}")]
+    /// A thread or its runtime could not be created, or the thread panicked.
+    #[error("failed to run a load generator thread: {0}")]
     Thread(String),
     /// A histogram could not be made or added.
     #[error("failed to record latencies: {0}")]

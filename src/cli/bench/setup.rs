@@ -96,7 +96,7 @@ impl Setup {
         }
     }
 
-    /// Retries a command until it is applied. Returns `false` if it already was.
+    /// Retries a setup command until it succeeds. Returns `false` if the aggregate had already been prepared.
     async fn until_done(
         &self,
         target: &Target,

@@ -83,7 +83,7 @@ impl Store {
         ) {
             (Some(views), _) => ViewLocation::Here(views.clone()),
             (None, Some(failure)) => ViewLocation::Pending(failure.clone()),
-            (None, None) => ViewLocation::Pending("it is slow to answer".to_owned()),
+            (None, None) => ViewLocation::Pending("the store is slow to answer".to_owned()),
         }
     }
 

@@ -55,7 +55,7 @@ pub fn owner_of(key: &str) -> &str {
     key.split_once('/').map_or(key, |(id, _)| id)
 }
 
-/// The erasure of an aggregate in a scoped view.
+/// Deletes an erased aggregate's rows from a scoped view.
 #[derive(Debug)]
 pub(super) struct DeleteOwned;
 

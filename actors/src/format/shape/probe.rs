@@ -40,7 +40,8 @@ const TEXTS: [&str; 14] = [
 /// Stops the recursion when an enum's first variant contains the enum.
 const MAX_SAMPLE_DEPTH: usize = 16;
 
-/// The number of samples that distinguish types encoded as this primitive.
+/// How many sample values to try for this primitive. Types with the same encoding are told apart by which samples they
+/// accept.
 pub(super) fn sample_count(shape: &Shape) -> usize {
     match shape {
         Shape::Any | Shape::Unit | Shape::Bool | Shape::Char => 0,
@@ -98,7 +99,8 @@ pub(super) enum Query {
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) request: Option<Request>,
-    /// The Rust types at the path's end: newtypes and what they wrap.
+    /// The names of the Rust types found at the end of the probe's path. For a newtype, this includes the wrapped
+    /// type.
     pub(super) types: Vec<&'static str>,
     /// The Rust type of the field, element or variant's content at the path's end.
     pub(super) declared_type: Option<&'static str>,
@@ -247,7 +249,8 @@ impl<'a> Probe<'a> {
         result
     }
 
-    /// At the end of the path, records the request and returns the query.
+    /// If the probe is at the end of its path, records what the type asked the deserializer for, and returns the query
+    /// to run there.
     fn arrive(self, request: Request) -> Option<Query> {
         let mut prober = self.is_at_end().then(|| self.prober.borrow_mut())?;
         prober.findings.request = Some(request);
@@ -415,7 +418,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
 
     serde::forward_to_deserialize_any! { ignored_any }
 
-    /// The sample of an adjacently tagged enum is its first variant.
+    /// Supplies the tag of an adjacently tagged enum, always selecting the first variant.
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
         self.leaf(Shape::Any)?;
         visitor.visit_u64(0)
@@ -596,7 +599,8 @@ impl<'de> MapAccess<'de> for Items<'_> {
         self.next_element_seed(seed)?.ok_or(STOP)
     }
 
-    /// Most maps ask for whole entries, so their values are reached without a sample of the key.
+    /// When the probe targets a map's value, skips the key, so that no valid sample key is needed. This works for most
+    /// map types, because they deserialize whole entries.
     fn next_entry_seed<K: DeserializeSeed<'de>, V: DeserializeSeed<'de>>(
         &mut self,
         key: K,

@@ -1,9 +1,11 @@
 //! Runs the handlers of a module's view, for many events in one call.
 //!
-//! An engine cannot call back, so it gets the rows that the handlers are likely to read. It returns the changes up to the
-//! first event that reads an unloaded row, and the keys that this and later events need.
+//! The JavaScript engine cannot fetch rows during a call, so the rows that the handlers are likely to read are sent
+//! along. The engine returns the row changes up to the first event that reads an unloaded row. It also returns the row
+//! keys needed by that event and later ones.
 //!
-//! Invariant: only a call with one event makes a dead letter, so a failure is never blamed on a neighbour.
+//! Invariant: an event becomes a dead letter only after failing in a call of its own, so it is never blamed for
+//! another event's failure.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,11 +30,13 @@ use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewIn
 const MAX_RUNS_PER_PART: usize = 300;
 /// A batch closes once its events and rows reach this size.
 const MAX_INPUT_BYTES: usize = 256 << 10;
-/// A batch also closes at this many row keys, because absent and unloaded rows have no size.
+/// The maximum number of row keys in a batch. Absent and unloaded rows have no size, so `MAX_INPUT_BYTES` does not
+/// limit them.
 const MAX_INPUT_ADDRESSES: usize = 4096;
-/// Speculative runs stop adding row keys to an event at this count.
+/// Once this many row keys are recorded for an event, further keys from speculative runs of its handler are ignored.
 const MAX_SPECULATIVE_KEYS: usize = 1000;
-/// After this many cache misses for one event, stop checking whether its handler loops over an array.
+/// If a handler reads one row per item of an array in the event, those rows are prefetched. Stop looking for that
+/// pattern after this many cache misses for one event.
 const MAX_SEARCHED_MISSES: usize = 12;
 
 /// The answer to [`Request::Project`].
@@ -42,7 +46,7 @@ pub(super) struct Projected<'a> {
     /// The row changes of each completed event.
     #[serde(borrow)]
     pub(super) done: Vec<Vec<Change<'a>>>,
-    /// The addresses of missing rows, by event index.
+    /// The unloaded rows that handlers tried to read, as pairs of event index and row key.
     pub(super) needs: Vec<(usize, Json)>,
     /// Whether the handler threw on the first event after `done`.
     failed: bool,
@@ -118,7 +122,7 @@ pub(super) struct ViewEvent {
 #[derive(Debug, Default)]
 struct Learned {
     keys: Vec<Json>,
-    /// The addresses that a loop over the event's data is likely to read.
+    /// The row keys that the handler will probably read, if it reads one row per item of an array in the event.
     guessed: Vec<Json>,
     /// How many calls stopped at this event on a missing row.
     runs: usize,
@@ -340,7 +344,7 @@ fn run_alone(batch: &[(&DecodedEvent, &ViewEvent)]) -> Slice {
 }
 
 impl Body for ViewEvent {
-    /// Reached only by events refused before they reach the module.
+    /// Returns the error for an event that cannot be passed to the module. All other events go through `batcher`.
     fn apply(&self, _: &EventMeta<'_>, _: &mut Rows<'_>) -> Handled {
         self.refusal
             .clone()

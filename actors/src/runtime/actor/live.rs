@@ -47,13 +47,14 @@ use crate::runtime::shard_term::{ShardTerm, overloaded};
 use crate::runtime::types::decider::{Decider, Refused};
 use crate::runtime::unique::Change;
 
-/// A serving aggregate.
+/// A loaded aggregate that is ready for commands and reads.
 pub(crate) struct Live {
     rules: Arc<dyn Decider>,
     folded: Replayed,
     hasher: Hasher,
     size: StateSize,
-    /// Ticket of the state's newest record; 0 if none was appended since loading.
+    /// The number that the sequencer gave to this aggregate's newest record. Replies wait until that record is
+    /// committed. It is 0 if no record was appended since loading.
     pub(crate) ticket: u64,
     /// Sequence number of the newest snapshot.
     snapshot_sequence: u64,
@@ -63,9 +64,10 @@ pub(crate) struct Live {
     pub(super) timers_position: u64,
     /// The state includes events that were refused afterwards, so the aggregate must be loaded again.
     pub(crate) is_stale: bool,
-    /// How the current command or transaction changed the unique values.
+    /// How the current command or transaction changed the aggregate's values that must be unique.
     unique_change: Option<Box<Change>>,
-    /// A command awaiting unique-value claims. It must finish before the next message.
+    /// A command that is waiting for its unique values to be reserved. It must finish before the actor handles another
+    /// message.
     pub(super) held: Option<Box<Held>>,
 }
 
@@ -129,8 +131,9 @@ impl Live {
                 term: shard_term.term(),
                 charge,
             };
-            // Cache the JSON, with two exceptions. Caching a large state would double its memory use. And a module's
-            // state or an unverified one can change without a command, through a deployment or a replay.
+            // Cache the JSON where possible. Skip large states, whose memory use would double. Also skip states that
+            // can change without a command: a deployment can change a module's state, and a replay can change an
+            // unverified one.
             if view.charge.is_none()
                 && !self.rules.is_module()
                 && !self.folded.is_unverified
@@ -288,8 +291,8 @@ impl Live {
         }
     }
 
-    /// Runs all of the domain's code that a command needs. Events that will be stored are in the
-    /// state when it returns; when it fails or panics the state is unusable.
+    /// Runs all of the domain's code for a command. On success, the events to store have already been applied to the
+    /// state. After an error or a panic, the state is unusable.
     fn plan(
         &mut self,
         stream: &StreamName,

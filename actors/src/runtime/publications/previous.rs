@@ -15,7 +15,8 @@ const MAX_LOOK_BACK: u64 = 1000;
 /// Each search range is this many times longer than the last. That keeps the ranges few, since each may cost a replay.
 const RANGE_GROWTH: u64 = 8;
 
-/// Caches that `sequence` is a stream's last public event before sequence number `before`. It is 0 if there is none.
+/// A cached search result. `sequence` is the number of the stream's last public event below `before`, or 0 if there is
+/// none.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LastPublic {
     sequence: u64,
@@ -99,8 +100,8 @@ impl LookBack<'_> {
         if !records.is_empty() {
             return Ok(records);
         }
-        // The index has not caught up with the feed yet. We did not wait up front, because waiting forces an index
-        // write.
+        // The records are not indexed yet, so wait and retry. The first attempt does not wait, because waiting forces
+        // an index write.
         journal
             .wait_indexed(shard, self.record.first_position)
             .await?;

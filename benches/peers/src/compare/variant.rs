@@ -33,7 +33,7 @@ pub(super) struct Variant {
     variables: Vec<Variable>,
 }
 
-/// What a variant of Phalanx uses beyond bare deposits.
+/// Optional Phalanx features to benchmark. By default, the workload is plain deposits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Features {
     /// Each command has an idempotency key.
@@ -86,7 +86,7 @@ impl Features {
 struct Variable {
     name: String,
     value: String,
-    /// The node ids to set it on; empty for all.
+    /// The ids of the nodes that get this variable. Empty means all nodes.
     nodes: Vec<usize>,
 }
 
@@ -101,9 +101,9 @@ pub(super) enum VariantError {
          sagas=awaited, route=any|leader|other, module or module=large"
     )]
     Change(String),
-    #[error("`{0}` names a node that the contestant does not have")]
+    #[error("`{0}` names a node that the benchmarked system does not have")]
     Node(String),
-    #[error("`{0}` has no effect on this contestant")]
+    #[error("`{0}` has no effect on the benchmarked system")]
     NoEffect(String),
 }
 

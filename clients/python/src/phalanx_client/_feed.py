@@ -1,6 +1,6 @@
-"""The connection behind live queries: a thread or task that keeps the newest result of each.
+"""The connection behind live queries: a thread or task that keeps the newest result of each query.
 
-Invariant: a query gets only what was read for its own user, and each new connection starts at its cursor.
+Invariant: a query gets only results that were read for its own user, and resumes from its cursor after a reconnect.
 """
 
 import itertools
@@ -54,7 +54,7 @@ class Subscriber:
 
     def show_result(self, reply: Reply) -> None:
         lag = reply.body["lag"]
-        # If this sets the status to `behind`, the node's `status` message resets it once the view catches up.
+        # A `behind` status does not stick: the node sends a `status` message once the view catches up.
         lacks_events = lag["seconds"] >= _BEHIND_S and lag["events"] > 0
         status = "live" if self.is_following and not lacks_events else "behind"
         self.show(status=status, lag=lag, result=self.parse(reply), error=None)
@@ -137,7 +137,7 @@ class Feed:
         return self._is_over() or (self._is_outdated and not self._unanswered)
 
     def _has_user_of(self, call: Call) -> bool:
-        """Checks the call's user. A mismatch ends the feed, so readers resubscribe."""
+        """Whether the call's token is for this feed's user. If not, ends the feed, so that its readers resubscribe."""
         if call.token is not None and not self.serves(call.token):
             self.is_ended = True
         return not self.is_ended
@@ -213,8 +213,9 @@ class Feed:
 
     def _refuse(self, subscriber: Subscriber, failure: Failure) -> None:
         if failure.code in ("position-unknown", "invalid-query") and (subscriber.after or subscriber.cursor):
-            # A switch to a standby invalidates the cursor, so retry with its positions as `after`. If those are refused
-            # too, drop them. The session keeps its positions, so its next read reports lost writes.
+            # A switch to a standby invalidates the cursor, so retry with the cursor's positions as
+            # `after`. If the node refuses those too, retry without positions. The client's session
+            # keeps its own positions, so its next read still reports any lost writes.
             kept = _positions.parse(subscriber.after, *subscriber.cursor.split("/")) if subscriber.cursor else {}
             subscriber.after, subscriber.cursor, self._is_outdated = _positions.render(kept), None, True
         elif failure.is_retryable or (failure.is_of_token and callable(self._cluster.identity.source)):
@@ -248,7 +249,8 @@ class Feeds:
     def join(self, subscriber: Subscriber, token: str | None) -> Feed:
         """Adds the subscriber to a feed, starting one if needed.
 
-        A token function's result may vary by thread or task, so only identical tokens share a feed.
+        Subscribers share a feed only if their tokens are identical, because the application's token callback may
+        return a different token in each thread or task.
         """
         for feed in self._feeds.copy():
             if feed.token == token and feed.serves(token) and feed.add(subscriber):

@@ -28,8 +28,9 @@ impl Directory {
         self.has_existed.store(true, Ordering::Release);
     }
 
-    /// Fails while the volume is unmounted: mounting it would hide new objects. Accepts a non-empty directory, because
-    /// the fstab entry may be obsolete. Blocking.
+    /// Fails if the directory has vanished, or if fstab puts it on a volume that is not mounted. Mounting that volume
+    /// later would hide the objects written until then. A non-empty directory always passes, because the fstab entry
+    /// may be obsolete. This call blocks.
     pub(super) fn check(&self) -> Result<(), BackupError> {
         // Load the flag before calling `read_dir`. Otherwise another thread could create the directory and set the flag
         // in between, and the directory would seem to have vanished.

@@ -133,14 +133,14 @@ pub(super) enum Refusal {
         "node {0} runs a release that does not support switching to a standby; upgrade that node"
     )]
     OldMember(NodeId),
-    #[error("the standby `{}` with timeline {} is the source's successor", .0.name, .0.timeline)]
+    #[error("the standby `{}` with timeline {} was already chosen to replace the source", .0.name, .0.timeline)]
     HasSuccessor(Successor),
     #[error("this cluster is not a standby")]
     NotAStandby,
     #[error("the standby is not ready: {0}")]
     NotReady(String),
     #[error(
-        "the source was unsealed, which cancelled the switch with seal {0}; start the switch again"
+        "the source was unsealed, which cancelled the switch (seal number {0}); start the switch again"
     )]
     Unsealed(u64),
 }

@@ -172,8 +172,8 @@ impl Effects {
             call,
             Call::Resolve(..) | Call::ResolveAll(..) | Call::Reject(..) | Call::Pause(..)
         ) {
-            // Fail early: some of these calls deliver a command, which would be retried until the caller
-            // gives up.
+            // Fail now if the shard is not serving. Some of these calls deliver a command, which would otherwise be
+            // retried until the caller gives up.
             leadership.require_serving()?;
         }
         match call {

@@ -1,9 +1,9 @@
 //! Transfers leadership away when this node's disk is full or stalled, or peers cannot reach it.
 //! Rejects commands for a shard when most of its voters are out of disk space.
 //!
-//! Followers store whatever the leader sends, using up their disk reserve, and stop when it is gone; then even
-//! reads would fail. A full node does not hand over to another full node, and does not abstain from elections: a
-//! shard with a full leader can be read, one without a leader cannot.
+//! Followers store whatever the leader sends, and stop once their disk reserve is used up. If commands were still
+//! accepted, the shard would lose its quorum, and even reads would fail. A full node does not hand over to another
+//! full node. It still takes part in elections, because a shard with a full leader can at least be read.
 //!
 //! Invariant: a node without space receives a shard only if the current leader must go.
 
@@ -65,9 +65,9 @@ impl StepDown {
         }
     }
 
-    /// Records for each shard whether a majority of its voters has space, and whether the local replica is
-    /// dispensable. An unreachable voter counts as having no space, unless it went down recently. It may then just
-    /// be restarting, and the other voters' disk reserve can cover that.
+    /// Records for each shard whether a majority of its voters has disk space, and whether it has a quorum without the
+    /// local replica. An unreachable voter counts as having no space, unless it went down recently. Such a voter may
+    /// just be restarting, and the others can use their disk reserve until it is back.
     ///
     /// Shards without a local replica are queried only if their leader is in doubt, or this node is full.
     pub(super) async fn check_voter_space(&self) {
@@ -142,8 +142,8 @@ impl StepDown {
     }
 }
 
-/// Whether the shard may have a working leader: either a member reports serving it, or its last known `leader` is
-/// alive but did not respond.
+/// Whether the shard may have a working leader. Either a member reports serving it, or its last known `leader` is
+/// missing from `views` but still reachable from some member.
 fn may_be_served(views: &[NodeView], shard: ShardId, leader: Option<NodeId>) -> bool {
     let is_unasked = |leader: NodeId| {
         views.iter().all(|view| view.node != leader)
@@ -166,8 +166,8 @@ fn has_quorum_without(views: &[NodeView], shard: ShardId, me: NodeId) -> Option<
         let last = at.last_log_index.map(|last| last + MAX_LAG);
         leads.voters.contains(&view.node) && at.refusal.is_none() && last >= leads.last_log_index
     });
-    // While this replica is intact and caught up, do not count other nodes with full disks: they may in turn be
-    // relying on it for the quorum.
+    // If the local replica is intact and caught up, do not count voters with full disks. Otherwise two full nodes
+    // could each conclude that the other one keeps the quorum.
     let is_counted_on = whole.clone().any(|(view, _)| view.node == me);
     let others = whole.filter(|(view, _)| view.node != me && !(view.full && is_counted_on));
     Some(others.count() * 2 > leads.voters.len())

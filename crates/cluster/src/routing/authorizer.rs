@@ -9,7 +9,7 @@ use phalanx_actors::request::Failure;
 
 use super::Router;
 
-/// Decides on scheduled commands that are due.
+/// Authorizes scheduled commands when they become due.
 pub trait Authorizer: Debug + Send + Sync {
     /// Whether the effect's principal may still send its command. `authority` holds the roles and claims that were
     /// stored with the schedule.

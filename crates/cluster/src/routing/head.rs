@@ -1,7 +1,7 @@
 //! Asks a shard's leader for the head position of its log.
 //!
-//! It combines two calls that every protocol version supports: a historical read, which
-//! is a read barrier, and the request for a member's replicas.
+//! This takes two calls that every protocol version supports. A historical read acts as a read barrier, and a
+//! `ReplicasRequest` then fetches the position.
 
 use std::time::Duration;
 

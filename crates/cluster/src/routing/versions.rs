@@ -26,8 +26,8 @@ impl Router {
         self.accepts_format(3).await
     }
 
-    /// Whether every member is known to read a data format. A new cluster, which knows of no format yet, is
-    /// given a moment to find out.
+    /// Whether every member is known to support this data format. In a new cluster, first waits briefly for the
+    /// members' supported formats to become known.
     #[doc(hidden)]
     pub async fn accepts_format(&self, format: u32) -> bool {
         let deadline = Instant::now() + FORMAT_GATE_WAIT;
@@ -37,7 +37,7 @@ impl Router {
         self.0.model.accepted_format() >= format
     }
 
-    /// [`Self::accepts_format`] without the wait.
+    /// Like [`Self::accepts_format`], but never waits.
     #[doc(hidden)]
     #[must_use]
     pub fn accepts_format_now(&self, format: u32) -> bool {
@@ -81,7 +81,7 @@ impl Router {
         }
     }
 
-    /// Whether a member is known to run a release without modules, so that the cluster has none.
+    /// Whether a member is known to run a release without module support. If so, no module can have been deployed.
     #[doc(hidden)]
     #[must_use]
     pub fn predates_modules(&self) -> bool {
@@ -126,8 +126,8 @@ pub(crate) fn too_old(
     })
 }
 
-/// Why one of `nodes` cannot handle the stream's id. An older node treats a record with such an id as corrupt, so
-/// none is stored while such a node is a member.
+/// Returns an error message if one of `nodes` is too old to accept the characters in the stream's id. That node would
+/// treat the stream's records as corrupt, so they must not be stored while it is a member.
 pub(crate) fn id_too_new(
     cluster: &Cluster,
     stream: &StreamName,
@@ -143,7 +143,8 @@ pub(crate) fn id_too_new(
     ))
 }
 
-/// Whether the stream's hidden type is unknown to an older member, which might lead its shard.
+/// Whether the stream has an internal aggregate type that some member is too old to know. Any member might lead the
+/// stream's shard.
 pub(crate) fn type_too_new(cluster: &Cluster, stream: &StreamName) -> bool {
     let kind = stream.aggregate_type();
     let is_older = |node: NodeId| cluster.peers.protocol(node) < PROTOCOL_WITH_FORMAT_2;

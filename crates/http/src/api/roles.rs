@@ -31,8 +31,8 @@ pub(crate) fn check(app: &App, needed: NodeRole) -> Result<(), Box<Problem>> {
     }
     let name = Role::Gateway.name();
     let detail = format!(
-        "this node does not have the role `{name}` (node.roles); ask a member that has it, \
-         GET /v1/cluster shows which"
+        "this node does not have the role `{name}` (node.roles); ask a member that has it \
+         (GET /v1/cluster lists each member's roles)"
     );
     Err(Box::new(
         Problem::new(Code::NotReady, detail).with("role", name),

@@ -23,14 +23,15 @@ pub(crate) struct Refusal {
     pub(crate) path: String,
 }
 
-/// State shared by a connection's guard and service.
+/// State shared by a connection's socket wrapper (`Guard`) and the service that handles its requests.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionState {
     /// The address of the client.
     pub(crate) peer: OnceLock<SocketAddr>,
     /// Accepted above the connection limit, to serve health probes only.
     pub(crate) is_surplus: bool,
-    /// Set before the guard emits the synthetic request for a refused head.
+    /// Why a request head was invalid. The socket wrapper (`Guard`) sets this, and then passes a placeholder request
+    /// to the service, which responds with the error.
     pub(crate) refusal: Mutex<Option<Refusal>>,
     /// The timer that enforces the current request's timeouts.
     timer: Mutex<LazyTimer>,
@@ -104,8 +105,8 @@ impl ConnectionState {
 /// See [`ConnectionState::answering`].
 #[derive(Debug)]
 pub(crate) struct Answering {
-    /// The response counts as in progress while this `Arc` exists. `pending_since` cannot serve this purpose, because
-    /// the HTTP/2 stream's task holds it for longer.
+    /// The response counts as in progress while this `Arc` exists. The `Arc` in `pending_since` cannot be used for
+    /// that, because the HTTP/2 stream's task keeps a clone after the response ends.
     alive: Arc<()>,
     pending_since: Arc<PendingSince>,
 }

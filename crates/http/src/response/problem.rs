@@ -137,14 +137,14 @@ impl Problem {
         self
     }
 
-    /// Overrides the code's outcome: nothing was applied.
+    /// Reports that nothing was applied, overriding the problem code's default outcome.
     #[must_use]
     pub fn not_applied(mut self) -> Self {
         self.outcome = Outcome::NotApplied;
         self
     }
 
-    /// Overrides the code's outcome: part of the request may have been applied.
+    /// Reports that part of the request may have been applied, overriding the problem code's default outcome.
     #[must_use]
     pub fn outcome_unknown(mut self) -> Self {
         self.outcome = Outcome::Unknown;
@@ -158,7 +158,7 @@ impl Problem {
         self
     }
 
-    /// Whether the refusal is final only if this node's modules are up to date.
+    /// Whether the request may have been refused only because this node's modules are outdated.
     pub(crate) fn depends_on_modules(&self) -> bool {
         self.depends_on_modules && !self.may_be_applied()
     }

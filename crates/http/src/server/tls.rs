@@ -41,8 +41,8 @@ pub(super) async fn handshake(
     })))
 }
 
-/// A TLS connection. Unlike TCP it buffers, so a flush or a shutdown can also stall on a client that
-/// does not read; the guards watch only writes.
+/// A TLS connection with a timeout on flush and shutdown. TLS buffers its output, so both can block if the client does
+/// not read. The outer socket wrappers only time out writes.
 pub(super) struct TlsSocket {
     stream: TlsStream<TcpStream>,
     stall: Stall,

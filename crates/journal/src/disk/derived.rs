@@ -2,7 +2,8 @@
 //!
 //! A corrupt block cannot be deleted by key: the next compaction would still read it and stop all writes.
 //! So detecting one writes a marker file, and the next start drops the whole column family before
-//! anything reads it. The applied marks go with the index, so Raft applies every log again.
+//! anything reads it. Dropping the index also drops the record of how far each log was applied, so
+//! Raft applies every log again.
 //!
 //! Invariant: the marker is removed only after the table is gone, so a crash repeats the drop.
 

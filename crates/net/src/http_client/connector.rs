@@ -1,6 +1,7 @@
 //! Opens the TCP connection of a request: to the server, or to an HTTP proxy.
 //!
-//! A proxy gets `http` requests as they are, since many allow `CONNECT` only to port 443, and tunnels `https`.
+//! `https` requests are tunneled through the proxy with `CONNECT`. Plain `http` requests are sent to it without a
+//! tunnel, because many proxies allow `CONNECT` only to port 443.
 
 use std::error::Error;
 use std::io::{self, IoSlice};

@@ -169,7 +169,8 @@ impl LaneLink {
         }
     }
 
-    /// Attempts one handshake with a non-member, to learn whether it has a cluster without this node.
+    /// Attempts one handshake with a non-member. Returns whether that peer belongs to a cluster that excludes this
+    /// node.
     pub(crate) async fn probe(
         mut self,
         identity: &Identity,

@@ -41,7 +41,7 @@ impl Breaker {
     /// Admits one request, or returns when to retry.
     pub(super) fn admit(&self, is_retry: bool) -> Result<Permit, Instant> {
         let admitted = self.step(|policy, now| policy.admit(is_retry, now, jitter()));
-        // Jitter keeps one shard from getting every probe.
+        // Add jitter, so that the breaker's trial request does not always come from the same shard.
         admitted.map_err(|until| until + Duration::from_millis(rand::random_range(0..50)))
     }
 
@@ -67,7 +67,8 @@ impl Breaker {
             (verdict, has_opened)
         });
         if has_opened {
-            // Strip the body from `aggregate: status: body`. It may quote the message, and log output is never purged.
+            // The error text has the form `aggregate: status: body`. Do not log the response body: it may quote event
+            // data, which an erasure could not remove from log output.
             let (kind, text) = failure;
             let answer = text.match_indices(": ").nth(1);
             let answer = answer.filter(|_| !matches!(kind, Failure::Unreached));
@@ -76,7 +77,7 @@ impl Breaker {
             phalanx_base::warn!(
                 subscription,
                 reason,
-                "the sink is failing; the breaker is open"
+                "the sink is failing; its circuit breaker is open"
             );
         }
         verdict

@@ -54,7 +54,8 @@ pub(super) async fn truncate_wal(shared: &Shared) -> bool {
     };
     // Do most of the work before blocking readers.
     checkpoint(false).await;
-    // Continue after a timeout: without new writes, the remaining readers do not need the WAL.
+    // Try to truncate even if some readers are still active after the timeout. Unless there were new writes, they do
+    // not need the WAL.
     let _held = shared.readers.hold(READER_HOLD_TIMEOUT).await;
     // The writer may have other work queued, which must not block readers.
     let done = tokio::time::timeout(READER_HOLD_TIMEOUT, checkpoint(true)).await;

@@ -1,10 +1,11 @@
 //! The shards that a projector reads, merged by the times of their events.
 //!
-//! Each *turn* merges the events committed at its start, plus older ones that peers then report, so idle shards block
-//! nothing. The offsets of all shards move in one transaction, so a restart continues the same order.
+//! The merge runs in cycles, called *turns* in the code. A cycle covers the events that were committed at its start,
+//! plus any older ones that peers then report, so it never waits for an idle shard. The offsets of all shards are
+//! stored in one transaction, so a restart continues in the same order.
 //!
-//! A shard that cannot be read is waited for briefly. If its events then come too late, the build is marked as needing
-//! a rebuild. Invariant: at most one read per shard is buffered.
+//! The merge waits briefly for an unreadable shard, and then skips it. If that shard's events later arrive out of
+//! order, the view is marked for a rebuild. Invariant: at most one read per shard is buffered.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,7 +50,8 @@ pub(super) struct Inputs {
     outages: Vec<Outage>,
     stored: Vec<u64>,
     was_left_out: Vec<bool>,
-    /// When the current turn began; `None` between turns. A turn merges the events that were committed at its start.
+    /// When the current merge cycle began; `None` between cycles. A cycle merges the events that were committed at its
+    /// start.
     turn: Option<Instant>,
     ends: Ends,
     awaits_replicas: bool,
@@ -60,8 +62,8 @@ pub(super) struct Inputs {
     has_merged_on_standby: bool,
     /// Metadata changes to store with the next offsets.
     notes: Vec<Note>,
-    /// The purge records read from a shard that the writing node has delegated to this node. They are stored with the
-    /// next offsets.
+    /// Purge records to store with the next offsets. Used only when this node projects a shard on behalf of the
+    /// store's writer.
     pub(super) purges: Purges,
 }
 
@@ -72,7 +74,7 @@ enum Ends {
     Unknown,
     /// The last positions were taken from the local replicas, without asking other members.
     Assumed,
-    /// The other members were asked for the last positions during the current turn of the merge.
+    /// The other members were asked for the last positions during the current merge cycle.
     Confirmed,
 }
 
@@ -152,7 +154,7 @@ impl Inputs {
         self.leave_turn();
     }
 
-    /// Ends the current turn. The next turn cannot rely on the end positions that this one confirmed.
+    /// Ends the current merge cycle. The logs keep growing, so their end positions no longer count as confirmed.
     fn leave_turn(&mut self) {
         self.turn = None;
         if self.ends == Ends::Confirmed {
@@ -179,7 +181,7 @@ impl Inputs {
         is_behind
     }
 
-    /// Begins a turn unless one is under way. Returns its start time.
+    /// Begins a merge cycle over the events committed so far, unless one is already running. Returns its start time.
     pub(super) fn begin_turn(&mut self) -> Instant {
         if self.turn.is_none() {
             for input in &mut self.inputs {
@@ -190,7 +192,8 @@ impl Inputs {
         *self.turn.get_or_insert_with(Instant::now)
     }
 
-    /// Ends the current turn of the merge if no shard has records left for it. Returns whether the turn has ended.
+    /// Ends the current merge cycle if it has processed every record that was committed at its start. Returns whether
+    /// the cycle has ended.
     pub(super) fn end_turn(&mut self) -> bool {
         if self.inputs.iter().any(Input::is_due) {
             return false;
@@ -254,8 +257,8 @@ impl Inputs {
             .filter_map(|outage| outage.left_out)
             .max();
         if let Some((newest_us, has_events)) = newest_us.zip(left_out) {
-            // If the skipped shards have only uncommitted events, treat those as concurrent with the newest merged
-            // ones.
+            // If the skipped shards have only uncommitted events, those are concurrent with the events just merged.
+            // Allow them to be up to `CATCH_UP_AGE_US` older without counting as out of order.
             let passed_us = Some(newest_us - if has_events { 0 } else { CATCH_UP_AGE_US });
             self.passed_us = self.passed_us.max(passed_us);
             self.notes.push(Note::Passed(self.passed_us));
@@ -292,7 +295,8 @@ impl Inputs {
                 .await
             {
                 Ok(records) if records.is_empty() => {
-                    // Lower the goal if the log has shrunk, which can happen when its uncommitted entries are replaced.
+                    // Do not wait for positions beyond the end of the log. It can shrink when uncommitted entries are
+                    // replaced.
                     input.goal = input.goal.min(context.feed.logged_position(shard));
                     outage.since.get_or_insert_with(Instant::now);
                     outage.retry_at = None;
@@ -341,11 +345,13 @@ impl Inputs {
         })
     }
 
-    /// Extends the turn to events that local replicas have yet to receive or apply, since they catch up independently.
-    /// Returns `false` while the end of a shard is unknown and worth waiting for.
+    /// Asks the other members where each shard's log ends, and makes the merge read up to there. Local replicas catch
+    /// up independently, so one of them may still lack older events. Returns `false` if the merge must wait because a
+    /// shard's end is unknown.
     ///
-    /// On a standby, it always waits for uncommitted batches, which may hold older events. It does not wait for
-    /// events that the source has not shipped, so it marks the build for a rebuild after the promotion.
+    /// On a standby, this always waits for copied batches to commit, because they may hold older events. It does not
+    /// wait for events that the source cluster has yet to upload, so it marks the view for a rebuild after the
+    /// promotion.
     async fn confirm_ends(&mut self) -> bool {
         let Self { context, build, .. } = self;
         if context.timeline.mode() == Mode::Standby {
@@ -394,7 +400,7 @@ impl Inputs {
         is_held_up
     }
 
-    /// The offset moves for the records taken.
+    /// Returns an offset update for each shard that has advanced past its stored offset.
     pub(super) fn moves(&self) -> Vec<OffsetMove> {
         let moved = |(input, stored): (&Input, &u64)| OffsetMove {
             build: self.build.id,
@@ -414,7 +420,8 @@ impl Inputs {
         std::mem::take(&mut self.notes)
     }
 
-    /// Publishes progress to the build's readers. The taken events must be stored or buffered already.
+    /// Publishes each shard's progress to the view's readers. The events merged so far must already be stored or
+    /// buffered.
     pub(super) fn publish(&self) {
         let progresses = self.build.shards.iter().skip(self.shards.start as usize);
         for ((input, outage), progress) in self.inputs.iter().zip(&self.outages).zip(progresses) {
@@ -428,7 +435,8 @@ impl Inputs {
         }
     }
 
-    /// Resolves when a shard may have more records. During a turn, only shards blocking the merge count.
+    /// Resolves when a shard may have more records. While a merge cycle is running, watches only the shards that block
+    /// it.
     pub(super) fn readable(&self) -> impl Future<Output = ()> + Send + use<> {
         let awaited = |(input, outage): (&Input, &Outage)| {
             (self.turn.is_none() || (input.needs_read() && outage.since.is_some()))
@@ -455,8 +463,8 @@ impl Inputs {
 }
 
 impl Outage {
-    /// Whether the merge waits for this shard. A rebuild needs its events anyway, so it waits indefinitely to preserve
-    /// their order.
+    /// Whether the merge should keep waiting for this unreadable shard. It normally gives up after `SHARD_TIMEOUT`. A
+    /// rebuild cannot finish without the shard's events, so it waits for them indefinitely, which keeps them in order.
     fn is_awaited(&mut self, build: &Build, shard: ShardId, has_events: bool) -> bool {
         let is_recent = self.since.is_some_and(|at| at.elapsed() < SHARD_TIMEOUT);
         if is_recent || (has_events && build.is_rebuild()) {

@@ -1,4 +1,4 @@
-//! What the store records about builds and their offsets.
+//! What the store records about each build (one set of a view's tables) and its offsets.
 
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
@@ -10,12 +10,12 @@ use super::build::BuildId;
 /// The temporary table for flushing a bulk load.
 pub(crate) const STAGED_TABLE: &str = "__staged";
 
-/// A build's lifecycle state.
+/// The lifecycle state of a build, which is one set of a view's tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BuildState {
     /// Serves queries.
     Live,
-    /// Will replace the live build.
+    /// Is being filled, and will replace the view's `Live` tables.
     Building,
     /// Awaits removal.
     Dropped,
@@ -50,8 +50,8 @@ pub(crate) struct StoredBuild {
 }
 
 impl StoredBuild {
-    /// Whether `definition` has this build's version and compatible tables. The view may have become scoped since the
-    /// build was created.
+    /// Whether `definition` can keep writing to these stored tables: its version must be equal and its tables
+    /// compatible. The view may have become scoped since the tables were created.
     pub(crate) fn is_filled_by(&self, definition: &ProjectionDefinition) -> bool {
         let lacks_only_scope = || {
             let unscoped: Vec<_> = definition.tables.iter().map(Table::without_scope).collect();
@@ -76,7 +76,7 @@ pub(crate) struct OffsetMove {
 /// A record's fingerprint, for detecting a diverged log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct RecordMark {
-    /// The position of its first event.
+    /// The position of the record's first event.
     pub(crate) position: u64,
     /// The record's timestamp.
     pub(crate) time_us: i64,

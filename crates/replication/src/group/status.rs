@@ -164,8 +164,8 @@ impl Group {
     /// Bridging Theory and Practice", 6.2). A follower that still receives heartbeats refuses to vote, which may
     /// keep the other voters from electing a leader.
     ///
-    /// With three voters, one such follower already gives the leader a quorum, unless its responses are late. So
-    /// the leader waits one more lease duration, in case a machine is merely busy.
+    /// With three voters, the leader and one follower are a quorum, so the problem arises only if that follower
+    /// responds late. Its machine may just be busy, so the leader waits one more lease duration.
     ///
     /// openraft's `quorum_loss_probe_interval` is not used, because it considers only missing responses and would
     /// turn disk stalls into elections.
@@ -203,7 +203,8 @@ impl Group {
                 let now = metrics.borrow_watched();
                 let membership = *now.membership_config.log_id();
                 let is_newer = membership.is_some_and(|at| end_at(at) > end);
-                // If this node leads, either the report is outdated or Raft will depose it.
+                // Ignore the reported removal while this node is the leader. Either the report is outdated, or Raft
+                // will make this node step down anyway.
                 let holds = now.state != ServerState::Leader && !is_newer;
                 holds && self.candidacy.retire(&self.raft, membership)
             }

@@ -55,8 +55,8 @@ impl Group {
             .pre_vote(request.clone())
             .await
             .map_err(RaftCallError::raft)?;
-        // Deny the vote in a normal response rather than with an error. The sender may also run on a copied data
-        // directory, and need the response to learn where this log ends.
+        // Deny the vote in a normal response rather than with an error. A node that starts from a copied data
+        // directory sends pre-votes to learn where the other logs end, and an error would not tell it.
         answer.vote_granted &= self.vote_floor.admit_candidate(request.last_log_id).is_ok();
         if answer.vote_granted && self.tie_break.grant(asker).await {
             answer = self
@@ -65,15 +65,16 @@ impl Group {
                 .await
                 .map_err(RaftCallError::raft)?;
         }
-        // Check for an election in progress last, because this request may have been queued behind a vote.
+        // Do this check last, because an election may have started while this pre-vote was queued behind a real vote.
         self.vote_guard
             .allows_another()
             .map_err(RaftCallError::ElectionUnderWay)?;
         Ok(wire::vote_answer_to_bytes(&answer)?)
     }
 
-    /// Refuses a candidate whose log does not extend past the removal of this node's discarded replica. It
-    /// may lack entries that the old replica acknowledged, yet look up to date against the new, empty log.
+    /// If this node has discarded an earlier replica, refuses candidates whose log does not extend past that replica's
+    /// removal. Such a candidate may lack entries that the old replica acknowledged. Raft would not notice, because it
+    /// compares the candidate's log with the new, empty one.
     fn check_candidate_knows_removal(&self, last: Option<RaftLogId>) -> Result<(), RaftCallError> {
         if self.candidacy.may_lack(last) {
             return Err(RaftCallError::CandidateBehindDiscard(self.shard));

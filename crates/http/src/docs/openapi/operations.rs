@@ -80,8 +80,7 @@ impl<'a> Renderer<'a> {
                 problems.extend([401, 403, 429, 503]);
             }
             if endpoint.rules.is_stream {
-                let description =
-                    "From `POST /v1/stream-tickets`, for clients that cannot send a token.";
+                let description = "A ticket from `POST /v1/stream-tickets`, for clients that cannot send a token.";
                 parameters.push(query("ticket", description, string()));
             }
         }

@@ -56,6 +56,6 @@ fn header(line: &str) -> Option<(HeaderName, HeaderValue)> {
     let (name, value) = line.split_once(':')?;
     let mut value: HeaderValue = value.trim().parse().ok()?;
     value.set_sensitive(true);
-    // An empty value suggests an unset variable.
+    // Reject an empty value: the file was probably generated from an unset variable.
     (!value.is_empty()).then_some((name.trim().parse().ok()?, value))
 }

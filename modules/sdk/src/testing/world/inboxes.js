@@ -1,4 +1,4 @@
-// Turns a world's incoming events into commands, and applies each command once.
+// Simulates inboxes for `world()` tests: turns incoming events into commands, and applies each command once.
 
 import { isDeepStrictEqual } from "node:util";
 

@@ -1,9 +1,9 @@
 //! The checksum in the ids of a change stream.
 //!
-//! A subscriber's id ends with a list of positions: `1.1.0/2:40,6:12`. One checksum covers the
-//! records at all of them. It is written as an extra entry in front, for the same shard as the
-//! first position: `1.1.0/2:483920,2:40,6:12`. Of two entries for a shard [`ChangeId::parse`] keeps
-//! the last, so nodes without checksum support can resume from such an id too.
+//! A subscriber's id ends with a list of positions: `1.1.0/2:40,6:12`. One checksum covers the records at all of them.
+//! It is written as an extra entry in front, for the same shard as the first position: `1.1.0/2:483920,2:40,6:12`. If
+//! a shard appears twice, [`ChangeId::parse`] keeps the last entry. So nodes without checksum support ignore the
+//! checksum, and can still resume from the id.
 
 use phalanx_actors::names::Position;
 #[cfg(doc)]
