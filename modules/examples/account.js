@@ -212,7 +212,7 @@ const accounts = {
 };
 
 /**
- * Changes a row of `account_totals`, which exists only while it holds a total or a share.
+ * Changes a row of `account_totals`. Deletes the row if it no longer counts any account and its `share` is null.
  * @param {Rows} rows
  * @param {string} currency
  * @param {(row: Row) => Row} change

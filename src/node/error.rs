@@ -61,9 +61,9 @@ pub enum NodeError {
     /// A joining node's data directory already holds a separate cluster. The node would appear to be a
     /// member while writing its own history.
     #[error(
-        "cluster.bootstrap = false makes this node wait to be added to a cluster, but it was started alone \
-         before and its data directory holds a cluster of its own. To join its peers, set node.data_dir to an \
-         empty directory; to keep this data and let them join here, set cluster.bootstrap = true"
+        "cluster.bootstrap = false makes this node wait to be added to a cluster, but its data directory already \
+         holds a cluster of its own, because the node was once started alone. To join its peers, set node.data_dir \
+         to an empty directory; to keep this data and have the peers join this node, set cluster.bootstrap = true"
     )]
     FoundedAlone,
     /// The certificates for other members cannot be used.
@@ -97,9 +97,9 @@ pub enum NodeError {
     },
     /// Two processes run on copies of one data directory.
     #[error(
-        "another process of node {node} is connected to members of the cluster and keeps running: \
-         two processes were started on copies of one data directory. Do not start this one again; \
-         to add a member, give it a new node.id and an empty data directory, and let it join"
+        "another process of node {node} is connected to the cluster already: two processes were started on copies of \
+         one data directory. Do not start this process again; to add a member, give it a new node.id and an empty \
+         data directory, and let it join"
     )]
     Displaced {
         /// This node.
@@ -122,8 +122,8 @@ pub enum NodeError {
     },
 }
 
-/// Why a node failed to start or to keep running. New reasons go here, since [`NodeError`] is released and
-/// cannot gain variants.
+/// Why a node failed to start or to keep running. New reasons go here, because adding a variant to the public
+/// [`NodeError`] would be a breaking change.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeFailure {
     #[error(transparent)]

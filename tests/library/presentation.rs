@@ -170,7 +170,7 @@ fn no_real_state_passes_a_node_that_has_present() {
     let read = Request::get(&format!("/v1/aggregates/account/ada?after={position}"));
     for (asked, leader, words) in [
         (2, 3, r#""balance":null"#),
-        (1, 3, "cannot present the state"),
+        (1, 3, "cannot read the state"),
         (3, 2, "without `present`"),
         (3, 1, "needs version 10"),
     ] {

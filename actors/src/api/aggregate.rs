@@ -156,7 +156,7 @@ pub struct Context<'a> {
     /// the state, put it into an event.
     pub principal: Option<&'a str>,
     /// The real-world time, if the client sent one. It is not checked against `now` and may be later, so the
-    /// domain must validate it. For the command of a cron timer, it is the time at which that was due.
+    /// domain must validate it. For the command of a cron timer, it is the time at which the timer was due.
     pub occurred_at: Option<Timestamp>,
 }
 

@@ -95,7 +95,7 @@ pub struct StreamCheck {
     pub compared: u64,
     /// Recorded states skipped for a different schema version or an unstable hash.
     pub not_comparable: u64,
-    /// By event type and stored version.
+    /// Event counts, by event type and stored version.
     #[serde(skip)]
     pub types: BTreeMap<(String, u16), EventCount>,
     /// The first divergence.

@@ -131,8 +131,8 @@ impl Admission {
     }
 }
 
-/// A large state's share of the node's memory, released on drop. Unlike a [`Permit`], it stays with the answer,
-/// which may queue on a connection.
+/// A reservation of node memory for a large state reply, released on drop. Unlike a [`Permit`], it is still held while
+/// the reply is queued on a connection.
 #[derive(Debug)]
 pub struct Charge {
     node: Arc<Admission>,
@@ -154,8 +154,8 @@ pub enum Exhausted {
     /// Too many bytes on the node.
     #[error("too many request bytes in flight on this node")]
     NodeBytes,
-    /// Too many bytes of states that were read.
-    #[error("too many bytes of state replies in flight on this node")]
+    /// The replies to state reads have used up their memory budget.
+    #[error("this node has reached its memory limit for replies to state reads")]
     StateBytes,
     /// Too many requests on the shard.
     #[error("too many requests in flight for this shard")]
@@ -171,7 +171,7 @@ pub struct Permit {
     node: Arc<Admission>,
     shard: Arc<Gauge>,
     aggregate: Option<Arc<Occupancy>>,
-    /// A transaction's other aggregates.
+    /// For a transaction, the participants other than `aggregate`.
     participants: Vec<Arc<Occupancy>>,
     elsewhere: Option<StreamName>,
     bytes: usize,
@@ -195,9 +195,9 @@ impl Permit {
         Ok(())
     }
 
-    /// Applies the per-aggregate limit to a remote or leaderless aggregate, so a hot one cannot take all of its shard's
-    /// permits during a failover. Counting starts once the shard's in-flight count exceeds that limit, so an aggregate
-    /// gets at most twice the limit.
+    /// Applies the per-aggregate limit when the shard is led by another node or has no leader. Otherwise, one busy
+    /// aggregate could take all of the shard's permits during a failover. Requests are counted only while the whole
+    /// shard has more in flight than that limit, so an aggregate can reach at most twice the limit.
     ///
     /// # Errors
     /// When the aggregate has too much in flight already.
@@ -247,7 +247,7 @@ pub struct Occupancy {
     decisions: AtomicU64,
     /// The size of the encoded state (if large) plus the idempotency key filter. Only the actor writes this.
     pub(crate) large_bytes: AtomicUsize,
-    /// Whether `large_bytes` includes a state, not just the key filter.
+    /// Whether `large_bytes` includes the aggregate's state as well as its idempotency key filter.
     pub(crate) has_large_state: AtomicBool,
     /// The module revision of the actor's code; 0 for Rust types.
     pub(crate) revision: AtomicU64,
@@ -263,7 +263,7 @@ pub(crate) struct Rendered {
     pub(crate) state: Option<Arc<DynState>>,
 }
 
-/// A command is being decided until this is dropped.
+/// A guard that marks the aggregate as deciding a command.
 #[derive(Debug)]
 pub(crate) struct Deciding<'a>(&'a Occupancy);
 
@@ -279,7 +279,7 @@ impl Occupancy {
         self.in_flight.get() == 0
     }
 
-    /// Whether so many requests are in flight that they queue in its mailbox.
+    /// Whether so many requests are in flight that they queue in the aggregate's mailbox.
     pub(crate) fn is_hot(&self) -> bool {
         const HOT_REQUESTS: usize = 8;
         self.in_flight.get() >= HOT_REQUESTS
@@ -329,7 +329,7 @@ impl Occupancy {
         if is_deciding() {
             tokio::task::yield_now().await;
         }
-        // A module's command may be waiting for an engine.
+        // This can take a while if the command is waiting for a free JavaScript engine.
         while is_deciding() {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }

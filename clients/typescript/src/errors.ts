@@ -56,7 +56,10 @@ export class NotAppliedError extends PhalanxError {
   }
 }
 
-/** The write may be stored, now or later. To find out, send it again with `key`. `code` is that of the last attempt. */
+/**
+ * The write may have been stored, or may be stored later. To find out, send it again with `key`. `code` is the last
+ * attempt's error code.
+ */
 export class UnknownOutcomeError extends PhalanxError {
   override name = "UnknownOutcomeError";
   readonly key: string;
@@ -83,7 +86,7 @@ export function hasCode<Code extends string>(error: unknown, code: Code): error 
   return error instanceof PhalanxError && error.code === code;
 }
 
-/** Whether the node's whole cluster refuses, because it is a standby or was sealed for a switch to one. */
+/** Whether the error means that the whole cluster is not serving: it is a standby, or was sealed for a switchover. */
 export function isNotServing({ code }: { code: string }): boolean {
   return code === "standby" || code === "sealed";
 }

@@ -9,9 +9,9 @@ export type Query = Record<string, Scalar | readonly Scalar[] | undefined>;
 
 export function segment(name: string | number | bigint): string {
   if (typeof name === "number") checkNumber("key", name);
-  // A URL would resolve the dots, and reach another route.
+  // URL parsing resolves "." and "..", so the request would reach another route.
   if (!["string", "number", "bigint"].includes(typeof name) || ["", ".", ".."].includes(String(name))) {
-    throw new TypeError(`"${name}" cannot be a name, an id or a key`);
+    throw new TypeError(`"${name}" cannot be used in a URL path as a name, an id or a key`);
   }
   return encodeURIComponent(String(name));
 }

@@ -14,7 +14,7 @@ use super::store::CredentialsError;
 /// Why a backup operation failed. Objects are named by their full URL.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("the URL of the backup {0}")]
+    #[error("the backup URL {0}")]
     Url(#[from] BackupUrlError),
     #[error("{} cannot be the backup's directory: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
@@ -22,8 +22,8 @@ pub enum BackupError {
         from /etc/fstab", point.display())]
     Unmounted { point: PathBuf },
     #[error(
-        "{} has vanished, with the backup in it; mount it or put it back, or create an empty directory there to \
-         start a new backup",
+        "the backup directory {} has vanished; mount it or put it back, or create an empty directory there to start \
+         a new backup",
         path.display()
     )]
     Vanished { path: PathBuf },
@@ -31,7 +31,7 @@ pub enum BackupError {
     Credentials(#[from] CredentialsError),
     #[error(transparent)]
     Client(#[from] HttpClientError),
-    #[error("the store failed for {object}: {}", describe(&**source))]
+    #[error("failed to access {object} in the backup store: {}", describe(&**source))]
     Store {
         object: String,
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -47,14 +47,15 @@ pub enum BackupError {
     #[error("{object} was written concurrently by another node")]
     Conflict { object: String },
     #[error(
-        "{object} belongs to another cluster or history, so this node will not write to that backup; give this \
-         cluster its own backup.url"
+        "{object} belongs to another cluster or does not match this cluster's log, so this node will not write to \
+         that backup; give this cluster its own backup.url"
     )]
     Foreign { object: String },
     #[error(
-        "{url} is not one shared place: node {reader} does not see what node {writer} has written there. Mount the \
-         same file system there on all members, or give them the same bucket and endpoint. Delete each stray copy \
-         before a mount hides it, because purges cannot reach such copies"
+        "{url} is not shared by all members: node {reader} does not see what node {writer} has written there. Mount \
+         the same file system there on all members, or give them the same bucket and endpoint. Before you mount over \
+         a local directory, delete the backup files in it: purges cannot remove erased data from files that a mount \
+         hides"
     )]
     Unshared {
         url: String,
@@ -67,7 +68,7 @@ pub enum BackupError {
     Empty { url: String },
     #[error("the backup has no timeline {timeline}; it has {}", list(known))]
     UnknownTimeline { timeline: u64, known: Vec<String> },
-    #[error("the backup has no point `{name}`; it has {}", list(known))]
+    #[error("the backup has no restore point `{name}`; it has {}", list(known))]
     UnknownPoint { name: String, known: Vec<String> },
     #[error(
         "more than one timeline matches; choose one:\n  {}",
@@ -77,8 +78,8 @@ pub enum BackupError {
     #[error("the chosen backup does not go back as far as {time}")]
     TooEarly { time: Timestamp },
     #[error(
-        "the first copy of this shard was never completed ({head}); restore an earlier time or timeline, or accept \
-         the partial copy with `restore --allow-loss`"
+        "the initial backup of this shard was never completed ({head}); restore an earlier time or timeline, or \
+         accept the partial backup with `restore --allow-loss`"
     )]
     Incomplete { head: String },
     #[error(transparent)]

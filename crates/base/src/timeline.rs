@@ -38,8 +38,8 @@ const IMPORT_PREFIX: &str = "import-";
 /// The stream id of a gap record starts with this prefix if a restore has brought erased aggregates back. The prefix is
 /// followed by the time of the newest erasure that was undone.
 const UNDO_PREFIX: &str = "undo-";
-/// Marks a timeline from `restore --drill`. Release 0.3.0 cannot parse the suffix, so it neither serves nor joins a
-/// drill.
+/// Marks a timeline from `restore --drill`. Release 0.3.0 cannot parse the suffix, which keeps it from running or
+/// joining a cluster that was restored as a drill.
 const DRILL_SUFFIX: &str = "-drill";
 /// An upper bound on how far a shard of an abandoned timeline may have advanced beyond its last known
 /// position.
@@ -138,15 +138,15 @@ impl Timeline {
         self.0.is_drill.load(Ordering::Acquire)
     }
 
-    /// Returns a flag that is set once the timeline starts at `STANDBY_GAP` or later. If a cluster on such a timeline
-    /// has empty logs, it must be a standby.
+    /// Returns a shared flag that says whether the timeline's first position is at least `STANDBY_GAP`. If the flag is
+    /// set and the logs are empty, the cluster is a standby.
     #[doc(hidden)]
     pub fn may_be_standby(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.0.may_be_standby)
     }
 
-    /// Moves a node without a history to the timeline of the cluster that it joins. Returns whether
-    /// the node is on that timeline now. `leave` runs before the move.
+    /// If this node has no data yet, moves it to the timeline of the cluster that it joins. Returns whether the node
+    /// is now on that timeline. `leave` runs before the move.
     ///
     /// # Errors
     /// When `leave` fails, or the file cannot be written.

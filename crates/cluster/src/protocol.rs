@@ -82,7 +82,7 @@ pub enum WireError {
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// The message is intact, but a value is invalid.
-    #[error("the message has an invalid {what}")]
+    #[error("the message between nodes has an invalid {what}")]
     Impossible {
         /// The name of the invalid value.
         what: &'static str,

@@ -27,7 +27,7 @@ export function checkReferences(root, path) {
 
 /**
  * @param {object} root
- * @param {unknown} value It must be sealed.
+ * @param {unknown} value A value that `seal` has returned.
  * @param {any[]} schemas The parts of `root` that describe the value.
  * @returns {unknown}
  */

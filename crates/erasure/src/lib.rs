@@ -78,7 +78,7 @@ pub enum Obstacle {
     Backup,
     /// The backup still holds this other timeline, which only an operator can delete.
     Timeline(u64),
-    /// The standby with this timeline has not confirmed the purge. From data format 5 on.
+    /// The standby with this timeline has not confirmed the purge. Only used with data format 5 or later.
     Standby(u64),
 }
 
@@ -100,9 +100,9 @@ impl fmt::Display for Obstacle {
 pub struct Progress {
     /// Erased aggregates that wait for the next purge.
     pub erased: u64,
-    /// Aggregates in the running purge, not yet in a purge record.
+    /// Aggregates that belong to the running purge, but that no purge record lists yet.
     pub due: u64,
-    /// Aggregates in the running purge with unfinished effects. Not counted in `due`.
+    /// Aggregates that belong to the running purge, but still have unfinished effects. Not counted in `due`.
     pub blocked: u64,
     pub shards: u32,
     /// Shards in which no purge is running.

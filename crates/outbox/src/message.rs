@@ -147,7 +147,8 @@ impl Mapper {
         self.publisher.clear();
     }
 
-    /// Waits for code that can read the record, and switches to a redeployed publication.
+    /// Waits until this node has a module revision that can read the record. If the publication was redeployed,
+    /// switches to the new version.
     async fn follow_deployments(&mut self, record: &Record) {
         let revisions = self.model.revisions();
         while !revisions.can_read(record) {
@@ -335,7 +336,9 @@ fn unmappable(record: &Record, from_sequence: u64, reason: String) -> Message {
         id: String::new(),
         event_type: None,
         body: Bytes::new(),
-        defect: Some(format!("the event cannot be mapped: {reason}")),
+        defect: Some(format!(
+            "the event cannot be mapped to a public event: {reason}"
+        )),
         trace: None,
         outgoing_trace: None,
         revision: 0,

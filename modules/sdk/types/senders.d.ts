@@ -6,7 +6,7 @@ import type { Fields, FieldsSchema, Literals, Output, Returns } from "./schema.j
 
 type ForeignType<Aggregates> = Exclude<keyof ForeignEvents, keyof Aggregates>;
 
-/** A command, without its target's id. Those for a type in `ForeignEvents` are not checked. */
+/** A command, without its target's id. Commands for a type in `ForeignEvents` are not type-checked. */
 type Sent<Aggregates> =
   | { [Type in keyof Aggregates]: { send: Type } & OneCommand<TypesOf<Aggregates[Type]>["commands"]> }[keyof Aggregates]
   | { send: ForeignType<Aggregates>; command: string; body?: AnyBody };

@@ -150,12 +150,12 @@ fn describe(imported: &Imported, data_dir: &Path) -> String {
     // Report either `overtaken` or `unsorted`, but not both. Events without a time inflate `unsorted`, and
     // sorting the file would not fix them.
     if *overtaken > 0 {
-        let what = "precede dated events in the file, but views with shared rows (rows that several aggregates \
-                    update) may process the dated ones first; if that matters, give each a `time` no later than \
-                    that of the next event, and import the file again";
+        let what = "precede dated events in the file, but now have a later time. Views whose rows are shared by \
+            several aggregates may process the dated events first; if that matters, give each undated event a `time` \
+            no later than the next event's, and import the file again";
         writeln!(text, "{overtaken} of them {what}").ok();
     } else if *unsorted > 0 {
-        let what = "follow newer ones, so views with shared rows (rows that several aggregates update) get them \
+        let what = "follow newer ones in the file, so views whose rows are shared by several aggregates process them \
                     out of time order; if that matters, sort the file by `time` and import it again";
         writeln!(text, "{unsorted} events {what}").ok();
     }

@@ -88,8 +88,8 @@ impl Guard {
                 self.remembered_objection()
             }
             Err(error) => Some(format!(
-                "node {} will not bootstrap a cluster until it knows that its backup holds no history of an \
-                 earlier cluster; retrying: {error}. Repair the store, or set another backup.url",
+                "node {} will not bootstrap a cluster until it has checked that the backup holds no data of an \
+                 earlier cluster; retrying: {error}. Repair the backup store, or set another backup.url",
                 self.me
             )),
         }
@@ -113,9 +113,9 @@ impl FoundingGuard for Guard {
         let url = self.refusal.lock().backup.clone()?;
         Some(format!(
             "node {} will not bootstrap a cluster: its data directory is empty, but the backup {url} was found to \
-             hold a history. To continue it, stop one node, run phalanx restore with its settings, start it, and add \
-             the others (phalanx cluster join). To start a new cluster, set another backup.url; if you have deleted \
-             that backup or want none, delete {} and restart",
+             hold an earlier cluster's data. To restore that cluster, stop one node, run phalanx restore with its \
+             settings, start it, and add the others (phalanx cluster join). To start a new cluster, set another \
+             backup.url; if you have deleted that backup or want none, delete {} and restart",
             self.me,
             self.file().display()
         ))

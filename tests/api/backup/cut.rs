@@ -139,7 +139,7 @@ fn a_stalled_shard_costs_only_what_depends_on_it_and_every_command_says_so() {
     restore(&site.plain("point"), &site.url, &["--point", "before"]).ok();
 
     let resharded = site.plain("c").set("CLUSTER__SHARDS", 3);
-    restore(&resharded, &site.url, &["--shards", "3"]).fails(3, "4 events depending on");
+    restore(&resharded, &site.url, &["--shards", "3"]).fails(3, "4 events with a dependency on");
     for setup in [setup, resharded] {
         let mut node = setup.start();
         let mut http = node.client();

@@ -51,10 +51,10 @@ fn an_emptied_node_refuses_remembers_that_and_is_restored_in_place() {
     // Make the store look empty, like an unmounted volume.
     let away = site.store.with_extension("away");
     fs::rename(&site.store, &away).unwrap();
-    drop(refusing(&setup, "was found to hold a history"));
+    drop(refusing(&setup, "an earlier cluster's data"));
     restore(&setup, &site.url, &[]).fails(1, "no backup");
     let without_url = setup.clone().set("BACKUP__URL", "");
-    drop(refusing(&without_url, "was found to hold a history"));
+    drop(refusing(&without_url, "an earlier cluster's data"));
     fs::rename(&away, &site.store).unwrap();
 
     fs::write(setup.data_dir.join("notes.txt"), "mine").unwrap();
@@ -159,5 +159,5 @@ fn an_import_does_not_continue_the_backup_of_its_rehearsal() {
     assert_eq!(restored("real", &["--timeline", &real]), 501);
     let earlier = ["--timeline", &real, "--to", "2020-01-02T12:00:00Z"];
     assert_eq!(restored("earlier", &earlier), 500);
-    drop(refusing(&setup, "was found to hold a history"));
+    drop(refusing(&setup, "an earlier cluster's data"));
 }

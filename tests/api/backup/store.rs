@@ -190,7 +190,7 @@ fn a_listing_goes_on_where_an_outage_interrupted_it(cloud: Cloud) {
     });
     let setup = store.reached_by(site.plain("b"));
     let ran = restore(&setup, &store.url(), &["--point", "absent"]);
-    ran.fails(1, "has no point `absent`");
+    ran.fails(1, "has no restore point `absent`");
     ran.fails(1, "waiting up to 15 min");
     let named = |name: &str| ran.err.matches(name).count();
     assert_eq!((named("a999"), named("funded")), (1, 1), "{ran:?}");

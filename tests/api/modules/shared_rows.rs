@@ -174,14 +174,14 @@ fn an_import_counts_undated_events_that_lose_their_place_and_its_remedy_works() 
     for words in [
         "48 events have no `time`",
         "24 of them precede",
-        "give each a `time`",
+        "give each undated event a `time`",
     ] {
         assert!(said.contains(words), "{said}");
     }
     assert!(!said.contains("sort the file"), "{said}");
 
     let (said, setup) = import("dated", people(TIME) + &charges);
-    assert!(!said.contains("shared rows"), "{said}");
+    assert!(!said.contains("rows are shared"), "{said}");
     let node = setup.start();
     node.wait_for("/v1/projections/named", "/whole", json!(true));
     let page = node.get("/v1/views/named?name=Ada");

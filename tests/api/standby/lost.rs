@@ -100,7 +100,7 @@ fn events_wait_for_a_missing_cause_and_are_left_out_at_the_promotion() {
     );
     assert_eq!(balance(&standby, payee), 100);
 
-    promote_alone(&standby, 3).fails(3, "4 events depending on");
+    promote_alone(&standby, 3).fails(3, "4 events with a dependency on");
     let balances = || accounts.each_ref().map(|id| balance(&standby, id));
     assert_eq!(balances(), [100, 100, 103]);
     resume_effects(&mut standby.http());

@@ -63,7 +63,7 @@ fn a_cut_that_lacks_the_loss_of_a_value_lacks_its_takeover_and_a_lost_claim_cost
         let home = temp_dir();
         let setup = NodeSetup::new(home.path()).set("CLUSTER__SHARDS", shards.unwrap_or("4"));
         let arguments = shards.map_or(Vec::new(), |count| vec!["--shards", count]);
-        restore(&setup, &url, &arguments).fails(3, "8 events depending on");
+        restore(&setup, &url, &arguments).fails(3, "8 events with a dependency on");
         let node = setup.start();
         for [former, heir, new] in &cases {
             assert!(email_of(&node, heir).is_null());

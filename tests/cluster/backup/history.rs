@@ -55,7 +55,7 @@ fn emptied_nodes_refuse_and_join_the_one_that_is_restored_in_place() {
     let (mut cluster, url) = funded(directory.path());
     lose_volumes(&mut cluster, &[1, 2, 3]);
     (1..=3).for_each(|node| cluster.start(node));
-    (1..=3).for_each(|node| assert_refuses(&cluster, node, "was found to hold a history"));
+    (1..=3).for_each(|node| assert_refuses(&cluster, node, "an earlier cluster's data"));
 
     // A founder that cannot see the backup does not override those that have seen it.
     cluster.kill(1);
@@ -76,7 +76,7 @@ fn a_restored_node_that_starts_after_two_empty_peers_ends_as_the_one_cluster() {
     lose_volumes(&mut cluster, &[1, 2, 3]);
     restore(&cluster.setups[0], &url, &[]).ok();
     (2..=3).for_each(|node| cluster.start(node));
-    (2..=3).for_each(|node| assert_refuses(&cluster, node, "was found to hold a history"));
+    (2..=3).for_each(|node| assert_refuses(&cluster, node, "an earlier cluster's data"));
     cluster.start(1);
     assert_others_join(&cluster);
 }

@@ -72,7 +72,7 @@ fn members_with_one_url_and_a_store_each_fail_until_they_share_one(cloud: Cloud)
     client::store(&mut http, &client::deposit("a-1", 5).key("fund"));
     for node in 1..=3 {
         status_when(&mut Client::new(cluster.address(node)), |status| {
-            status["state"] == "failing" && status.to_string().contains("not one shared place")
+            status["state"] == "failing" && status.to_string().contains("not shared by all members")
         });
     }
     let refused = http.send_once(&Request::post("/v1/backup/points", r#"{"name":"x"}"#));
@@ -140,7 +140,7 @@ fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
     let erasure = Request::get(&format!("{ada}/erasure"));
     let is_purged = || cluster.send(1, &erasure).json()["waiting_for"] == json!([]);
     let is_noticed =
-        |status: &serde_json::Value| status.to_string().contains("not one shared place");
+        |status: &serde_json::Value| status.to_string().contains("not shared by all members");
 
     stray("before-purge");
     http.send(&Request::new("POST", "/v1/erasures/purge"));
@@ -159,7 +159,7 @@ fn a_full_copy_under_the_same_url_fails_the_backup_and_holds_the_purge() {
     point(&mut http, "idle");
     stray("idle");
     let status = status_when(&mut http, is_noticed);
-    assert!(status.to_string().contains("Delete each stray copy"));
+    assert!(status.to_string().contains("delete the backup files"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The phase in which a term runs, and the requests that it admits.
+//! A shard's `Phase` (such as standby or sealed) during a leader's term, and the requests that each phase allows.
 
 use std::sync::atomic::Ordering;
 
@@ -23,11 +23,11 @@ pub(crate) enum Access {
     Write,
 }
 
-/// A term's phase. It is constant, because a change ends the term.
+/// The shard's `Phase` during one leader term. It is constant, because a phase change ends the term.
 #[derive(Debug)]
 pub(crate) struct TermPhase {
     pub(crate) current: Phase,
-    /// The sequence number of the record that set it; 0 without one.
+    /// The sequence number of the record that set `current`; 0 if there is no such record.
     pub(crate) sequence: u64,
 }
 

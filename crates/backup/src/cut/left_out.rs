@@ -33,7 +33,7 @@ pub(crate) enum Reason {
     },
     /// The shard's `head` object is unreadable, so records after `last` may be lost.
     EndUnknown { shard: ShardId, last: u64 },
-    /// The events depend on a record beyond this shard's end.
+    /// The events depend on a record beyond the end of this shard's backup.
     CauseNotInBackup { shard: ShardId },
     /// The events were logged before the target time, but a clock that ran ahead gave them later timestamps.
     DatedAhead,
@@ -78,7 +78,8 @@ impl LeftOut {
             Some(damage) => write!(detail, ": {damage}"),
             None => write!(
                 detail,
-                ": the shard's backup ends early, although a named point or another record refers to these positions"
+                ": these positions are missing from the end of the shard's backup, although a named restore point or \
+                 another record refers to them"
             ),
         }
         .ok();
@@ -98,7 +99,8 @@ impl LeftOut {
             aggregates: Vec::new(),
             detail: format!(
                 "the newest events of shard {shard} may be missing: its backup is intact up to position {last}, but \
-                 {damage}. Without that object, there is no way to tell whether later segments were lost"
+                 {damage}. Without the shard's `head` object, there is no way to tell whether later segments were \
+                 lost"
             ),
         }
     }
@@ -153,7 +155,8 @@ struct ShardOmissions {
     /// Events dated well after the target time. If a record from before that time follows them in the log, their
     /// timestamps were wrong.
     later: Tally,
-    /// Set by a plausibly dated record after the target; cleared by a record within the target.
+    /// Whether the log has passed the target time. It is set by a record dated after the target, unless that date is
+    /// in the future. A record dated at or before the target clears it.
     is_past_target: bool,
 }
 
@@ -197,7 +200,7 @@ impl Omissions {
         range.contains(&position.number).then_some(*root)
     }
 
-    /// The root cause, if any aggregate involved had an earlier record left out.
+    /// If an aggregate that `records` depend on had an earlier record left out, returns why it was left out.
     pub(super) fn root_of_streams(
         &self,
         records: &[Record],
@@ -226,7 +229,7 @@ impl Omissions {
             RootCause::AfterTime => Reason::CauseAfterTarget,
             RootCause::Lost(shard) => Reason::CauseNotInBackup { shard },
             RootCause::Undone => Reason::CauseUndone,
-            // Do not report this as a loss: the cause comes after the named point, so this record does too.
+            // This is no loss: the record depends on one after the named restore point, so it is after that point too.
             RootCause::AfterPoint => return,
         };
         self.tallies.entry(reason).or_default().add(record);
@@ -264,13 +267,18 @@ impl Omissions {
                 Reason::NotInBackup { shard, .. }
                 | Reason::EndUnknown { shard, .. }
                 | Reason::CauseNotInBackup { shard } => {
-                    format!("depending on missing records of shard {shard}")
+                    format!("with a dependency on records missing from the backup of shard {shard}")
                 }
-                Reason::DatedAhead => "dated after the target by a clock that was ahead".to_owned(),
+                Reason::DatedAhead => {
+                    "written before the target time, but dated after it by a clock that was ahead"
+                        .to_owned()
+                }
                 Reason::CauseAfterTarget => {
-                    "depending on an event that is dated after the target".to_owned()
+                    "with a dependency on an event that is dated after the target time".to_owned()
                 }
-                Reason::CauseUndone => "depending on an erasure that is undone".to_owned(),
+                Reason::CauseUndone => {
+                    "with a dependency on an erasure that this restore undoes".to_owned()
+                }
             };
             LeftOut {
                 reason: *reason,

@@ -22,7 +22,7 @@ enum Event {
     Ended {},
 }
 
-/// A shard's newest purge request, stored in progress marks.
+/// A source shard's newest purge request. The standby stores it along with its copy progress.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PurgeRequest {
     /// The position of the newest erasure that is part of the purge.

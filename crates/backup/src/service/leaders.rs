@@ -41,9 +41,9 @@ impl ServiceCall for Call {
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct StatusRequest {
-    /// The leader ships at once if the store lacks this position.
+    /// If the backup lacks this position, the leader uploads its new records immediately.
     pub(super) needed: u64,
-    /// Once `needed` is stored, the leader checks the backup before replying.
+    /// Whether the leader should check the backup before replying, once the backup has reached position `needed`.
     #[serde(default)]
     pub(super) check: bool,
     /// The last position in the caller's store, for a leader whose `backup.url` differs.

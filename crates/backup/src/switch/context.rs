@@ -52,9 +52,11 @@ pub(super) struct Progress {
     pub(super) lag: Lag,
     /// See [`crate::standbys::Report::purged`].
     pub(super) purged: Vec<u64>,
-    /// Whether this cluster owns its registration. Otherwise it copies nothing, since purges would not wait for it.
+    /// Whether the standby registration in the source's backup belongs to this cluster. If not, this cluster copies
+    /// nothing, because the source's purges would not wait for it.
     pub(super) is_owner: bool,
-    /// The seal number for which the store records this cluster as successor.
+    /// Set once the source's backup names this cluster as the source's successor. The value is the number of the
+    /// source's seal, which identifies the switch.
     pub(super) won_seal: Option<u64>,
     pub(super) retrying_since: Option<Instant>,
     /// Why the driver is failing.

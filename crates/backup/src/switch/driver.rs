@@ -1,8 +1,9 @@
 //! Drives a standby on the leader of shard 0: initializes its shards, runs the `Follower`, and promotes the
 //! standby.
 //!
-//! `Router::while_leading` is unsuitable: it waits for event shapes that have yet to be copied, and would cancel
-//! the copy whenever a batch ends a shard's term. Every step is safe to repeat, even concurrently.
+//! `Router::while_leading` cannot be used for this. It waits for the stored event schemas, which the standby has not
+//! copied yet. It would also cancel the driver whenever a copied batch ends a shard's term. Every step is safe to
+//! repeat, even concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,8 +149,8 @@ async fn step(context: &Context, follower: &mut Follower) -> Result<bool, Follow
     Ok(has_applied)
 }
 
-/// Decides how the copy ends when the source is lost. Returns `Sealed` if the source had been sealed and the standby
-/// has copied everything up to that seal. Returns `None` if the promotion is refused.
+/// Decides how the standby stops following a lost source cluster. Returns `Sealed` if the source had been sealed
+/// against writes and the standby has copied all of its records. Returns `None` if the promotion is refused.
 async fn end_without_source(
     context: &Context,
     origin: Origin,
@@ -222,7 +223,7 @@ async fn new_origin(context: &Context) -> Result<Origin, MonitorError> {
     Err(MonitorError::Unregistered)
 }
 
-/// Promotes shard 0 last, so a driver keeps running until all shards are promoted.
+/// Promotes all shards. Shard 0 comes last, because the driver runs only until shard 0 is promoted.
 async fn promote(context: &Context, promotion: Promotion) -> Result<(), FollowError> {
     let promote = |shard| promote_shard(context, shard, promotion.clone());
     for promoted in for_shards(1..context.router.shards(), promote).await {

@@ -28,7 +28,7 @@ static HANDLE: OnceLock<Result<PrometheusHandle, String>> = OnceLock::new();
 /// Installs the recorder, once.
 ///
 /// # Errors
-/// When another recorder is installed already or a bound is refused.
+/// When another recorder is installed already or the histogram buckets are invalid.
 pub fn install() -> Result<PrometheusHandle, String> {
     HANDLE.get_or_init(build).clone()
 }

@@ -40,7 +40,7 @@ impl EffectMetrics {
         );
         describe_gauge!(
             PAUSED,
-            "1 for a shard that this node leads and whose effects are paused."
+            "1 if this node leads the shard and the shard's effects are paused."
         );
         describe_gauge!(
             TIMERS,
@@ -52,7 +52,7 @@ impl EffectMetrics {
         );
         describe_counter!(
             ERASURES_REFUSED,
-            "Erasures that an aggregate refused, when started by a cascade, retention or a schedule."
+            "Automatic erasures (cascade, retention or schedule) that the aggregate refused."
         );
         describe_histogram!(
             LATENESS,

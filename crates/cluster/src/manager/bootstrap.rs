@@ -191,7 +191,7 @@ impl Bootstrap {
         }
         if self.blocked_reason.lock().is_none() {
             self.set_blocked_reason(Some(format!(
-                "node {} will not bootstrap a cluster until it has checked that its backup holds no history of an \
+                "node {} will not bootstrap a cluster until it has checked that its backup holds no data of an \
                  existing cluster; the backup store has not answered yet",
                 self.node.membership.me
             )));

@@ -1,12 +1,12 @@
 //! Tracks how far each peer's wall clock is behind this node's time, for the expiry of idempotency keys.
 //! Everything else uses the [cluster's time](crate::clock).
 //!
-//! An idempotency key is stamped by the leader of the moment and expired by a later leader's clock.
-//! With a large skew, a key only seconds old would expire and a retry would be executed again.
+//! An idempotency key gets its timestamp from the current leader, but may expire by a later leader's clock. With a
+//! large skew, a key only seconds old would expire and a retry would be executed again.
 //!
-//! Invariant: a member's last reported clock still counts while it is away, because its keys are
-//! still here. A member that has not reported yet may be arbitrarily far behind, and is waited for
-//! until the keys it had issued by then have reached their retention time.
+//! Invariant: a member's last reported clock still counts while the member is down, because the keys that it
+//! timestamped are still stored. A member that has not reported its clock yet may be arbitrarily far behind. Expiry
+//! waits for that report, for at most one key lifetime after the member was first seen.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 /// Clock skew above this is logged.
 const SKEW_WARNING_THRESHOLD: SignedDuration = SignedDuration::from_secs(5);
-const SKEW_WARNING: &str = "the clocks of this node and a peer differ: idempotency keys may be kept longer; \
-     synchronize both with NTP";
+const SKEW_WARNING: &str = "the clocks of this node and a peer differ: idempotency keys may expire late; synchronize \
+    both clocks with NTP";
 
 /// The wall-clock offset of each peer.
 #[derive(Debug)]

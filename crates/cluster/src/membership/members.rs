@@ -186,8 +186,8 @@ pub enum MembersRejection {
     },
     /// The id belonged to a node that has left, or is about to.
     #[error(
-        "node {id} has left the cluster or is leaving, and an id is never used again: its \
-         acknowledgements must not be mistaken for another node's"
+        "node {id} has left the cluster or is leaving, and its id cannot be reused: the old node's acknowledgements \
+         could be mistaken for the new node's"
     )]
     IdUsed {
         /// The id.
@@ -202,7 +202,7 @@ pub enum MembersRejection {
         address: String,
     },
     /// A member came back with another disk.
-    #[error("node {id} is known with incarnation {known}")]
+    #[error("node {id} is already a member with a different data directory (incarnation {known})")]
     IncarnationDiffers {
         /// The member.
         id: NodeId,

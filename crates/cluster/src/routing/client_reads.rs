@@ -67,8 +67,8 @@ impl Router {
             && cluster.peers.last_protocol(from) < Some(PROTOCOL_WITH_FORMAT_5)
         {
             let detail = format!(
-                "node {from} runs a release that cannot present the state of `{kind}`, because it does not \
-                 support `present` functions. Upgrade that node"
+                "node {from} cannot read the state of `{kind}`: the type has a `present` function, which that node's \
+                 release does not support. Upgrade that node"
             );
             return Err(RequestError::new(FailureKind::NotReady, detail));
         }

@@ -26,7 +26,9 @@ use crate::protocol::{self, Operation, OperationResult, Reply, RequestError, Req
 pub(crate) enum ReceiveError {
     #[error(transparent)]
     Wire(#[from] protocol::WireError),
-    #[error("this node is not a member of a multi-node cluster")]
+    #[error(
+        "this node cannot handle forwarded requests, because it is not a member of a multi-node cluster"
+    )]
     NotClustered,
     /// The next node's reason for refusing the relayed request.
     #[error("{0}")]
@@ -259,8 +261,8 @@ fn not_here(cluster: &Cluster, shard: ShardId) -> Reply {
     let known = cluster.leaders.known(shard);
     let reason = match known.leader {
         Some(node) => format!(
-            "node {node} was elected for shard {shard} in term {}, but is not serving it or is unreachable; GET \
-             /v1/shards shows whether a majority follows it",
+            "node {node} was elected for shard {shard} in term {}, but is not serving the shard or is unreachable; \
+             GET /v1/shards shows whether a majority follows that node",
             known.term
         ),
         None => format!("no leader of shard {shard} is known in term {}", known.term),

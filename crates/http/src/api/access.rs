@@ -199,7 +199,7 @@ pub(crate) fn authorize(
     rules: &Rules,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
-    // Decoded as in the handlers. Invalid UTF-8 matches only `*`, and the handlers refuse it.
+    // Decode the path parameters as the handlers do. Invalid UTF-8 matches only `*`, and the handlers refuse it.
     let [first, second, third] = rules
         .parameters(parts.uri.path())
         .map(|segment| percent_decode_str(segment).decode_utf8_lossy());
@@ -311,7 +311,7 @@ fn with_permission_hint(caller: &Caller, refused: Box<Problem>, need: Need<'_>) 
 
 fn forbidden(app: &App, principal: &str, need: Need<'_>) -> Box<Problem> {
     if need == Need::AnyCommand {
-        // There is no one permission to name.
+        // Any `command:` permission would do, so the problem names no specific one.
         let detail = "the caller needs a `command:` permission, and has none";
         denied(app, "forbidden", principal, detail);
         return Box::new(Problem::new(Code::Forbidden, detail));
@@ -376,7 +376,8 @@ fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
     }
 }
 
-/// Marks a stream whose clean end means that it is complete.
+/// Marks a response stream as a download. If it is cut short, it must end with an error, or the client would consider
+/// it complete.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Download;
 

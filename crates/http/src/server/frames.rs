@@ -107,7 +107,7 @@ pub(crate) struct FrameGuard<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FrameGuard<S> {
-    /// Guards a socket from which `received` has been read, the preface included.
+    /// Wraps a socket. `received` holds the bytes already read from it, starting with the preface.
     pub(crate) fn new(
         io: S,
         received: BytesMut,

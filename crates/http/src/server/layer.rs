@@ -214,7 +214,7 @@ impl Route {
                     Ok(Handled::Complete(reply)) => Ok(reply),
                     Ok(Handled::Stream(_)) => Err(Box::new(Problem::new(
                         Code::Internal,
-                        "a view answered with a stream",
+                        "a view query unexpectedly returned a streaming response",
                     ))),
                     // A newer module may have added the queried column.
                     Err(problem)
@@ -303,7 +303,7 @@ impl Route {
     /// Counts a reply against `http.max_buffered_bytes` until it is sent.
     ///
     /// # Errors
-    /// 503 `overloaded`, if the request changed nothing.
+    /// 503 `overloaded`, if the limit is exceeded. Only read-only requests can fail this way.
     fn buffer(&self, reply: Reply) -> Result<Reply, Problem> {
         let (head, Content(body)) = reply.into_parts();
         let body = if self.rules.has_shared_body {

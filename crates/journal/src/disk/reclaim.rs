@@ -54,7 +54,7 @@ struct Discard {
 #[derive(Debug, Clone, Default)]
 struct State {
     discards: BTreeMap<ShardId, Discard>,
-    /// Grows with each discard and at shutdown, which invalidates a step under way.
+    /// Incremented at each replica discard and at shutdown. A running step is abandoned if the value changes.
     epoch: u64,
     /// The blob files that the reclaimer has tried to rewrite since `epoch` last changed.
     attempted: BTreeSet<u64>,

@@ -148,9 +148,9 @@ fn growing(options: &JournalOptions) -> Options {
     cf.set_max_bytes_for_level_base(file_bytes * u64::from(LEVEL_FANOUT));
     cf.set_max_bytes_for_level_multiplier(f64::from(LEVEL_FANOUT));
     cf.set_max_compaction_bytes(file_bytes * FILES_PER_MERGE);
-    // Release 0.1.0 left a few sorted runs in the last levels, where one file may overlap the whole run
-    // below it. Levels of fixed size fill from the top and reach those runs file by file. Dynamic sizes, or
-    // compaction by age, would merge them at once.
+    // Databases from release 0.1.0 have a few sorted runs in the last levels, where one file may overlap the whole run
+    // below it. Dynamic level sizes, or compaction by age, would merge those runs in one huge compaction. Fixed-size
+    // levels fill from the top, so the runs are merged one file at a time.
     cf.set_level_compaction_dynamic_level_bytes(false);
     cf.set_ttl(0);
     cf.set_periodic_compaction_seconds(0);

@@ -277,9 +277,9 @@ pub(crate) fn open_header(row: &Bytes) -> Result<(EntryHeader, Bytes), CodecErro
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StreamRow {
     pub(crate) index: u64,
-    /// The slot of the run's log row and first record.
+    /// The slot of the log row, which is the index of the row's first record within its entry.
     pub(crate) slot: u32,
-    /// Number of records in the run.
+    /// Number of adjacent records that are stored together in the log row.
     pub(crate) records: u32,
     /// Number of events in the run.
     pub(crate) event_count: u32,

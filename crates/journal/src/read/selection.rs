@@ -21,8 +21,8 @@ const MIN_INITIAL_LAG: u64 = 256;
 /// The lag at which a running reader starts skipping entries. It is higher because small lags are normal under
 /// load.
 const MIN_RUNNING_LAG: u64 = 65_536;
-/// The index search gives up if it reads more than one row per `EVENTS_PER_ROW` unread events, or selects more
-/// than one in `ENTRIES_PER_WANTED` entries.
+/// The index search gives up once it costs more than reading the whole log. It may read one index row per
+/// `EVENTS_PER_ROW` unread events, and select one in `ENTRIES_PER_WANTED` log entries.
 const EVENTS_PER_ROW: u64 = 2;
 const ENTRIES_PER_WANTED: u64 = 4;
 

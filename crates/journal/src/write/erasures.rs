@@ -1,7 +1,7 @@
 //! A shard's erasures in memory: the streams that are hidden, and how far this replica has purged.
 //!
-//! Invariant: a stream is hidden from before the committed position covers its tombstone until its rows are
-//! stubs. A shard that hides nothing costs its readers three atomic loads.
+//! Invariant: an erased stream is hidden before the committed position reaches its tombstone. It stays hidden until a
+//! purge has replaced its rows with stubs. A shard that hides nothing costs its readers three atomic loads.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};

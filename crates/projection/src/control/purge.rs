@@ -5,12 +5,13 @@
 //!                         -> drop the old builds -> compact -> truncate the write-ahead log -> note it as done
 //! ```
 //!
-//! Handlers may have copied an event anywhere, so only a rebuild is sure to remove it. A scoped view needs none: its
-//! projectors delete the rows of the listed aggregates, and in PostgreSQL a copy then takes its place. What is left to
-//! do follows from the stored purges and horizons, so a round starts again after a crash or with another writer. Later
-//! purges wait for the next round, so that each round ends.
+//! Handlers may have copied an event anywhere, so only a rebuild is sure to remove it. A scoped view needs no rebuild,
+//! because each row belongs to one aggregate. Its projectors delete the rows of the purged aggregates, and in
+//! PostgreSQL its tables are then replaced by copies. The remaining work is derived from the stored purge positions of
+//! the store and of each view build, so it resumes after a crash or on another writer. Purges are handled in batches
+//! (`Round`). A purge that arrives during a batch waits for the next, so that every batch finishes.
 //!
-//! Invariant: a purge is noted as done only when no build that it concerns is left.
+//! Invariant: a purge is marked as done only after every view build that may hold its data is gone.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -46,7 +47,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const MAX_DELAY: Duration = Duration::from_secs(30);
 
-/// How long running queries may still use a replaced build.
+/// How long running queries may still use a view's old tables after a rebuild has replaced them.
 const UNUSED_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// How long one step searches the feed for purge records, and how much it reads at once.
@@ -67,9 +68,13 @@ enum PurgeError {
     Rebuild(#[source] OperationError),
     #[error("failed to delete the rows of purged aggregates: {0}")]
     Erase(#[from] ProjectorError),
-    #[error("the disk is short of space: {bytes} more bytes must be free to rewrite the file")]
+    #[error(
+        "the disk is short of space: {bytes} more bytes must be free to rewrite the views' SQLite file"
+    )]
     NoRoom { bytes: u64 },
-    #[error("a read transaction on the file keeps its write-ahead log from being truncated")]
+    #[error(
+        "an open read transaction prevents truncating the write-ahead log of the views' SQLite file"
+    )]
     LogInUse,
 }
 
@@ -87,7 +92,7 @@ pub(crate) struct Purger {
     log: LogThrottle,
 }
 
-/// The state kept while waiting for other shards' purge records before a round starts.
+/// The state kept while waiting for other shards' purge records, so that they can be handled together.
 #[derive(Debug)]
 struct Gathering {
     since: Instant,
@@ -102,7 +107,7 @@ struct Gathering {
 #[derive(Debug)]
 struct Round {
     purges: Purges,
-    /// Since when each of these builds is known to be unused.
+    /// When each view build was first seen to be unused.
     unused: HashMap<BuildId, Instant>,
     is_compacted: bool,
 }
@@ -164,7 +169,7 @@ impl Purger {
         for shard in 0..shared.shards {
             let mut cursor = FeedCursor::after(shard, self.searched(shared, shard));
             let end = shared.feed.committed_position(shard);
-            // Each shard gets one read, however long the others took.
+            // The deadline is checked after the read, so that every shard makes progress.
             while cursor.position() < end {
                 let records = shared
                     .feed
@@ -262,7 +267,7 @@ impl Round {
         Ok(true)
     }
 
-    /// Replaces or drops each build that the purges affect. Returns `true` once no such build remains.
+    /// Replaces or drops each view build that may hold purged data. Returns `true` once none remains.
     async fn replace_builds(
         &mut self,
         shared: &Arc<Shared>,
@@ -317,7 +322,7 @@ impl Round {
         since.elapsed()
     }
 
-    /// Removes the bytes of the dropped builds.
+    /// Compacts the store, so that no bytes of the dropped view tables remain on disk.
     async fn compact(&mut self, shared: &Shared, used_bytes: u64) -> Result<(), PurgeError> {
         let is_file = shared.lock_demand.is_none();
         if !self.is_compacted {
@@ -357,20 +362,21 @@ fn concurrent_rebuilds(shared: &Shared, used_bytes: u64) -> usize {
     }
 }
 
-/// Whether a build can be purged by key: its tables are scoped, and match the current `definition`.
+/// Whether a view can be purged by deleting rows, without a rebuild. Each row must belong to one aggregate, and the
+/// tables must match the current `definition`.
 fn has_scoped_rows(tables: &[Table], definition: Option<&ProjectionDefinition>) -> bool {
     definition.is_some() && tables.first().is_some_and(Table::is_scoped)
 }
 
-/// Deletes a scoped build's rows for aggregates purged up to `through`. Returns whether it finished within the time
-/// limit.
+/// Deletes a view's rows that belong to the aggregates purged up to `through`. Returns whether it finished within the
+/// time limit.
 async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bool, PurgeError> {
     let (horizon, deadline) = (build.horizon(), Instant::now() + SCAN_TIME);
     for (shard, progress) in build
         .by_shard()
         .filter(|(it, _)| horizon.get(*it) < through.get(*it))
     {
-        // Start at the offset: earlier purge records list only erasures that the projector has already handled.
+        // Start at the projector's offset. Earlier purge records list only erasures that it has already handled.
         let mut cursor = FeedCursor::after(shard, progress.reached().max(horizon.get(shard)));
         let (mut streams, mut has_read) = (Vec::new(), false);
         while cursor.position() < through.get(shard) && !(has_read && Instant::now() >= deadline) {
@@ -405,8 +411,8 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
     Ok(build.horizon().covers(through))
 }
 
-/// Starts a rebuild or copy unless one is running. A rebuild that predates the purge finishes first, and another
-/// follows it.
+/// Starts rebuilding the view, or copying its tables if `is_copy`, unless that is already under way. A rebuild that
+/// began before the purge may finish, and the view is then rebuilt again.
 async fn rebuild(
     shared: &Arc<Shared>,
     entry: &Arc<Entry>,
@@ -460,8 +466,8 @@ impl Views {
                 .definition
                 .as_deref()
                 .filter(|_| live.version == version);
-            // A build without a projector has not loaded which purges it reflects. It reflects at least those that the
-            // store has completed.
+            // If no projector runs for this view build, its horizon has not been loaded. The horizon covers at least
+            // the purges that the store has completed.
             let mut horizon = live.horizon();
             horizon.merge(&purges.done);
             if purges.concern(&horizon, definition) && !has_scoped_rows(&live.tables, definition) {

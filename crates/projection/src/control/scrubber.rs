@@ -1,10 +1,9 @@
 //! Scrubs the read-model file while it is in use.
 //!
 //! Rows are verified when read, but a row that is missing from a list or skipped by an index shows
-//! only in a full check, like the one at startup. The scrubber does that check one build or table
-//! at a time, each on its own snapshot. A snapshot keeps the WAL from being reset, so it is not
-//! held for long while rows change fast. Invariant: scrubbing never grows the WAL beyond
-//! [`LOG_BYTES`].
+//! only in a full check, like the one at startup. The scrubber does that check one view build or table at a time, each
+//! on its own snapshot. An open snapshot keeps the WAL from being reset, so the check is aborted if rows change too
+//! fast. Invariant: scrubbing never grows the WAL beyond [`LOG_BYTES`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Shares the processor among the projectors whose handlers take long.
 //!
-//! Handlers run in turns, on blocking threads. Neither one view build nor all rebuilds together may occupy every
+//! Handlers run in time slices, on blocking threads. Neither one view build nor all rebuilds together may occupy every
 //! worker. That leaves a worker for live views, and a JavaScript engine for commands.
 
 use std::collections::HashSet;
@@ -20,7 +20,7 @@ const TURN_TIME: Duration = Duration::from_millis(10);
 pub(crate) struct Workers {
     all: Arc<Semaphore>,
     rebuilds: Arc<Semaphore>,
-    /// The maximum workers per build.
+    /// The most workers that one view build may use at once.
     share: usize,
 }
 
@@ -68,7 +68,7 @@ impl Turn {
         Instant::now() >= self.until
     }
 
-    /// Runs the job for the rest of the turn.
+    /// Runs the job for the rest of this time slice.
     pub(crate) async fn run(&self, mut job: Job) -> (Job, Slice) {
         let until = self.until;
         blocking::run(move || {

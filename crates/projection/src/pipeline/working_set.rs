@@ -1,7 +1,7 @@
 //! A projector's cached rows, and the changes and dead letters that it has not stored yet.
 //!
-//! It runs handlers over rows that it loads on demand. Invariant: it equals the stored state plus those changes, and
-//! its cache is dropped with them if they are not stored.
+//! The working set runs handlers and loads their rows on demand. Invariant: the cache equals the stored rows plus the
+//! pending changes. So if those changes are discarded, the cache is discarded too.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(super) struct WorkingSet {
     pub(super) context: ProjectorContext,
     pub(super) build: Arc<Build>,
     pub(super) definition: Arc<ProjectionDefinition>,
-    /// The workers that the build's projectors share.
+    /// Limits how many workers the projectors of this view build may use at once.
     share: Arc<Semaphore>,
     cache_rows: usize,
     /// The pending changes. `workspace` is `None` while the cache is empty or in use.
@@ -243,7 +243,7 @@ impl WorkingSet {
         Ok(())
     }
 
-    /// Forgets the update and the cache.
+    /// Discards the pending changes and the cached rows.
     pub(super) fn discard(&mut self) {
         self.update = Update::default();
     }

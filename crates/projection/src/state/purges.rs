@@ -1,8 +1,8 @@
-//! Which purges a store knows of, and which builds may still hold what they remove.
+//! Tracks the purges that a view store has seen, and which view builds may still hold purged data.
 //!
 //! A build's *horizon* is the last purge record of each shard that the store knew when the build was created. The
-//! build reads only from replicas that have applied it, which hide the purged aggregates. Invariant: a build
-//! holds nothing of an aggregate whose purge record lies within its horizon.
+//! build reads only from replicas that have applied that record, so it never sees the purged aggregates. Invariant: a
+//! build holds no data of an aggregate whose purge record is at or before the horizon.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::projection::ProjectionDefinition;
 use serde::{Deserialize, Serialize};
 
-/// A position number for each shard; 0 unless it was raised.
+/// A position number for each shard. Shards without an entry are at 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Positions(BTreeMap<ShardId, u64>);
 

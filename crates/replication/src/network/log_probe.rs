@@ -39,7 +39,8 @@ impl LogProbe {
         }
     }
 
-    /// The request's last entry, if the follower already has it and sending is unnecessary.
+    /// If the follower already has the request's last entry, returns that entry's id. The request then need not be
+    /// sent.
     pub(crate) async fn covers(
         &mut self,
         link: &PeerLink,

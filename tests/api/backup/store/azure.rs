@@ -192,7 +192,7 @@ fn no_error_shows_the_signature_of_a_sas_token() {
     for address in addresses.chain([ports::free_address()]) {
         let setup = with_endpoint(&site, address).set("BACKUP__CREDENTIALS_FILE", file.display());
         let ran = restore(&setup, CONTAINER, &[]);
-        ran.fails(1, "the store failed");
+        ran.fails(1, "in the backup store");
         assert!(!format!("{ran:?}").contains("hunter2"), "{ran:?}");
     }
 }

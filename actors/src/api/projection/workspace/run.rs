@@ -36,8 +36,8 @@ pub enum Run {
         /// The reason.
         reason: String,
     },
-    /// An event needs rows that are not loaded: these, and those of [`Workspace::take_scans`]. Earlier events
-    /// are applied.
+    /// An event needs rows that are not loaded. Load `rows` and the scans from [`Workspace::take_scans`]. Earlier
+    /// events are applied.
     Wants {
         /// The event's index.
         at: usize,
@@ -61,7 +61,7 @@ pub struct Slice {
 pub enum Halt {
     /// The event was refused, for this reason.
     Refused(String),
-    /// The event needs these rows, and those of [`Workspace::take_scans`].
+    /// The event needs these rows loaded, as well as the scans from [`Workspace::take_scans`].
     Wants(Vec<(usize, Key)>),
     /// The handler is temporarily unavailable, for this reason.
     Unavailable(String),

@@ -327,7 +327,7 @@ fn account(path: &Path) -> Result<Option<(u32, u32)>, CompareError> {
 fn make_directory(directory: &Path, account: Option<(u32, u32)>) -> Result<(), CompareError> {
     std::fs::create_dir(directory).map_err(CompareError::system("make a directory"))?;
     if let Some((uid, gid)) = account {
-        let action = "hand a directory to the user postgres";
+        let action = "change a directory's owner to postgres";
         std::os::unix::fs::chown(directory, Some(uid), Some(gid))
             .map_err(CompareError::system(action))?;
     }

@@ -33,7 +33,7 @@ pub enum CallEvent {
 
 impl Aggregate for CallLog {
     const TYPE: &'static str = CALL_TYPE;
-    const DESCRIPTION: &'static str = "What the handlers of calls have returned.";
+    const DESCRIPTION: &'static str = "The outputs that call handlers have returned.";
 
     type State = ();
     type Command = CallEvent;
@@ -77,7 +77,9 @@ impl Outcomes {
     /// The output of a call that is known to be done.
     pub(in crate::effects) async fn output(&self) -> Result<Box<RawValue>, RequestError> {
         let output = self.find().await?.and_then(|stored| stored.output);
-        output.ok_or_else(|| RequestError::new(FailureKind::Internal, "its output is unreadable"))
+        output.ok_or_else(|| {
+            RequestError::new(FailureKind::Internal, "failed to read the call's output")
+        })
     }
 
     /// Makes one attempt to look up the outcome. It sends a dry run with an impossible precondition, which is

@@ -252,7 +252,9 @@ impl Run<'_> {
             let sent = match failed {
                 None => self.run(item, index).await,
                 Some(earlier) => {
-                    let detail = format!("command {earlier} for the same aggregate has failed");
+                    let detail = format!(
+                        "skipped because command {earlier} of this batch failed for the same aggregate"
+                    );
                     Err(Box::new(Problem::new(Code::Skipped, detail)))
                 }
             };
@@ -305,7 +307,7 @@ impl Run<'_> {
         if self.is_lasting && !own.condition.others.is_empty() {
             // Several entity tags would be tried one after another, but the first mismatch would already be stored as
             // the idempotency key's permanent outcome.
-            let detail = "`if_match` takes one entity tag if `keys` is `lasting`";
+            let detail = "`if_match` must be a single entity tag when `keys` is `lasting`";
             return Err(Problem::header("If-Match", detail).into());
         }
         let body = item.body.map_or("{}", RawValue::get);

@@ -58,7 +58,7 @@ pub(super) fn joined_links<'t>(
     if links.len() > MAX_LINKS {
         return Err(refused(
             BY,
-            format!("a grouping follows at most {MAX_LINKS} links"),
+            format!("a grouped query can follow at most {MAX_LINKS} links"),
         ));
     }
     Ok(links)
@@ -73,8 +73,9 @@ pub(super) struct Join {
     pub(super) table: Table,
     /// Selects the linked rows that the reader may see.
     visible: Selection,
-    /// Selects the rows that pass the query's filters on this link, if it has any. If the filters accept a missing row,
-    /// the columns are read through `visible`. Otherwise this selection includes the reader's row filter.
+    /// Selects the linked rows that pass the query's filters; `None` if this link has no filters. It normally applies
+    /// the reader's row filter too. The exception is when the filters also match a missing row: the columns are then
+    /// read through `visible`, which applies that filter.
     pub(super) filtered: Option<Selection>,
 }
 
@@ -200,7 +201,8 @@ pub(super) fn joined_rows<'a>(
     // PostgreSQL allows more parameters, but both stores must accept the same queries.
     if !joins.is_empty() && bound.len() > MAX_VARIABLES {
         let reason = format!(
-            "the filters and the caller's permissions need more than {MAX_VARIABLES} values: follow fewer links"
+            "the filters and the caller's permissions need more than {MAX_VARIABLES} SQL parameters; use fewer links \
+             in the query"
         );
         return Err(refused(BY, reason));
     }

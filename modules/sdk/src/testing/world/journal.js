@@ -1,4 +1,4 @@
-// The aggregates of a world, and all of their events in the order of their commits.
+// The aggregates of a test `World`, and all of their events in commit order.
 
 import { ContractError } from "../../../runtime/json.js";
 import { VALUE_TAKEN } from "../../../runtime/unique.js";

@@ -92,7 +92,7 @@ pub(super) const NO_ALLOWED_HOSTS: Kind = Kind(
 );
 pub(super) const AUTH_DIFFERS: Kind = Kind(
     "auth-differs",
-    "Give every member the same `[auth]`, and restart those that change.",
+    "Give every member the same `[auth]`, and restart the members whose settings you changed.",
 );
 pub(super) const POLICY_DIFFERS: Kind =
     Kind("policy-differs", "Copy one policy file to every member.");
@@ -102,7 +102,7 @@ pub(super) const POLICY_WARNING: Kind = Kind(
 );
 pub(super) const PATTERNS_OVERLAP: Kind = Kind(
     "patterns-overlap",
-    "Use one id pattern in all roles, or give each its own prefix, as in `u-{subject}` and \
+    "Use the same id pattern in all roles, or give each pattern its own prefix, as in `u-{subject}` and \
      `t-{claim:tenant}!*`.",
 );
 pub(super) const SETTINGS_WARNING: Kind = Kind(
@@ -121,24 +121,24 @@ pub(super) const BACKUP_FAILING: Kind = Kind(
 );
 pub(super) const VIEW_KEEPS_ERASED_ROWS: Kind = Kind(
     "view-keeps-erased-rows",
-    "Make the view scoped, or give it `on_erased` (in a module, `onErased`) for that type. Then run `phalanx \
-     purge`.",
+    "Make the view scoped, so that each row belongs to one aggregate, or add an `on_erased` handler (`onErased` in a \
+     module) for the aggregate type. Then run `phalanx purge`.",
 );
 pub(super) const ERASURE_REFUSED: Kind = Kind(
     "erasure-refused",
     "Run `phalanx erase TYPE/ID --dry-run` to see why the aggregate refuses, remove the cause, and erase it again. \
-     If the dry run passes, the caller who scheduled the erasure may have lost the permission, so check first that \
-     the erasure is still wanted.",
+     If the dry run succeeds, the caller who scheduled the erasure may no longer be allowed to erase. In that case, \
+     first check that the erasure is still wanted.",
 );
 pub(super) const CLAIM_OF_ERASED: Kind = Kind(
     "claim-of-erased",
-    "Free the values with `phalanx claims release --erased`. To prevent this in later erasures, make the type's \
-     `erase` function release its unique values. If the values are meant to stay taken, use `--ignore \
-     claim-of-erased`.",
+    "Free the unique values that erased aggregates still hold with `phalanx claims release --erased`. To prevent \
+     this in later erasures, make the type's `erase` function release its unique values. If the values are meant to \
+     stay taken, use `--ignore claim-of-erased`.",
 );
 pub(super) const UNIQUE_DUPLICATES: Kind = Kind(
     "unique-duplicates",
-    "Change the value of one aggregate in each pair, or erase it.",
+    "In each pair of aggregates that share a unique value, change the value in one aggregate, or erase that aggregate.",
 );
 pub(super) const UNIQUE_UNREADABLE: Kind = Kind(
     "unique-unreadable",
@@ -147,16 +147,17 @@ pub(super) const UNIQUE_UNREADABLE: Kind = Kind(
 );
 pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
     "unique-unfinished",
-    "Wait while the number of checked aggregates grows. Otherwise, check that every shard has a leader, and that \
-     all members run the same binary.",
+    "Wait if the number of checked aggregates is still growing. Otherwise, check that every shard has a leader, and \
+     that all members run the same binary.",
 );
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
-    "Start one of the store's nodes, or list a member with the role `query` in its `nodes`.",
+    "Start one of the members in the view store's `nodes` setting, or add a member with the role `query` to that \
+     setting.",
 );
 pub(super) const VIEW_STOPPED: Kind = Kind(
     "view-stopped",
-    "Resume the view, or remove the failure that `GET /v1/projections` shows.",
+    "Resume the view, or fix the error that `GET /v1/projections` shows.",
 );
 pub(super) const VIEW_DEAD_LETTERS: Kind = Kind(
     "view-dead-letters",
@@ -177,7 +178,7 @@ pub(super) const SOURCE_FAILING: Kind = Kind(
 pub(super) const SOURCE_STOPPED: Kind = Kind(
     "source-stopped",
     "If messages are missing, `phalanx sources resume NAME --accept-gap` continues without them. If too many \
-     are parked, retry or skip them. See \"Sources\" in docs/runbook.md.",
+     messages are parked, retry or skip them. See \"Sources\" in docs/runbook.md.",
 );
 pub(super) const SOURCE_PAUSED: Kind = Kind(
     "source-paused",
@@ -209,16 +210,16 @@ pub(super) const ZONE_HOLDS_QUORUM: Kind = Kind(
 );
 pub(super) const LEADER_ZONE_UNKNOWN: Kind = Kind(
     "leader-zone-unknown",
-    "List only values of `node.zone` in `cluster.leader_zones`, and restart the members that change.",
+    "List only values of `node.zone` in `cluster.leader_zones`, and restart the members whose settings you changed.",
 );
 pub(super) const TOO_FEW_SHARDS: Kind = Kind(
     "too-few-shards",
-    "Switch to a standby with more shards, or remove members.",
+    "Move to a standby cluster that has more shards, or remove members.",
 );
 pub(super) const QUORUM_LOST: Kind = Kind(
     "quorum-lost",
-    "Start the members that are down, or repair the network. Only if they are gone for good, see \
-     docs/runbook/quorum.md.",
+    "Start the members that are down, or repair the network. Follow docs/runbook/quorum.md only if those members are \
+     permanently lost.",
 );
 pub(super) const MEMBER_DOWN: Kind = Kind(
     "member-down",
@@ -244,7 +245,8 @@ pub(super) const DISK_NEARLY_FULL: Kind = Kind(
 );
 pub(super) const CLOCK_SKEW: Kind = Kind(
     "clock-skew",
-    "Correct the clock with NTP. A single node accepts the new time an hour after the clock jumps.",
+    "Correct the clock with NTP. After a large clock jump, a single-node cluster waits an hour before it uses the \
+     new time.",
 );
 pub(super) const CERTIFICATE_EXPIRING: Kind = Kind(
     "certificate-expiring",
@@ -265,7 +267,8 @@ pub(super) const WEBHOOKS_REFUSED: Kind = Kind(
 );
 pub(super) const PURGE_WAITS_FOR_TIMELINE: Kind = Kind(
     "purge-waits-for-timeline",
-    "Delete that folder once no restore needs it. See docs/backup/erasure.md.",
+    "Delete the timeline's folder from the backup once you no longer need to restore from it. See \
+     docs/backup/erasure.md.",
 );
 pub(super) const PURGE_WAITS_FOR_STANDBY: Kind = Kind(
     "purge-waits-for-standby",
@@ -288,8 +291,8 @@ pub(super) const STANDBY_SILENT: Kind = Kind(
 );
 pub(super) const CLUSTER_SEALED: Kind = Kind(
     "cluster-sealed",
-    "Finish the switch with `phalanx standby promote`, or cancel it with `phalanx cluster unseal`. Once the \
-     standby serves, shut this cluster down.",
+    "Finish the switch with `phalanx standby promote`, or cancel it with `phalanx cluster unseal`. Once the standby \
+     is serving requests, shut this cluster down.",
 );
 pub(super) const SUCCESSOR_EXISTS: Kind = Kind(
     "successor-exists",

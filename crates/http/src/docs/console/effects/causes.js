@@ -81,7 +81,7 @@ export function causesTab({ target, query, signal }) {
     /** @type {CloudEvent[]} */
     const [start] = await call(`${target}/events?order=desc&limit=1${at ? path`&from_sequence=${at}` : ""}`).catch((error) =>
       (error.problem?.code === "aggregate-not-found" ? [] : Promise.reject(error)));
-    if (!start) return empty("It does not exist yet");
+    if (!start) return empty("This aggregate does not exist yet");
     const { links, transactions, isPartial, refusals } = await chainOf(start);
     const related = maySearch("*") && h("a", { href: href(["events", "past"], { correlation_id: start.correlationid }) }, "Search by its correlation id");
     return [

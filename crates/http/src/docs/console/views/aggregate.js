@@ -1,4 +1,4 @@
-// One aggregate: the tabs that its user may open.
+// The page of one aggregate. It shows only the tabs that the user may open.
 
 import { href } from "../app/router.js";
 import { may, serves } from "../app/session.js";
@@ -33,7 +33,7 @@ function stateCard({ target, signal }) {
       patch(content, fields(now.state), h("div", { class: "heading" }, h("small", {}, `After event ${now.sequence_number}`), rawButton("the state", now.state))),
     onStatus: (error) => {
       if (error instanceof ApiError && error.status === 410) patch(content);
-      patch(status, error instanceof ApiError && error.status === 404 ? empty("It does not exist yet") : error !== null && failure(error));
+      patch(status, error instanceof ApiError && error.status === 404 ? empty("This aggregate does not exist yet") : error !== null && failure(error));
     },
   });
   return card("State", "live", status, content);

@@ -100,7 +100,7 @@ export function timelineTab(page) {
     }
     if (!last) {
       const send = may("command", type.name, id, null) && h("a", { href: href(["aggregates", type.name, id, "commands"]) }, "Send its first command");
-      return empty("It does not exist yet", send);
+      return empty("This aggregate does not exist yet", send);
     }
     const at = Math.min(chosen || last, last);
     // The page stays put while the chosen event is on it.
