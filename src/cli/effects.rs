@@ -1,4 +1,4 @@
-//! `phalanx effects ...`: lists the effects of a running cluster, and operates them.
+//! `phalanx effects ...`: lists and manages the effects of a running cluster.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -266,7 +266,7 @@ fn render_calls(list: Calls) -> String {
             list.calls.into_iter().map(row).collect(),
         );
     } else if list.complete {
-        text.push_str("this program defines no calls\n");
+        text.push_str("the application defines no outgoing calls\n");
     }
     if !list.complete {
         text.push_str("incomplete: the leader of a shard did not answer\n");

@@ -25,11 +25,11 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
 
     await press("Erase", card("Erasure"));
     await confirm("Erase");
-    await see("No purge has covered it yet.", card("Erasure"));
+    await see("No purge has included this aggregate yet.", card("Erasure"));
     await look("erased");
     await press("Purge now");
     await confirm("Purge");
-    await see("No file of any member or of the backup holds its data.", card("Erasure"));
+    await see("This aggregate's data has been removed from every member and from the backup.", card("Erasure"));
     await look("purged");
 
     // A displayed state disappears when its aggregate is erased.
@@ -47,7 +47,7 @@ await inBrowser(async ({ page, open, see, card, press, confirm, tolerating, look
   await look("purges");
   await press("Purge now");
   await confirm("Purge");
-  await see("No erased aggregate has data left.", card("Pending purges"));
+  await see("All erased aggregates have been purged.", card("Pending purges"));
 
   await ask("POST", "/v1/effects/pause");
   await open("doctor");

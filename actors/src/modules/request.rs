@@ -39,7 +39,7 @@ pub trait Script: Debug + Send + Sync {
         Vec::new()
     }
 
-    /// Logs that the node has refused the result of a call.
+    /// Logs that the node has refused a value that the module's code returned.
     fn log_refusal(&self, _detail: &str) {}
 }
 
@@ -197,7 +197,7 @@ pub(super) enum Request<'a> {
         kind: &'a str,
         name: &'a str,
         data: &'a RawValue,
-        /// The time that the schema sees. `None` if the command is not being decided now.
+        /// The current time as seen by schema validation. `None` if the command is not being decided now.
         now: Option<i64>,
     },
     /// Validates the input of an outgoing call.
@@ -304,7 +304,8 @@ pub(super) struct EventRef<'a> {
     /// Passed to the event's upcasters and `replace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) meta: Option<ScriptMeta<'a>>,
-    /// Set for a retired event: the outdated event versions that the aggregate type's `replace` functions return.
+    /// Set only for a retired event. A `replace` function may return events in an outdated version. This lists those
+    /// versions, so that the results can be upcast.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) pins: Option<&'a Pins>,
 }

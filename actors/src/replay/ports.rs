@@ -29,9 +29,9 @@ pub enum JournalError {
     Corrupt {
         /// The shard.
         shard: ShardId,
-        /// Which row or file.
+        /// The damaged row or file.
         what: String,
-        /// What a check found.
+        /// A description of the damage.
         reason: String,
     },
     /// An I/O error.
@@ -408,7 +408,7 @@ pub trait Feed: Debug + Send + Sync + 'static {
     }
 
     /// Reads about `max_bytes` of records after the cursor, in order, and advances it. Returns at least one if any
-    /// is available locally. The first starts before the cursor if the cursor was inside it. Use
+    /// is available locally. If the cursor is in the middle of a record, that whole record is returned first. Use
     /// [`Feed::wait_committed`] to wait for records in transit from another node.
     ///
     /// # Errors
@@ -480,7 +480,7 @@ pub trait Feed: Debug + Send + Sync + 'static {
 /// The commands of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// In the order of their positions, without gaps; never empty.
+    /// The records, in position order and without gaps. Never empty.
     pub records: Arc<[Record]>,
 }
 
@@ -495,7 +495,7 @@ pub enum Proposed {
     Unknown,
 }
 
-/// Called once, in proposal order for [`Proposed::Committed`].
+/// Called once with a proposal's outcome. [`Proposed::Committed`] outcomes are reported in proposal order.
 pub type ProposedCallback = Box<dyn FnOnce(Proposed) + Send>;
 
 /// Commits batches of one shard in the leader's own term.

@@ -1,4 +1,4 @@
-//! The states around a committed record, for publications that map with the state.
+//! An aggregate's states before and after committed events, for publications whose mappings need the state.
 
 use serde_json::value::RawValue;
 

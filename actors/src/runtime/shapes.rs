@@ -22,7 +22,7 @@ use crate::format::shape::{Shape, defaults, trace};
 #[non_exhaustive]
 pub enum ShapeError {
     /// This binary would misread stored events.
-    #[error("this build would misread stored events: {}", Listed(.0))]
+    #[error("this binary would misread stored events: {}", Listed(.0))]
     Conflicts(Vec<Conflict>),
     /// Another node in this process already reads and writes this type's events with different shapes.
     #[error(
@@ -40,7 +40,7 @@ impl fmt::Display for Listed<'_> {
     }
 }
 
-/// A catalog that includes this binary's shapes.
+/// A catalog of stored event shapes, to which this binary's shapes were added without conflict.
 #[derive(Debug)]
 pub struct Admitted {
     catalog: Catalog,
@@ -92,7 +92,7 @@ struct Registered {
 #[derive(Debug, Default)]
 pub struct Shapes {
     types: Vec<Registered>,
-    /// Lets requests skip the lock of `hold`.
+    /// Whether `hold` is set. Requests check this flag to avoid taking a lock.
     is_held: AtomicBool,
     /// While reading events is blocked, the reason for it.
     hold: watch::Sender<Option<String>>,
@@ -151,7 +151,7 @@ impl Shapes {
     /// Whether events may be read.
     ///
     /// # Errors
-    /// [`FailureKind::NotReady`], with the reason of the hold.
+    /// [`FailureKind::NotReady`], with the reason why reading is blocked.
     pub fn check(&self) -> Result<(), Failure> {
         if !self.is_held.load(Ordering::Acquire) {
             return Ok(());

@@ -111,7 +111,7 @@ export type RejectionOf<Api, T extends string> = Typed<
   Rejection
 >;
 
-/** The transaction's own rejection, or that of the command at `index`. */
+/** A rejection by the transaction itself, or by the command at `index`. */
 export type TransactionRejection<Api, N extends string = never> = Typed<
   Api,
   Rejections<Api, `/v1/transactions/${N}`> | RejectionOf<Api, AggregateType<Api>>,

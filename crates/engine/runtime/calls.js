@@ -51,7 +51,7 @@ export function isRetried(status) {
 export function readResponse(call, body, reply, time = 0) {
   const returned = call.response({ ...reply, json: parsed(reply.text) }, inputAt(time, call, body));
   const result = seal(fields(returned, "the result", ["output", "rejection", "retry"]), "the result");
-  if (Object.keys(result).length !== 1) throw new ContractError("it must return just one of `output`, `rejection` and `retry`, with a value other than undefined");
+  if (Object.keys(result).length !== 1) throw new ContractError("the function must return just one of `output`, `rejection` and `retry`, with a value other than undefined");
   if ("retry" in result) {
     text(result.retry, "`retry`");
   } else if ("output" in result) {

@@ -38,7 +38,7 @@ const KIND_NAMES = Object.keys(KINDS);
  */
 export function readEffects(returned, event) {
   if (returned === undefined) return [];
-  if (!Array.isArray(returned)) throw new ContractError(`it must return an array of effects, but returned ${kindOf(returned)}`);
+  if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of effects, but returned ${kindOf(returned)}`);
   return returned.map((effect) => {
     const name = isPlain(effect) ? KIND_NAMES.find((it) => it in effect) : undefined;
     const kind = name && KINDS[name];

@@ -31,7 +31,7 @@ export function receive(runner, name, json, headers, defaultId) {
   const returned = inbox.map(body, headers);
   if (isPlain(returned) && returned.refuse !== undefined) return { refusal: text(returned.refuse, "`refuse`") };
   // A forgotten `return` would lose events silently.
-  if (!Array.isArray(returned)) throw new ContractError(`it must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
+  if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
   return { id, commands: Array.from(returned, (it) => ({ ...readMapped(it), retryable: retryableCodes(runner, it) })) };
 }
 

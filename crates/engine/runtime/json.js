@@ -1,6 +1,6 @@
 // Turns what a module's functions return into frozen JSON, or explains why it cannot.
 
-/** Readers of stored JSON stop at 128 levels, and wrap it in a few more. */
+/** Parsers of stored JSON allow 128 levels of nesting. This leaves room for the levels that wrap a value. */
 const MAX_DEPTH = 100;
 
 /**
@@ -42,7 +42,7 @@ class NotJson {
  * Returns a deeply frozen copy without `undefined` properties, equal to a JSON round trip.
  * @param {unknown} value
  * @param {string} subject What the value is, for the error.
- * @param {boolean} isNew Whether a command produced it. Only then do sealed parts count toward the depth limit,
+ * @param {boolean} isNew Whether a command produced the value. Only then do already sealed parts count toward the depth limit,
  *   because stored histories may exceed it and must still replay.
  * @returns {any}
  */

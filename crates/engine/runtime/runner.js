@@ -121,7 +121,7 @@ export class Runner {
    */
   rejection(aggregate, outcome) {
     if (!isPlain(outcome) || outcome.rejection === undefined) {
-      throw new ContractError(`it must return an array of events or {rejection}, but returned ${kindOf(outcome)}`);
+      throw new ContractError(`the function must return an array of events or {rejection}, but returned ${kindOf(outcome)}`);
     }
     const { rejection, detail, ...rest } = outcome;
     const code = text(rejection, "`rejection`");
@@ -157,7 +157,7 @@ export class Runner {
     const allowsZones = !isNew && this.replaysWithZones;
     this.enter(type, name, "evolve");
     const next = withClock(null, () => this.module.aggregates[type].events[name].evolve(state, data), allowsZones);
-    if (next === undefined) throw new ContractError("it must return the next state, but returned undefined");
+    if (next === undefined) throw new ContractError("the function must return the next state, but returned undefined");
     return seal(next, "the state", isNew);
   }
 
@@ -195,7 +195,7 @@ export class Runner {
     const data = this.#currentData(type, stored);
     this.enter(type, stored.type, "replace");
     const parts = withClock(null, () => this.module.aggregates[type].events[stored.type].replace(data, stored.meta));
-    if (!Array.isArray(parts)) throw new ContractError(`it must return an array of events, but returned ${kindOf(parts)}`);
+    if (!Array.isArray(parts)) throw new ContractError(`the function must return an array of events, but returned ${kindOf(parts)}`);
     return parts.map((returned) => {
       const part = fields(returned, "an event", [...EVENT_KEYS, "version"]);
       return { type: text(part.type, "`type` of an event"), data: part.data ?? {}, version: part.version };
@@ -216,7 +216,7 @@ export class Runner {
     for (let version = stored.version ?? current; version < current; version++) {
       this.enter(type, stored.type, `upcast[${version}]`);
       const next = withClock(null, () => definition.upcast[version](data, stored.meta));
-      if (next === undefined) throw new ContractError("it must return the event's data, but returned undefined");
+      if (next === undefined) throw new ContractError("the function must return the event's data, but returned undefined");
       data = sealObject(next, "the result");
     }
     return data;
@@ -257,7 +257,7 @@ export class Runner {
     const outcome = withClock(context.now, () => this.module.aggregates[type].erase(state, Object.freeze(context)));
     if (isPlain(outcome) && outcome.rejection !== undefined) return { refusal: text(outcome.detail ?? outcome.rejection, "`rejection`") };
     // A forgotten `return` must not erase.
-    if (outcome === undefined) throw new ContractError("it must return an array of effects or {rejection}, but returned undefined");
+    if (outcome === undefined) throw new ContractError("the function must return an array of effects or {rejection}, but returned undefined");
     return { effects: readEffects(outcome, 0) };
   }
 
@@ -272,7 +272,7 @@ export class Runner {
     const aggregate = this.module.aggregates[type];
     this.enter(type, "", "present");
     const result = aggregate.present(state, caller);
-    if (result === undefined) throw new ContractError("it must return the state as the caller may see it, but returned undefined");
+    if (result === undefined) throw new ContractError("the function must return the state as the caller may see it, but returned undefined");
     const schema = aggregate.presented;
     const sealed = seal(conform(schema, result, "the result"), "the result");
     return !schema || schema["~standard"] ? sealed : seal(declaredPart(schema, sealed), "the result");
@@ -333,7 +333,7 @@ export class Runner {
     const row = withClock(meta.time, () => view.row(state, meta));
     if (row === null) return null;
     // A forgotten `return` would empty the view silently.
-    if (row === undefined) throw new ContractError("it must return a row or null, but returned undefined");
+    if (row === undefined) throw new ContractError("the function must return a row or null, but returned undefined");
     return { [view.key]: meta.id, ...storedRow(row, nullableColumns(view), this.module.api) };
   }
 
@@ -356,7 +356,7 @@ export class Runner {
     const result = event ? publication.on[type][event.type](event.data, meta, state) : publication.onErased[type](meta);
     if (result === null) return null;
     // A forgotten `return` would lose messages silently.
-    if (result === undefined) throw new ContractError("it must return an event or null, but returned undefined");
+    if (result === undefined) throw new ContractError("the function must return an event or null, but returned undefined");
     const mapped = fields(result, "a public event", EVENT_KEYS);
     const publicType = text(mapped.type, "`type` of a public event");
     if (!Object.hasOwn(publication.events ?? {}, publicType)) throw new ContractError(`\`${publicType}\` is not declared in \`events\``);

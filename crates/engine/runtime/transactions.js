@@ -25,7 +25,7 @@ export function participants(runner, name, body, now, isInvalid = false) {
   runner.enter(`the transaction ${name}`, "", "participants");
   if (checked.invalid || isInvalid) return { invalid: checked.invalid, participants: participantsOfInvalid(transaction, body) };
   const returned = transaction.participants(checked.value);
-  if (!Array.isArray(returned)) throw new ContractError(`it must return an array of {type, id}, but returned ${kindOf(returned)}`);
+  if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of {type, id}, but returned ${kindOf(returned)}`);
   return { participants: Array.from(returned, readParticipant) };
 }
 
@@ -69,5 +69,5 @@ export function transact(runner, name, states, body, context) {
   const outcome = withClock(context.now, () => runner.random.decide(transaction, sealed, checked.value, context));
   if (Array.isArray(outcome)) return { commands: Array.from(outcome, (it) => readSend(it)) };
   if (isPlain(outcome) && outcome.rejection !== undefined) return { rejection: runner.rejection(transaction, outcome) };
-  throw new ContractError(`it must return an array of commands or {rejection}, but returned ${kindOf(outcome)}`);
+  throw new ContractError(`the function must return an array of commands or {rejection}, but returned ${kindOf(outcome)}`);
 }

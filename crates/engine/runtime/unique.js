@@ -30,7 +30,7 @@ export function uniqueValues(runner, type, state, id) {
       const given = result.filter((value) => value !== null && value !== undefined);
       if (given.length > MAX_VALUES) throw new ContractError(`it returned ${given.length} values, but the limit is ${MAX_VALUES}`);
       for (const value of given) values.push([name, text(value, "each value")]);
-    } else if (result !== null) throw new ContractError(`it must return a string, an array of strings or null, but returned ${kindOf(result)}`);
+    } else if (result !== null) throw new ContractError(`the function must return a string, an array of strings or null, but returned ${kindOf(result)}`);
   }
   return values;
 }

@@ -7,8 +7,8 @@ use phalanx_journal::Journal;
 /// Erased aggregates that wait for a purge or for their effects; 0 on all but the shard's leader. Labels:
 /// `shard`.
 const AWAITING: &str = "phalanx_erasures_awaiting_purge";
-/// Age of the purge that members, views or the backup have not completed; 0 without one, and on all but the
-/// shard's leader. Labels: `shard`.
+/// How long the current purge has been waiting for members, views or the backup; 0 if none is running, and on all but
+/// the shard's leader. Labels: `shard`.
 const RUNNING: &str = "phalanx_purge_running_seconds";
 /// Aggregates that this node's replicas are purging.
 const PURGING: &str = "phalanx_purge_local_aggregates";
@@ -32,7 +32,7 @@ impl NodeGauges {
         describe_gauge!(
             RUNNING,
             Unit::Seconds,
-            "Age of the purge that is running in a shard that this node leads."
+            "How long the current purge has been running, for each shard that this node leads."
         );
         describe_gauge!(
             PURGING,

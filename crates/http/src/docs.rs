@@ -59,7 +59,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             .shared_body()
             .response(Response::text(
                 "text/javascript",
-                "A module or the style sheet.",
+                "One of the console's JavaScript files, or its style sheet.",
             ))
             .problems(&[404]),
     ]

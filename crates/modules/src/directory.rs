@@ -25,8 +25,8 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Collects the texts of the revision that `head` names. Returns `None` if its index, or an active source or
-    /// manifest, is missing or damaged.
+    /// Collects the index, sources and manifests of the revision that `head` names. Returns `None` if the index, or an
+    /// active source or manifest, is missing or damaged.
     pub(super) fn gather(
         head: Content,
         mut text: impl FnMut(&str) -> Option<String>,
@@ -52,7 +52,8 @@ impl Stored {
     /// The newest revision in `data_dir/modules` or the journal. Blocks.
     pub fn in_directory(data_dir: &Path, journal: &Journal, shards: u32) -> Option<Self> {
         let copied = Directory::new(data_dir).read();
-        // A damaged replica is reported elsewhere, and the node then asks the other members.
+        // Ignore read errors. A damaged replica is reported elsewhere, and the node then gets the modules from other
+        // members.
         let content = |stream| newest_content(journal, shards, &stream).ok().flatten();
         let logged = content(modules::head_stream())
             .filter(|head| {
@@ -99,12 +100,15 @@ impl Directory {
         let stored =
             (serde_json::from_slice(&head).ok()).and_then(|head| Stored::gather(head, text));
         if stored.is_none() {
-            phalanx_base::warn!("the copy of the modules is damaged; loading them from the log");
+            phalanx_base::warn!(
+                "the module files in the data directory are damaged; loading the modules from the log"
+            );
         }
         stored
     }
 
-    /// Writes the texts, then the head, and only then removes obsolete texts.
+    /// Writes the revision's files, then the `head` file that names the revision, and only then removes obsolete
+    /// files.
     pub(super) fn write(&self, installed: &Installed) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         for (hash, text) in installed.texts.iter().chain(&installed.former_texts) {

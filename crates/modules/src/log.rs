@@ -52,7 +52,7 @@ pub(super) fn store(revision: u64, text: &str) -> ModuleLogCommand {
     ModuleLogCommand::Store { revision, text }
 }
 
-/// Stores the texts, skipping existing ones.
+/// Stores module sources, manifests and indexes under their hashes. Those already stored are skipped.
 pub(super) async fn write_texts(router: &Router, texts: &Texts) -> Result<(), Failure> {
     let write = async |(hash, text): (&String, &Arc<str>)| {
         let stream = modules::text_stream(hash).map_err(internal)?;
@@ -68,7 +68,8 @@ pub(super) async fn write_texts(router: &Router, texts: &Texts) -> Result<(), Fa
     try_join_all(writes).await.map(drop)
 }
 
-/// Replaces the head that was read at `sequence`. Returns `false` if another deployment came first.
+/// Makes `revision` the active one, provided that the head stream is still at `sequence`. Returns `false` if another
+/// deployment came first.
 pub(super) async fn write_head(
     router: &Router,
     sequence: u64,

@@ -1,5 +1,5 @@
-//! Finds erased aggregates in the journal. A worker cannot rely on the feed for that: it may be far
-//! behind the tombstone, with earlier messages in its window.
+//! Finds erased aggregates in the journal. A delivery worker cannot rely on the feed for that, because it may have
+//! queued an aggregate's messages long before it reads the tombstone.
 
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 import type { AnyBody } from "./aggregate.js";
 import type { Fields, FieldsSchema, Frozen, Input, Json, Literals, Output } from "./schema.js";
 
-/** `query` and `form` nest as `a[b][0]`. */
+/** An HTTP request. Nested values in `query` and `form` are encoded with keys such as `a[b][0]`. */
 export type CallRequest = {
   /** `POST` by default. */
   method?: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";

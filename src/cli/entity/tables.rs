@@ -55,7 +55,7 @@ pub(crate) fn history(page: &Value, next: Option<u64>) -> Option<String> {
         })
         .collect();
     if rows.is_empty() {
-        return Some("no events from that point on\n".to_owned());
+        return Some("no events in the requested range\n".to_owned());
     }
     let titles: Vec<&str> = columns.iter().map(|(_, title)| *title).collect();
     table(&mut text, &titles, rows);

@@ -103,7 +103,7 @@ impl Promotion {
             let lines = differences::find(&found.node, &of_source.node, started.elapsed());
             if !lines.is_empty() && !self.accept_differences {
                 return Err(output::failed(&format_args!(
-                    "the standby differs from its source, so nothing was sealed\n{}\
+                    "the standby differs from its source, so the switch was not started\n{}\
                      Next: correct these differences and retry, or pass --accept-differences if they are deliberate.",
                     status::lines("not ready for a switch", &lines)
                 )));

@@ -14,7 +14,7 @@ const LOG_LEVEL: &str = "log.level";
 /// The settings that a process started with, and where it read them.
 #[derive(Debug)]
 pub(crate) struct SettingsFile {
-    /// `None` if only the environment applies.
+    /// `None` if there is no settings file, so that only environment variables apply.
     pub(crate) path: Option<PathBuf>,
     pub(crate) loaded: LoadedSettings,
 }

@@ -93,7 +93,7 @@ fn a_drill_writes_no_backup_after_joins_restarts_and_a_recovery() {
         let mut http = Client::new(cluster.address(2));
         client::store(&mut http, &client::deposit("a-1", 1).key(key));
         status_when(&mut http, |it| it["state"] == "off" && it["drill"] == true);
-        Ran::asking(cluster.address(2), &["backup", "point", "x"]).fails(1, "is a drill");
+        Ran::asking(cluster.address(2), &["backup", "point", "x"]).fails(1, "writes no backup");
         let timelines = fs::read_dir(directory.path().join("store")).unwrap();
         assert_eq!(timelines.count(), 1);
     };

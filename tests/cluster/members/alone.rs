@@ -131,7 +131,7 @@ fn empty_nodes_wait_beside_one_with_events_and_take_it_once_it_is_emptied() {
         cluster.wait_log(node, "will not bootstrap a cluster");
     }
     // Node 1 has contacted node 2, which must not tie that id to its current data directory.
-    cluster.wait_log(2, "a peer refuses this node");
+    cluster.wait_log(2, "a peer refused to connect with this node");
     cluster.kill(1);
     empty(&cluster.setups[0]);
     cluster.start(1);

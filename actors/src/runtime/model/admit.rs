@@ -88,8 +88,8 @@ impl CommandModel {
         })
     }
 
-    /// Takes the permits of the node and of the stream's shard, if this node leads it in `term` and its phase
-    /// admits the request.
+    /// Takes a node permit and a shard permit. Fails unless this node leads the stream's shard in `term`, and the
+    /// shard's `Phase` allows the request.
     pub(super) fn admit_to_shard(
         &self,
         stream: &StreamName,
@@ -135,8 +135,8 @@ impl CommandModel {
                     return turn;
                 }
                 if services.resident() < services.hard_bound() {
-                    // There may be room for the next waiter too. It checks again after this request has entered its
-                    // mailbox.
+                    // Wake the next waiter, since there may be room for it too. It checks again after this request is
+                    // in the aggregate's mailbox.
                     services.room.notify_one();
                     return turn;
                 }

@@ -97,7 +97,9 @@ impl TypeRegistry {
             Box::pin(async move {
                 match running {
                     Ok(running) => Returned::of::<C>(running.await),
-                    Err(error) => Returned::Failed(format!("its input does not parse: {error}")),
+                    Err(error) => {
+                        Returned::Failed(format!("failed to parse the call's input: {error}"))
+                    }
                 }
             })
         };

@@ -1,5 +1,5 @@
-//! The registry of transactions. It turns a request into its participants and a decision over them, for the
-//! application's transactions and for the built-in list alike.
+//! The registry of transactions. It turns a request into its participants and a function that decides the transaction.
+//! It handles both the application's named transactions and clients' plain lists of commands.
 
 mod list;
 mod reordered;
@@ -33,7 +33,7 @@ const MAX_NAME_BYTES: usize = 64;
 pub struct TransactionDescription {
     /// The name in URLs and permissions.
     pub name: &'static str,
-    /// From its doc comment.
+    /// The doc comment of the transaction's type.
     pub description: String,
     /// JSON Schema of its body: always an object.
     pub schema: Value,
@@ -152,8 +152,8 @@ impl Schemas for ParticipantTypes {
 /// A request that is ready to be decided.
 pub(crate) struct Prepared {
     streams: Vec<StreamName>,
-    /// `Err` is a schema violation, deferred until after the idempotency key lookup: the request may retry one stored
-    /// under a looser schema.
+    /// `Err` is a schema violation. It is reported only after the idempotency key lookup, because the request may be a
+    /// retry of one that an earlier, looser schema accepted.
     decide: Result<Decide, Box<Aborted>>,
     /// The participants' types, if each command must be validated when the transaction's code sends it. A client's
     /// command list does not need this, because it is validated beforehand.
@@ -261,7 +261,7 @@ impl TypeRegistry {
         self.participants_in(name, body, &Layout::new(shards))
     }
 
-    /// [`Self::participants`] in a cluster that may have boundaries.
+    /// Like [`Self::participants`], but uses the cluster's full `layout` to assign aggregates to shards.
     #[doc(hidden)]
     pub fn participants_in(
         &self,

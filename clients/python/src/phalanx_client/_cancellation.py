@@ -47,7 +47,7 @@ async def send_cancellable(client: httpx.AsyncClient, request: httpx.Request) ->
     request.extensions["trace"] = trace
     sending = asyncio.create_task(client.send(request, stream=True, follow_redirects=False))
     try:
-        # Unlike awaiting the task, this passes no cancellation on.
+        # Unlike awaiting the task, this does not cancel it when the caller is cancelled.
         await asyncio.wait([sending])
     except asyncio.CancelledError:
         is_cancelled = True

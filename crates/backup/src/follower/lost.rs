@@ -29,12 +29,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum number of names in one line of the report.
 const MAX_NAMES: usize = 20;
 
-const STORE_FAILED: &str = "the source's newest events and erasures may be missing, because the store did not answer \
-    or its backup could not be read";
-const TORN: &str = "some of the newest events may depend on missing records, because the last part copied from the \
-    backup reached only some shards and could not be read again";
+const STORE_FAILED: &str = "the source's newest events and erasures may be missing, because its backup was \
+    unreachable or could not be read";
+const TORN: &str = "some of the newest events may depend on missing records: the standby had applied its last batch \
+    to only some shards, and could not read that batch from the backup again";
 
-/// Additions to the final batches when the source is lost.
+/// The extra data that a standby writes with its last copied batches when the source cluster is lost.
 #[derive(Debug, Default)]
 pub(super) struct Loss {
     /// Tombstones that were not copied, and their claim releases.
@@ -73,7 +73,7 @@ async fn list_ends(plan: &Plan) -> Result<Vec<u64>, CopyError> {
     Ok(try_join_all(ends).await?)
 }
 
-/// A shard's last position. Damage is left for `Cut` to report.
+/// The last position in a shard's backup. Damaged objects are tolerated here, because `Cut` reports them later.
 async fn list_end(folder: ShardFolder) -> Result<u64, BackupError> {
     let head = match folder.head().await {
         Err(error) if error.is_damage() => None,
@@ -249,12 +249,13 @@ fn describe(report: ErasureReport) -> Vec<String> {
     let held: Vec<String> = report.held_effects.into_iter().map(|it| it.id).collect();
     let findings = [
         (
-            "these aggregates have no state, because they were erased after the last copied event",
+            "these aggregates have no state, because the source erased them after the last event that the standby \
+             copied",
             withheld,
         ),
         (
-            "these effects stay parked until you run `phalanx effects reject`, `retry` or `discard`, because their \
-             source or target aggregate was erased after the last copied event",
+            "these effects stay parked until you run `phalanx effects reject`, `retry` or `discard`, because the \
+             aggregate that sends or receives them was erased after the last event that the standby copied",
             held,
         ),
         (

@@ -1,7 +1,7 @@
-//! Makes a named point.
+//! Creates a named restore point.
 //!
-//! Invariant: a point is written only after every shard's leader has shipped and checked the backup
-//! up to it, in the store that receives the point.
+//! Invariant: a point is written only after every shard's leader has uploaded and checked its records up to that
+//! point. Those records must be in the same store as the point.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ use crate::error::BackupError;
 use crate::objects::{self, Point};
 use crate::status::ShardStatus;
 
-/// Why creating a point failed.
+/// Why creating a restore point failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
     #[error("this node has no backup.url")]
     Off,
-    #[error("this cluster is a drill, and writes no backup")]
+    #[error("this cluster was restored with `--drill`, so it writes no backup")]
     Drill,
-    #[error("the point `{0}` already exists and cannot be changed; choose another name")]
+    #[error("the restore point `{0}` already exists and cannot be changed; choose another name")]
     NameTaken(String),
     #[error("shard {shard} is not fully backed up yet: {reason}")]
     Behind { shard: ShardId, reason: String },
@@ -65,7 +65,7 @@ pub(super) async fn make(
     Ok(point)
 }
 
-/// Waits until the store has a shard's position and all before it.
+/// Waits until the shard is backed up to the given position.
 async fn flush(
     worker: &Worker,
     shard: ShardId,
@@ -105,8 +105,8 @@ async fn flush(
     }
 }
 
-/// Checks that this node sees the shard's backup up to `position`. The leader tests whether the members share its
-/// store, but that test may have skipped this node.
+/// Checks that this node sees the shard's backup up to `position`. The leader already checks that all members use the
+/// same backup store, but it may have skipped this node.
 async fn require_seen(
     worker: &Worker,
     status: &ShardStatus,

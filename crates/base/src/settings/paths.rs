@@ -85,8 +85,8 @@ pub(crate) fn resolve(
     if path.try_exists().unwrap_or(true) {
         let literal = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         return Ok(Some(format!(
-            "is taken literally, because {literal:?} exists; if that is not the path you mean, \
-             stop the node, move the contents and write the full path"
+            "is taken literally, without shell expansion, because {literal:?} exists; if you meant another path, \
+             stop the node, move the contents there and set the full path"
         )));
     }
     *path = meant?;

@@ -46,9 +46,8 @@ pub struct Armed {
 /// `FAILPOINTS` is set, but this binary lacks the `failpoints` feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the variable {VARIABLE} is set, but this build has no crash points; build it with \
-     `--features phalanx/failpoints`, or unset the variable (`phalanx --version` says which build \
-     it is)"
+    "the variable {VARIABLE} is set, but this binary was built without crash points; rebuild it with `--features \
+     phalanx/failpoints`, or unset the variable (`phalanx --version` shows whether a binary has them)"
 )]
 pub struct NotCompiledIn;
 

@@ -359,7 +359,7 @@ impl Deliverer {
                 timer = timer.name.as_str(),
                 command = effect.delivery.command.name.as_str(),
                 rejection = refusal.code(),
-                "a timer's command was rejected"
+                "a timer fired, but its command was rejected"
             );
         }
         if let Some(due_us) = phalanx_journal::queued_at_us(effect) {
@@ -382,7 +382,7 @@ fn outcome_of(answer: Result<Answer, RequestError>) -> Result<Outcome, RequestEr
         Answer::Accepted(reply) => Ok(Outcome::of(&reply)?),
         _ => Err(RequestError::new(
             FailureKind::Internal,
-            "its outcome was not stored",
+            "the target did not store the effect's outcome",
         )),
     }
 }

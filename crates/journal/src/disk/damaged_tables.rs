@@ -48,8 +48,8 @@ impl DamagedTables {
         found.map(|(name, _)| name.clone())
     }
 
-    /// Records the file that a read error names. Writes a marker only if a discard can delete the file; otherwise
-    /// compaction would pause forever.
+    /// Records the damaged file that a read error names. A marker file pauses compaction, so one is written only if
+    /// discarding a replica can delete the damaged file. Otherwise the pause would never end.
     pub(super) fn note_read(&self, db: &DB, reason: &str) {
         let name = wal::named_file(reason).filter(|name| name.ends_with(".sst"));
         let Some(name) = name.filter(|name| !self.files.lock().contains_key(name)) else {
@@ -63,7 +63,8 @@ impl DamagedTables {
         self.files.lock().insert(name, owner);
     }
 
-    /// Marks the file that a compaction error names, for the next start. Returns whether a discard can delete it.
+    /// Writes a marker for the file that a compaction error names, so that the next start knows of the damage. Returns
+    /// whether discarding a replica can delete the file.
     pub(super) fn note_compaction(&self, db: &DB, reason: &str) -> bool {
         let Some(file) = wal::named_file(reason).and_then(|name| log_file(db, &name)) else {
             return false;

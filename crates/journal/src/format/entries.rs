@@ -141,7 +141,7 @@ impl Assembler {
                 return Err(Damage::at(
                     index,
                     0,
-                    "its positions do not follow the entry before it",
+                    "the entry's positions do not continue from the previous entry",
                 ));
             }
         }
@@ -205,7 +205,7 @@ fn check_positions(index: u64, header: &EntryHeader, records: &[Record]) -> Resu
         return Err(Damage::at(
             index,
             0,
-            "its header states a different last position",
+            "the last position in the entry's header does not match its records",
         ));
     }
     Ok(())

@@ -206,7 +206,7 @@ impl Journal {
     /// All effects of a shard, parked ones included. For tests: there is no limit.
     ///
     /// # Errors
-    /// When the shard is refused or a row is damaged.
+    /// When the shard is out of service or a row is damaged.
     #[doc(hidden)]
     pub fn all_effects(&self, shard: ShardId) -> Result<Vec<PendingEffect>, JournalError> {
         let mut all = Vec::new();
@@ -219,7 +219,7 @@ impl Journal {
     /// The keys and values of a shard's effect rows. For tests: it scans the shard's whole index.
     ///
     /// # Errors
-    /// When the shard is refused or a row is damaged.
+    /// When the shard is out of service or a row is damaged.
     #[doc(hidden)]
     pub fn all_effect_rows(
         &self,

@@ -27,7 +27,7 @@ pub(crate) struct ExpiryClock {
 
 #[derive(Debug)]
 struct State {
-    /// The accepted wall time at monotonic zero.
+    /// The wall-clock time at which the monotonic clock read zero, not counting `pending_jump`.
     origin: Timestamp,
     /// A forward jump of the wall clock that has not been accepted yet. Holds the value that `origin` would take, and
     /// the monotonic time of the jump.

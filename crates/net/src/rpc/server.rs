@@ -1,8 +1,8 @@
 //! Accepts peer connections: the server side of the handshake, per-connection call limits and
 //! deadlines.
 //!
-//! A session is its connection's only stream, so a call before a successful handshake cannot be
-//! expressed. Invariants:
+//! A connection has a single stream, which starts with the handshake, so no call can precede the handshake.
+//! Invariants:
 //!
 //! - The calls of a connection reach their service in the order in which they began. A peer's newer
 //!   connection on the same lane comes after them, and the older one is no longer read. A service
@@ -54,8 +54,8 @@ use crate::tls::{Proof, SecurityError, Socket, refused_from};
 type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Status>;
 
 /// Logged when an unauthenticated connection is evicted.
-const TOO_MANY_UNAUTHENTICATED: &str = "too many unauthenticated connections; closing the oldest: only members should reach \
-     cluster.listen";
+const TOO_MANY_UNAUTHENTICATED: &str = "too many unauthenticated connections, so the oldest is being closed; only \
+     members should be able to reach cluster.listen";
 const TOO_LONG: &str =
     "a peer's message exceeds transport.max_message_bytes, which must be the same on every member";
 /// Limits a logged refusal, whose text may come from an unauthenticated client.
@@ -78,7 +78,7 @@ pub(crate) struct LaneGenerations(Mutex<HashMap<(NodeId, u8), Newest>>);
 
 type Newest = Arc<Mutex<u64>>;
 
-/// A connection's sequence number within its peer and lane.
+/// Numbers a peer's successive connections on one lane, so that a connection can tell when it has been replaced.
 struct LaneGeneration {
     newest: Newest,
     number: u64,
@@ -384,7 +384,7 @@ impl Server {
     fn refused_by(&self, reason: &[u8]) {
         let reason = truncate_for_log(&text(reason));
         if self.throttle.should_log(&reason) {
-            phalanx_base::error!(%reason, "a peer refuses this node");
+            phalanx_base::error!(%reason, "a peer refused to connect with this node");
         }
     }
 

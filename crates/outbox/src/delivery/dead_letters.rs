@@ -3,8 +3,8 @@
 //! A retry replays the aggregate's stream up to the worker's feed position; later events come from the feed again. The
 //! dead letter stays until all replayed messages are acknowledged.
 //!
-//! Provisional letters are also retried automatically, as are failed mappings after a deployment. The letter stays
-//! parked until such a *probe* succeeds.
+//! Two kinds of dead letters are also retried automatically: those with a retry time (*provisional* ones), and mapping
+//! failures after a new deployment. Such a retry is a *probe*, and the aggregate stays parked until one succeeds.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +103,8 @@ impl DeadLetters {
         self.letters.get(stream).is_some_and(|it| !it.has_caught_up)
     }
 
-    /// Parks an aggregate at this message, provisionally if `probe_at` is set. Returns `false` at the limit.
+    /// Parks an aggregate at this message. If `probe_at` is set, the message is retried automatically at that time.
+    /// Returns `false` if `MAX_PARKED` other aggregates are already parked.
     pub(super) fn park(
         &mut self,
         message: &Message,

@@ -14,7 +14,7 @@ use crate::state::build::{Build, Waiting};
 use crate::state::error::{OperationError, StoreError};
 use crate::store::dead_letters::{self, StoredDeadLetter};
 
-/// An event that was set aside, and with it all later ones of its aggregate.
+/// An event that a view could not process. The view also holds back all later events of the same aggregate.
 #[derive(Debug, Clone, Serialize)]
 pub struct DeadLetter {
     /// The dead letter's id.
@@ -31,11 +31,11 @@ pub struct DeadLetter {
     pub event_type: Option<String>,
     /// The event's timestamp.
     pub time: Timestamp,
-    /// Why it was set aside.
+    /// Why the view could not process the event.
     pub reason: String,
-    /// How often it was attempted.
+    /// How many times the view has tried to process the event.
     pub attempts: u32,
-    /// When the first event of this aggregate was set aside.
+    /// When the view began to hold back this aggregate's events.
     pub parked_at: Timestamp,
 }
 
@@ -64,7 +64,7 @@ impl From<StoredDeadLetter> for DeadLetter {
 }
 
 impl Views {
-    /// The live build's dead letters with ids greater than `after`.
+    /// The dead letters with ids greater than `after`, from the version of the view that serves queries.
     ///
     /// # Errors
     /// See [`OperationError`].

@@ -183,7 +183,7 @@ impl WriterElection {
         loop {
             let writes = self.shared.standing.is(StoreRole::Writing);
             if self.runs_projectors && !writes {
-                // The writer lock was lost between rounds.
+                // The writer lock was lost since the previous iteration.
                 self.step_down().await;
             }
             let done = if writes {
@@ -235,20 +235,24 @@ impl WriterElection {
         };
         self.connection = is_reusable.then_some(connection);
         match (seen, &self.narrow_encoding) {
-            // Refuse a narrow encoding only for a new store: existing tables work while their text fits.
-            (Err(error), Some(encoding)) if is_schema_missing(&error) => Err(StoreError::Away(
-                format!("its encoding is {encoding}; create a database with UTF8 encoding"),
-            )),
+            // An encoding that cannot store all text is refused only for a new store. Existing tables keep working as
+            // long as their text fits the encoding.
+            (Err(error), Some(encoding)) if is_schema_missing(&error) => {
+                Err(StoreError::Away(format!(
+                    "the database's encoding is {encoding}; create a database with UTF8 encoding"
+                )))
+            }
             (seen, _) => seen,
         }
     }
 
-    /// Polls the database, and returns a shard whose rows are not yet known to be from this node's history.
+    /// Polls the database. Also returns a shard, if any, whose view rows are not yet confirmed to match this node's
+    /// log.
     async fn poll_and_check_history(
         &mut self,
     ) -> Result<(PolledMetadata, Option<ShardId>), StoreError> {
         let ends = self.ends().await;
-        // After an error, this may be another database.
+        // After an error, the connection may lead to a different database, so earlier checks no longer count.
         let mut history = std::mem::take(&mut self.history);
         if self.shared.standing.is(StoreRole::Away) {
             history.distrust();
@@ -260,11 +264,11 @@ impl WriterElection {
         Ok((seen, unconfirmed?))
     }
 
-    /// One round as the writer.
+    /// One iteration of the election loop while this node is the writer.
     async fn writer_round(&mut self) -> Result<(), StoreError> {
         let mut changes = self.shared.standing.subscribe();
         let lost = changes.wait_for(|stand| stand.state != StoreRole::Writing);
-        // A timeout means that this node still writes.
+        // A timeout means that this node is still the writer.
         let lost = tokio::time::timeout(REQUEST_POLL_INTERVAL, lost)
             .await
             .is_ok();
@@ -329,13 +333,14 @@ impl WriterElection {
         }
     }
 
-    /// One round as a non-writer.
+    /// One iteration of the election loop while this node is not the writer.
     async fn follow(&mut self) -> Result<(), StoreError> {
         match self.poll_and_check_history().await {
             Ok((_, Some(shard))) => {
                 let state = self.shared.standing.now().state;
-                let reason =
-                    format!("shard {shard}'s rows are not yet verified against this node's log");
+                let reason = format!(
+                    "the view rows from shard {shard} are not yet verified against this node's log"
+                );
                 // No sleep needed: `poll_and_check_history` has already waited.
                 self.shared.standing.set_error(state, reason);
                 return Ok(());
@@ -444,8 +449,8 @@ impl WriterElection {
         Ok(())
     }
 
-    /// Becomes the writer. The builds must be published before the role, and the role before projectors start, since
-    /// only a writing node restarts failed ones.
+    /// Becomes the writer. It must publish the view builds first, then set the `Writing` role, and only then start the
+    /// projectors, because a failed projector is restarted only in that role.
     fn write(&mut self, planned: Vec<Planned>) {
         self.runs_projectors = true;
         self.purger = Purger::new();

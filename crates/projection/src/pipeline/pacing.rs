@@ -1,7 +1,8 @@
-//! Spreads the work for unread views over their commit interval.
+//! Spreads projection work over the commit interval while nobody is reading the views.
 //!
-//! In one burst, a second's events would occupy the runtime's threads long enough to delay commands. A lower thread
-//! priority cannot be raised again when a reader returns, but a pause can end at once.
+//! Handling a whole second's events in one burst would occupy the runtime's threads long enough to delay commands.
+//! Pauses are used because they can end as soon as a query arrives. A lowered thread priority could not be raised
+//! again.
 
 use std::time::Duration;
 

@@ -219,7 +219,7 @@ impl Views {
         let waited = tokio::time::timeout(CONFIRM_TIMEOUT, entry.wait(first)).await;
         waited.map_err(|_| ViewError::Away {
             reason: format!(
-                "shard {}'s rows are not yet verified against this node's log",
+                "the view rows from shard {} are not yet verified against this node's log",
                 first.shard
             ),
         })

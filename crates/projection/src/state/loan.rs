@@ -1,4 +1,6 @@
-//! What the nodes of a shared database tell each other to fill a scoped build together: offers, loans and reports.
+//! The messages by which nodes that share a database divide the work on a scoped view. A node announces the views that
+//! it can project in an `Offer`. The writing node delegates shards to it in a `Loan`, and gets a `Report` of what it
+//! has committed.
 //!
 //! All three are stored as JSON: never rename a field. See `control::lender` for how they are used.
 
@@ -41,13 +43,13 @@ impl ViewCode {
     }
 }
 
-/// The views that a node can project. Non-writer nodes renew it as their heartbeat.
+/// The views that a node can project. Each non-writer node renews its offer regularly, as a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) node: String,
     /// The shards with a replica on the node.
     pub(crate) replicas: BTreeSet<ShardId>,
-    /// The node's scoped views.
+    /// The node's scoped views (those in which each row belongs to one aggregate), by name.
     pub(crate) views: BTreeMap<String, ViewCode>,
 }
 
@@ -57,7 +59,7 @@ pub(crate) struct Loan {
     /// A random id, which each commit checks so that a node cannot write to a shard that it has lost.
     pub(crate) id: u64,
     pub(crate) code: ViewCode,
-    /// The columns by which change streams filter.
+    /// The indexes of the columns that the view's change streams filter on.
     pub(crate) tracked: Vec<usize>,
     pub(crate) holders: Vec<Holder>,
 }
@@ -86,11 +88,12 @@ pub(crate) struct Borrowed {
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
     loan: Mutex<Option<Arc<Loan>>>,
-    /// Set in the `Build` that a loan holder's projectors use. Queries use a separate instance.
+    /// Set if this `Build` is used to project shards that the writing node has delegated to this node. Queries use a
+    /// separate `Build`.
     pub(crate) borrowed: Option<Borrowed>,
     /// Set when a commit finds that the writing node has taken back this node's shards.
     pub(crate) is_recalled: AtomicBool,
-    /// The number of in-flight projector calls, which lending would interrupt.
+    /// The number of in-flight calls to projectors. Delegating shards to another node would interrupt them.
     pub(crate) calls: watch::Sender<usize>,
 }
 

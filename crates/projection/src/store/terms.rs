@@ -1,8 +1,8 @@
 //! The terms tables of a view: one row for each item of a list and each word of a searchable text.
 //!
-//! They are ordinary tables of the build, so search gives the same rows in every store, and
-//! checksums and scrubs cover them. Invariant: a row's terms are a function of its stored value, and
-//! change in its transaction. That function is part of the stored format.
+//! They are stored like the view's other tables, so search gives the same rows in every store, and checksums and
+//! scrubs cover them. Invariant: a row's terms are a function of its stored value, and change in the same transaction
+//! as the row. That function is part of the stored format.
 
 pub(crate) mod variants;
 
@@ -115,21 +115,21 @@ pub(crate) struct Terms {
     column: usize,
     is_list: bool,
     has_variants: bool,
-    /// The terms table's index in the build.
+    /// The index of the terms table among the view's tables.
     table: usize,
     sql: TableSql,
 }
 
 /// A row to insert into or delete from a terms table.
 struct Entry<'a> {
-    /// Its key, the term, and the key of the view's row.
+    /// This entry's key, the term, and the key of the view's row.
     values: [Value; 3],
     is_added: bool,
     cause: &'a Change<'a>,
 }
 
 impl Terms {
-    /// One for each terms table of a build.
+    /// Creates a `Terms` for each terms table of a view build.
     pub(crate) fn of(build: &Build, dialect: Dialect) -> Vec<Self> {
         let Some(view) = build.tables.first() else {
             return Vec::new();

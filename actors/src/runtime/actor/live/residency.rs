@@ -47,8 +47,8 @@ impl Live {
     ) -> Result<Self, Failure> {
         let services = term.services();
         let started_ns = services.clock.monotonic_ns();
-        // Wait until the stream's acknowledged records are indexed. It cannot grow before it is loaded, so queueing for
-        // a load slot afterwards is safe.
+        // Wait until the stream's acknowledged records are indexed. The stream gets no new records until the aggregate
+        // is loaded, so the index is still complete after the wait for an activation slot.
         services
             .journal
             .wait_indexed(term.shard(), term.sequencer().released_position())

@@ -1,8 +1,8 @@
 //! Admission control for one call name on this node: a concurrency limit and a circuit breaker.
 //!
-//! First attempts and retries have separate lanes and circuits, so calls that always fail delay no new call. Each
-//! lane admits in arrival order. But every second probe goes to the newest call with the fewest attempts, which is
-//! least likely to share a fault with the failed ones.
+//! First attempts and retries have separate queues and breakers, so calls that always fail do not delay new ones. Each
+//! queue is served in arrival order. While a breaker is open, however, every second trial attempt goes to the newest
+//! call with the fewest attempts. That call is the least likely to fail for the same reason as the earlier ones.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ struct State {
     in_flight: usize,
     circuits: [Circuit; 2],
     open_since: Option<Instant>,
-    /// Cleared by the next outcome.
+    /// The most recent error. It is cleared when a call next completes.
     last_error: Option<String>,
     /// The reason for the current `Retry-After` pause.
     hold: Option<String>,
@@ -195,7 +195,8 @@ impl Provider {
         }
     }
 
-    /// Acquires a slot in arrival order, but gives every second breaker probe to the newest waiter.
+    /// Acquires a concurrency slot in arrival order. While the circuit breaker is open, every second slot goes to the
+    /// newest waiter instead.
     async fn admit_in_order(self: &Arc<Self>, lane: Lane) -> Slot {
         let mut is_for_newest = self.lanes[lane as usize].lock().await;
         loop {
@@ -248,7 +249,7 @@ impl Provider {
     fn passed(&self) {
         self.update(|state| {
             if state.is_open() {
-                phalanx_base::info!(call = %self.name, "a call has completed; its breaker is closed");
+                phalanx_base::info!(call = %self.name, "an outgoing call completed, so its circuit breaker is closed");
             }
             state.close();
             state.last_error = None;
@@ -271,7 +272,7 @@ impl Provider {
                 circuit.probe_by(Instant::now() + FIRST_ATTEMPT_INTERVAL);
             }
             if state.is_open() && !was_open {
-                phalanx_base::warn!(call = %self.name, "a call keeps failing; its breaker is open");
+                phalanx_base::warn!(call = %self.name, "an outgoing call keeps failing; its circuit breaker is open");
             }
         });
     }

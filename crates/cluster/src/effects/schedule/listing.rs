@@ -1,7 +1,7 @@
 //! Lists the schedules that have not ended.
 //!
-//! Each has an effect, so a leader finds its schedules in its queues: ready, timers and parked. A *place* is a
-//! queue key without the shard prefix; the requesting node merges by place.
+//! Each such schedule has a pending effect, so a shard's leader finds them in its effect queues: ready, timers and
+//! parked. The requesting node merges the results by *place*, which is a queue key without the shard prefix.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const CONCURRENT_READS: usize = 16;
 /// A leader returns a partial result after this time.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 
-/// Which schedules to list. It travels in bincode, like the types below.
+/// Which schedules to list. This type and those below are sent between nodes in bincode.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Filter {
     pub aggregate_type: Option<String>,

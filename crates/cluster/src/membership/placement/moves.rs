@@ -271,7 +271,8 @@ impl<'a> Plan<'a> {
             .map(|(_, without)| without)
     }
 
-    /// Returns the shard's next voters if it needs a change for its own sake, rather than to balance the cluster.
+    /// Returns the shard's next voters if the shard itself needs a change, for example because a voter is damaged or
+    /// leaving. Load balancing is not considered here.
     fn needed(&self, found: Found<'_>) -> Option<BTreeSet<NodeId>> {
         let voters = found.voters;
         if voters.is_empty() {

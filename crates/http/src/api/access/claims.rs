@@ -1,8 +1,8 @@
 //! Looks up the view-backed claims that a request's authorization depends on.
 //!
 //! A check that lacks a claim fails with a problem that names it. The check is then repeated: first with recently
-//! cached values and, before refusing, with values that reflect all committed events. Invariant: claim values are
-//! less than [`MAX_AGE`] older than the request or the data that they authorize.
+//! cached values and, before refusing, with values that reflect all committed events. Invariant: a claim's values were
+//! read less than [`MAX_AGE`] before the request or the data that they authorize.
 
 pub(crate) mod lookup;
 pub(crate) mod watch;
@@ -51,13 +51,13 @@ fn fail_for<'a>(claims: impl Iterator<Item = &'a ViewClaim>) -> Result<(), Box<P
         ClaimState::TooMany => Problem::new(
             Code::Forbidden,
             format!(
-                "the claim `{name}` gives the caller more than {MAX_VALUES} values, or comes from more than \
-                 {MAX_CLAIM_ROWS} rows"
+                "the claim `{name}` has more than {MAX_VALUES} values for this caller, or is read from more than \
+                 {MAX_CLAIM_ROWS} view rows"
             ),
         ),
         _ => Problem::new(
             Code::NotReady,
-            "the caller's claim may have changed during the request; retry it",
+            "a claim that the caller's permissions depend on may have changed; retry the request",
         ),
     };
     Err(Box::new(problem.with(CLAIM, name)))

@@ -33,7 +33,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                     at_least(1),
                 ),
             ])
-            .reply::<ModuleLogs>(200, "The entries of the members that have answered.")
+            .reply::<ModuleLogs>(200, "The log entries from all members that responded.")
             .problems(&[400, 404, 503]),
     ]
 }

@@ -19,7 +19,7 @@ pub struct Omitted {
     pub claims: i64,
     /// Pending timers, including scheduled commands.
     pub timers: i64,
-    /// Undelivered commands of effects.
+    /// Commands that effects have yet to deliver.
     pub commands: i64,
     /// Erased aggregates, whose ids become usable again after an import.
     pub erasures: i64,

@@ -47,7 +47,7 @@ pub(super) struct CommandResult {
     outcome: &'static str,
     /// The code of the rejection.
     rejection: Option<String>,
-    /// Where the outcome is stored, for `after=`; null for a conflict or an erased aggregate.
+    /// The log position of the outcome, for use in `after=`; null for a conflict or an erased aggregate.
     position: Option<String>,
     /// Whether the event was handled before.
     replayed: bool,
@@ -109,9 +109,9 @@ impl<'a> Run<'a> {
         done.map_err(|_| timed_out(false, self.app.limits.request_timeout()))?
     }
 
-    /// Records which event attributes these signed bytes arrived with, and returns `false` if they arrived with other
-    /// attributes before. The attributes may come from unsigned headers, so without this record anyone who saw the
-    /// request could replay it under another event id.
+    /// Records which event attributes came with a signed payload. Returns `false` if the payload came with different
+    /// attributes before. Attributes may be in unsigned headers, so without this check anyone who saw the request
+    /// could replay it under another event id.
     pub(super) async fn claim_signature(
         &self,
         signed: &[u8],
@@ -344,8 +344,8 @@ fn for_log(text: &str) -> &str {
 fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> {
     let (name, target) = (&sent.command.name, &sent.target);
     let problem = problem.and(&match sent.command.transaction() {
-        Some(name) => format!("the transaction is `{name}`"),
-        None => format!("the command is `{name}` for {target}"),
+        Some(name) => format!("the failed transaction is `{name}`"),
+        None => format!("the failed command is `{name}` for {target}"),
     });
     Box::new(match problem.code() {
         // The original pointer refers to the command's body, not to the event.
@@ -361,7 +361,9 @@ fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> 
 /// Adapts a problem for a request whose commands were partly applied. A retryable problem becomes a 504, because a
 /// 503 promises that nothing was applied.
 fn partly_done(problem: Problem, done: usize, all: usize) -> Problem {
-    let problem = problem.and(&format!("{done} of {all} commands have completed"));
+    let problem = problem.and(&format!(
+        "{done} of {all} commands of this request have completed"
+    ));
     match problem.is_retryable() {
         true => Problem::new(Code::OutcomeUnknown, problem.detail().to_owned()),
         false => problem.outcome_unknown(),

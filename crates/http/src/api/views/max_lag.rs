@@ -85,10 +85,10 @@ impl MaxLag {
         let seconds = lag["seconds"].as_f64().unwrap_or(f64::INFINITY);
         let cause = match lag["dead_letters"].as_u64() {
             _ if seconds > self.0.as_secs_f64() => &format!("the view is {seconds:.3} s behind"),
-            _ if is_stale && seconds == 0.0 => {
-                "the view has not caught up, and cannot tell how far it is behind"
+            _ if is_stale && seconds == 0.0 => "the view has not caught up, and its lag is unknown",
+            None => {
+                "the member that serves the view runs an older release that does not report dead letters"
             }
-            None => "the member that has the view runs a release that does not report dead letters",
             Some(1..) => "the view has dead letters",
             Some(0) => return Ok(()),
         };

@@ -82,7 +82,11 @@ impl<'a> Record<'a> {
     fn only(self) -> Result<Cell<'a>, Error> {
         let count = self.values.len();
         let only = self.cells().next().filter(|_| count == 1);
-        only.ok_or_else(|| Error::custom(format!("a row has {count} columns, not one")))
+        only.ok_or_else(|| {
+            Error::custom(format!(
+                "the requested type needs exactly one column, but the row has {count} columns"
+            ))
+        })
     }
 }
 

@@ -42,7 +42,7 @@ async fn check_all(connection: &mut Connection<'_>) -> Result<u64, StoreError> {
     connection.execute("BEGIN", &[]).await?;
     let mut rows = 0;
     for build in list(connection.reborrow()).await? {
-        // A dropped build may be partly removed.
+        // Skip dropped view builds, whose tables may already be partly deleted.
         if build.state != BuildState::Dropped {
             rows += check_build(connection, &build).await?;
         }
@@ -89,7 +89,7 @@ pub(crate) async fn check_build(
     Err(StoreError::Build {
         build: build.id,
         reason: format!(
-            "the build has {} rows and {} dead letters, which do not match the last commit's checksums",
+            "the view's {} rows and {} dead letters do not match the checksums stored by the last commit",
             tally.rows, letters.rows
         ),
     })

@@ -176,9 +176,9 @@ const REFUSED: [(&str, &str); 8] = [
     ),
 ];
 
-const UNKNOWN_PARAMETER: &str = "it has a parameter that is misspelt or not supported; the usual ones are \
-    application_name, dbname, host, hostaddr, options, passfile, password, port, sslcert, sslkey, \
-    sslmode, sslrootcert and user";
+const UNKNOWN_PARAMETER: &str = "the URL has a parameter that is misspelt or not supported; the usual ones are \
+    application_name, dbname, host, hostaddr, options, passfile, password, port, sslcert, sslkey, sslmode, \
+    sslrootcert and user";
 
 pub(super) fn is_known(name: &str) -> bool {
     PASSED_ON.contains(&name)
@@ -312,8 +312,9 @@ impl<'a> Parameters<'a> {
                 url += &format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
             }
         }
-        PgConnectOptions::from_str(&url)
-            .map_err(|_| "it is not a URL of the form postgres://user:password@host:port/database")
+        PgConnectOptions::from_str(&url).map_err(
+            |_| "the value is not a URL of the form postgres://user:password@host:port/database",
+        )
     }
 
     /// Sets the host or socket, and the port.
@@ -346,7 +347,7 @@ impl<'a> Parameters<'a> {
             (None, None) if options.get_host().starts_with('/') => options,
             (None, None) => {
                 warnings.push(
-                    "it names no host and no default socket exists, so localhost is used over TCP; \
+                    "the URL names no host and no default socket exists, so localhost is used over TCP; \
                      `host=/directory` selects a socket"
                         .to_owned(),
                 );

@@ -15,11 +15,11 @@ import { badge, card, heading, notice, stats, table } from "../lib/widgets.js";
 
 /** Explanations of `waiting_for` entries, by their first word. @type {Record<string, string>} */
 const OBSTACLES = {
-  purge: "No purge has covered it yet.",
+  purge: "No purge has included this aggregate yet.",
   effects: "An effect of an erased aggregate is pending or parked.",
   node: "This member is still purging, or is not responding.",
   backup: "The backup still holds the data, perhaps as old versions, or does not answer.",
-  timeline: "This backup folder belongs to another timeline. Delete it.",
+  timeline: "This backup folder belongs to another timeline, and may still hold erased data. Delete the folder.",
   standby: "The standby with this timeline has not confirmed the purge. If it is gone for good, run phalanx standby forget.",
 };
 
@@ -55,7 +55,7 @@ async function startPurge() {
 }
 
 function purgeButton() {
-  const text = "This covers every erased aggregate, and rebuilds the views of their types. Afterwards no restore brings them back.";
+  const text = "This permanently removes the data of all erased aggregates, and rebuilds the views of their types. A restore cannot bring the data back.";
   return action("Purge now", startPurge, { ask: { title: "Purge all erased aggregates?", text, verb: "Purge" } });
 }
 
@@ -71,7 +71,7 @@ async function draw(page) {
     return card("Erasure", eraseButton(page), h("p", {}, "An erasure hides this aggregate at once, if its type allows that. The next purge removes its data."));
   }
   if (erasure.state === "purged") {
-    return card("Erasure", badge("good", "purged"), notice("good", "No file of any member or of the backup holds its data."));
+    return card("Erasure", badge("good", "purged"), notice("good", "This aggregate's data has been removed from every member and from the backup."));
   }
   const { waiting_for: obstacles } = erasure;
   return card("Erasure", [badge("warn", "erased"), obstacles.includes("purge") && may("operate") && purgeButton()],
@@ -87,10 +87,10 @@ async function drawPurges() {
   /** @type {Purges} */
   const { erased, due, blocked, shards, shards_purged: finished, waiting_for: obstacles, views_to_rebuild: views } = await call("/v1/erasures");
   return card("Pending purges", erased > 0 && purgeButton(),
-    stats([["Awaiting the next purge", erased], ["Due", due], ["Blocked by effects", blocked], ["Unconfirmed shards", `${shards - finished} of ${shards}`]]),
+    stats([["Awaiting the next purge", erased], ["Due in the running purge", due], ["Blocked by effects", blocked], ["Unconfirmed shards", `${shards - finished} of ${shards}`]]),
     obstacles.length > 0 && obstacleTable(obstacles),
     views !== undefined && h("p", {}, `Views to rebuild: ${Object.keys(views).join(", ")}.`),
-    erased + due + blocked + obstacles.length === 0 && notice("good", "No erased aggregate has data left."));
+    erased + due + blocked + obstacles.length === 0 && notice("good", "All erased aggregates have been purged."));
 }
 
 /** @param {Page} page */
