@@ -240,7 +240,7 @@ fn activating(criterion: &mut Criterion) {
     let mut next = 0;
     group.throughput(Throughput::Elements(CONCURRENCY));
     group.bench_function(
-        format!("{CONCURRENCY} reads of passive aggregates"),
+        format!("{CONCURRENCY} reads of aggregates that are not in memory"),
         |bencher| {
             bencher.iter(|| {
                 // Use a large stride, so no aggregate is still in memory from an earlier round.

@@ -1,5 +1,4 @@
-//! What it costs to carry events into a view: from a journal in memory through projector and writer
-//! into a SQLite file, with its commits.
+//! Measures the cost of projecting events from an in-memory journal into a SQLite file, including the commits.
 //!
 //! `cargo bench --bench views`. "fill" begins with an empty file. "follow" begins where 10,000 accounts
 //! have rows, and each transaction changes about five hundred of them, as under a steady load.
@@ -43,7 +42,9 @@ impl Streams for NoStreams {
         _: u64,
         _: u64,
     ) -> BoxFuture<'_, Result<Vec<Record>, String>> {
-        Box::pin(std::future::ready(Err("no stream is kept".to_owned())))
+        Box::pin(std::future::ready(Err(
+            "this benchmark does not support reading streams".to_owned(),
+        )))
     }
 }
 

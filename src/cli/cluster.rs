@@ -114,7 +114,7 @@ impl StatusArguments {
             Err(error) => {
                 let url = &self.url;
                 output::failed(&format_args!(
-                    "{url} sent an answer that this program cannot read: {error}"
+                    "failed to parse the response from {url}: {error}"
                 ))
             }
         }

@@ -1,10 +1,10 @@
 //! `phalanx entity ...`: queries a running node about one aggregate. Read-only.
 //!
-//! It only renders the node's responses, adding the next step to a refusal. `--json` prints a
+//! It only renders the node's responses, and adds a hint on what to do after an error. `--json` prints a
 //! response verbatim.
 //!
 //! Exit codes: 0 success, 1 the node is unreachable or unavailable, 2 invalid request, 3 the
-//! aggregate does not exist, is erased or has not reached the requested point.
+//! aggregate does not exist, is erased or has no state at the requested sequence number or time.
 
 mod tables;
 
@@ -32,7 +32,7 @@ const PAGE: u64 = 1000;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit codes: 0 success, 1 the node is unreachable or unavailable, 2 invalid request, 3 \
-         the aggregate does not exist, is erased or has not reached the requested point."
+         the aggregate does not exist, is erased or has no state at the requested sequence number or time."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -304,7 +304,7 @@ impl Target {
         match text {
             Some(text) => output::result(&text),
             None => output::failed(&format_args!(
-                "{} sent an answer that this program cannot read",
+                "failed to parse the response from {}",
                 self.url
             )),
         }

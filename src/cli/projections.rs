@@ -281,7 +281,7 @@ impl Node {
             }
             Err(Failed::Incomplete(why)) => output::failed(&why),
             Err(Failed::Malformed(error)) => output::failed(&format_args!(
-                "{} sent an answer that this program cannot read: {error}",
+                "failed to parse the response from {}: {error}",
                 self.url
             )),
         }

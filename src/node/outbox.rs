@@ -10,7 +10,7 @@ use phalanx_outbox::{Context, Erasures, Outbox, Sinks, SourceReaders};
 
 use super::core::Core;
 
-/// Starts the outbox, and adds its tasks to the core's.
+/// Starts the outbox, and adds its background tasks to `core`.
 pub(super) fn start(
     settings: &Settings,
     core: &mut Core,

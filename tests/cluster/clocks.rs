@@ -129,7 +129,7 @@ fn a_single_node_keeps_its_time_after_a_forward_step_and_says_so() {
         scenario(&clock, &node);
     }
     a_short_timer_fires_at_the_true_time(&node);
-    assert!(node.log().contains("the clock has stepped"));
+    assert!(node.log().contains("the system clock has jumped"));
 }
 
 #[test]

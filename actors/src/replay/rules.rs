@@ -92,7 +92,8 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
 
     fn evolve(&self, state: &mut DynState, events: &[DynEvent]) -> Result<(), RuleError>;
 
-    /// Like [`Self::evolve`], but derives each event again from the state before it.
+    /// Like [`Self::evolve`], but first passes each event to the aggregate's `reconsider`, which may recompute it from
+    /// the preceding state.
     fn evolve_reconsidered(
         &self,
         state: &mut DynState,

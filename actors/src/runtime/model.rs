@@ -39,8 +39,8 @@ pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, Recorded
 use crate::replay::ports::BoxFuture;
 use crate::replay::unverified::Unverified;
 
-/// The limit on concurrent comparisons. Each may read a whole history, and commands have priority. Further ones
-/// wait, holding their permits.
+/// The limit on concurrent state comparisons. Each may read all of an aggregate's events, and must not crowd out
+/// commands. Requests over the limit keep their admission permits while they wait.
 const MAX_CONCURRENT_COMPARISONS: usize = 8;
 
 /// Dispatches commands and reads to the aggregates of this node. Cheap to clone.
@@ -138,7 +138,7 @@ impl CommandModel {
         }
     }
 
-    /// Like [`Self::types`], but the registry is freed once replaced and dropped.
+    /// Like [`Self::types`], but does not keep the registry alive for the model's lifetime.
     #[doc(hidden)]
     #[must_use]
     pub fn current_types(&self) -> Arc<TypeRegistry> {
@@ -160,8 +160,8 @@ impl CommandModel {
         &self.0.services.revisions
     }
 
-    /// Enables modules alongside the compiled types, views and publications. From now on, the caller must give each
-    /// term [its minimum revision](Leadership::require_revision).
+    /// Enables modules alongside the compiled types, views and publications. Afterwards, the caller must call
+    /// [`Leadership::require_revision`] in each Raft term that this node leads.
     #[doc(hidden)]
     pub fn follow_revisions(
         &self,
@@ -269,7 +269,7 @@ impl CommandModel {
         }
     }
 
-    /// Why this node refuses a shard, if it does.
+    /// The reason why this node has taken a shard out of service, if it has.
     #[must_use]
     pub fn refusal(&self, shard: ShardId) -> Option<String> {
         self.shard(shard).and_then(ShardHandle::refusal)
@@ -353,8 +353,8 @@ impl CommandModel {
         }
         let bytes = weight(&request);
         let mut kind = stream.aggregate_type();
-        // If the target's type is not registered here, use the bookkeeping type instead. That works because storing a
-        // refusal runs no domain code.
+        // A request that only stores a refusal runs no domain code. It can therefore use `BOOKKEEPING_TYPE` if the
+        // target's type is not registered on this node.
         if lasting.is_some()
             && Refusal::answer_from_request(&request).is_some()
             && self.current_types().erased(kind).is_none()

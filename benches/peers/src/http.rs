@@ -1,4 +1,4 @@
-//! The URLs of the account's commands, of its fresh read and of transfers, over any store.
+//! HTTP routes for account commands, account reads and transfers, backed by any `Store`.
 //!
 //! Idempotency keys, preconditions and justifications are accepted and ignored.
 

@@ -1,4 +1,4 @@
-// One aggregate: its commands, its fresh state and its watch.
+// The client for one aggregate: sends commands, and reads or watches its state.
 
 import { PhalanxError, hasCode } from "./errors.js";
 import { Handle } from "./handle.js";
@@ -38,7 +38,7 @@ export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ordered" | "
 
 export interface ReadOptions extends CallOptions {
   /**
-   * One of the reasons for reading that the aggregate type declares. Required unless this client has just
+   * The reason for this read. It must be one that the aggregate type declares. Required unless this client has just
    * written to the aggregate.
    */
   justification?: string | undefined;
@@ -84,7 +84,7 @@ export class Aggregate<Api, T extends string> extends Handle {
   /**
    * Sends a command, and returns its acceptance or its rejection.
    *
-   * @throws `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if something may be.
+   * @throws `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if the command may have been stored.
    */
   async send<C extends CommandName<Api, T>>(
     command: C,
@@ -116,7 +116,7 @@ export class Aggregate<Api, T extends string> extends Handle {
   async read(options: ReadOptions = {}): Promise<AggregateState<State<Api, T>> | undefined> {
     const { session } = this.#transport;
     const { justification, signal } = options;
-    if (justification !== undefined && !/^[ -~]+$/.test(justification)) throw new TypeError("a justification must be an ASCII name");
+    if (justification !== undefined && !/^[ -~]+$/.test(justification)) throw new TypeError("`justification` must be a non-empty string of printable ASCII characters");
     const after = session.positionOf(this.#name);
     const shardKey = shardKeyOf(this.#address);
     const request = { path: withQuery(this.#path, { after }), shardKey, headers: { "Phalanx-Justification": justification }, expects: "state" };

@@ -1,4 +1,4 @@
-// What commands, batches and transactions share: keys, and the four outcomes.
+// Idempotency keys and outcome handling, shared by commands, batches and transactions.
 
 import { NotAppliedError, PhalanxError, type Problem, UnknownOutcomeError } from "./errors.js";
 import { randomId, stringify } from "./json.js";
@@ -38,7 +38,7 @@ export interface CommandReply {
   events: { type: string; sequence_number: number }[];
   /** With `waitMs`: whether the effects have finished. */
   settled?: boolean;
-  /** How a settled saga has ended. */
+  /** The saga's outcome, once its effects have finished. */
   outcome?: { sequence_number: number; events: { type: string }[]; rejections: string[]; after: string };
   /** Pass this as a later command's `ifMatch`. If a saga has finished, this is the version after its events. */
   version: Version;
@@ -50,7 +50,10 @@ export interface Accepted {
   key: string;
   /** Whether this is the stored reply of an earlier attempt. */
   replayed: boolean;
-  /** For an ordered write: the keys of earlier writes to its aggregates with unknown outcomes. They may be stored after it. */
+  /**
+   * For an ordered write: the keys of earlier writes to the same aggregates whose outcomes are unknown. Those writes
+   * may still be stored after this one.
+   */
   inDoubt?: string[];
 }
 
@@ -71,7 +74,7 @@ export interface Write {
   headers?: Record<string, string | undefined>;
   /** A required field of the reply. */
   expects: string;
-  /** The aggregates it is known to touch. */
+  /** The aggregates that this write is known to affect. */
   aggregates: readonly { type: string; id: string }[];
   /** The commands to show as optimistic rows. Scheduled commands are excluded. */
   commands?: Omit<Outgoing, "key">[];

@@ -1,8 +1,8 @@
 //! Reads the fields of a command's body for the conditions of a grant.
 //!
-//! Invariant: the command's parser either reads the same value for a field or rejects the body. So only fields in the
-//! command's schema count, because the parser may ignore others. The parser rejects a field sent under both its name
-//! and an alias.
+//! Invariant: for each field read here, the command's parser reads the same value or rejects the body. Fields outside
+//! the command's schema are skipped, because the parser may ignore them. The parser rejects a field sent under both its
+//! name and an alias.
 
 use std::fmt;
 

@@ -45,7 +45,7 @@ use super::store::Store;
 pub(super) const PACKS_FORMAT: u32 = 2;
 /// The format of a timeline that may have compressed objects.
 pub(super) const COMPRESSED_FORMAT: u32 = 3;
-/// The format of a timeline with boundaries, and the newest that this release reads.
+/// The backup format for clusters with `cluster.boundaries`. It is the newest format that this release reads.
 pub(super) const BOUNDARIES_FORMAT: u32 = 4;
 pub(super) const TIMELINE_PREFIX: &str = "timeline-";
 
@@ -76,7 +76,7 @@ impl Point {
         format!("{TIMELINE_PREFIX}{timeline}/points/{name}")
     }
 
-    /// The names of a timeline's points, sorted.
+    /// The names of a timeline's restore points, sorted.
     pub(super) async fn list(store: &Store, timeline: u64) -> Result<Vec<String>, BackupError> {
         let mut names = Vec::new();
         let folder = Self::name(timeline, "");

@@ -35,7 +35,7 @@ pub(super) struct Shipper {
     head: Head,
     /// The newest segment's checksum.
     checksum: u64,
-    /// The name of the newest object, or of the head if there is none.
+    /// The name of the newest segment or pack. If there is none, the name of the `head` object.
     end: String,
     cursor: FeedCursor,
     /// The encoding last passed to `raise_format`.
@@ -54,7 +54,7 @@ impl Shipper {
     ) -> Result<Self, BackupError> {
         claim(&folder, &*feed, cluster, layout, promoted_us).await?;
         let noted = match folder.head().await {
-            // The head is only a hint here, and is rewritten below.
+            // A damaged `head` object can be ignored: it is only a hint here, and is rewritten below.
             Err(BackupError::Damaged { .. }) => None,
             read => read?,
         };
@@ -101,7 +101,7 @@ impl Shipper {
         self.head.position
     }
 
-    /// Whether the store still has the end of the backup. It may have been emptied or unmounted.
+    /// Whether the backup's newest object still exists. The store may have been emptied or unmounted.
     pub(super) async fn is_intact(&self) -> Result<bool, BackupError> {
         self.folder.store.exists(&self.end).await
     }

@@ -27,7 +27,8 @@ const SKEW: &str = "phalanx_clock_skew_seconds";
 pub const MAX_SKEW: SignedDuration = SignedDuration::from_secs(5);
 
 const SECOND_US: i64 = 1_000_000;
-/// Clocks that are this close agree. A wall clock that agrees with the cluster's time is used as it is.
+/// Two clocks count as equal if they differ by at most this much. A wall clock this close to the cluster's time is
+/// used without correction.
 const TOLERANCE_US: i64 = SECOND_US;
 /// Older samples of a peer's clock are dropped: it may have been corrected since.
 const READING_LIFETIME_US: i64 = 10 * SECOND_US;
@@ -52,14 +53,13 @@ pub struct ClusterClock {
 struct State {
     peers: BTreeMap<NodeId, Reading>,
     step: Option<Step>,
-    /// The lowest offset from the monotonic clock at which the time is not before the previous process's last
-    /// timestamp.
+    /// The smallest `origin_us` that keeps time from going backwards across a restart.
     earliest_us: Option<i64>,
 }
 
 impl State {
-    /// Picks one of two clock origins when neither has a majority. Prefers the earlier one, which cannot fire
-    /// timers too soon, unless it would put the time before the previous process's last timestamp.
+    /// Chooses between two clocks when neither has a majority. Prefers the earlier clock, which cannot fire timers too
+    /// soon. Uses the later clock when that is needed to keep time from going backwards across a restart.
     fn break_tie(&self, one_us: i64, other_us: i64) -> i64 {
         let (early_us, late_us) = (one_us.min(other_us), one_us.max(other_us));
         match self.earliest_us {
@@ -145,7 +145,7 @@ impl ClusterClock {
             match (was_skewed, is_skewed) {
                 (false, true) if is_alone => phalanx_base::warn!(
                     skew_s,
-                    "the clock has stepped to a different time; events, timers and purges ignore the change for \
+                    "the system clock has jumped; event timestamps, timers and purges will ignore the jump for \
                      an hour. If the new time is wrong, correct it within that hour"
                 ),
                 (false, true) => phalanx_base::warn!(
@@ -159,7 +159,8 @@ impl ClusterClock {
         }
     }
 
-    /// The raw wall time, for peers. Reporting the cluster's time would count one clock several times.
+    /// This node's uncorrected wall time, which it reports to peers. The cluster's time may come from another node's
+    /// clock, so reporting that would give the other clock extra votes.
     pub(crate) fn wall_time(&self) -> Timestamp {
         self.local.now()
     }

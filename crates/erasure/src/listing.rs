@@ -1,7 +1,7 @@
 //! Writes the purge records of a shard.
 //!
-//! Invariant: an aggregate enters a purge record only after its effects finish, and never before its
-//! scheduled commands.
+//! Invariant: an aggregate is listed in a purge record only after its effects have finished. The commands scheduled
+//! for it are never listed later than the aggregate itself.
 
 use phalanx_actors::format::erasure::MAX_PURGE_STREAMS;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -19,7 +19,8 @@ use super::service::Service;
 pub(super) struct Listing<'a> {
     service: &'a Service,
     leadership: &'a Leadership,
-    /// The positions of the purge records in other shards that cover commands scheduled for these streams.
+    /// The positions of purge records in other shards. Those records purge the commands that were scheduled for these
+    /// streams.
     dependencies: Vec<Position>,
     streams: Vec<StreamName>,
     /// The number of streams written so far.
@@ -41,7 +42,8 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Adds all erased schedules without waiting for their effects, whose targets are erased too.
+    /// Adds all erased schedules. There is no need to wait for their effects, because the target aggregates are erased
+    /// too.
     pub(super) async fn add_schedules(&mut self) -> Result<(), Failure> {
         self.leadership.barrier().await?;
         let mut awaiting = Awaiting::new(&self.service.journal, self.leadership.shard());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The maximum fields per aggregate type. Additions are dropped first.
+/// The maximum number of field changes reported per aggregate type. Over the limit, added fields are omitted first.
 const MAX_FIELDS: usize = 64;
 
 /// What a deployment changes.
@@ -16,13 +16,13 @@ pub struct DeploymentPlan {
     pub states: Vec<StateChanges>,
     /// The views that are built again. The background check may add others.
     pub views: Vec<PlannedRebuild>,
-    /// The other modules that seem to use something that changes.
+    /// Other modules that appear to depend on something that this deployment changes.
     pub modules: Vec<AffectedModule>,
     /// The pending timers, schedules and effects that are affected by a changed command or call schema.
     pub pending: Vec<PendingCommands>,
 }
 
-/// How states differ after the same events.
+/// How the states of one aggregate type differ when the active and the new code replay the same events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct StateChanges {
@@ -90,16 +90,16 @@ pub struct PlannedRebuild {
     pub stops_at: Vec<String>,
 }
 
-/// A module outside the deployment.
+/// A module that is not being deployed, but may be affected by the deployment.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct AffectedModule {
     pub name: String,
-    /// What the module seems to use.
+    /// Describes the changed item that this module appears to depend on.
     pub detail: String,
 }
 
-/// The pending bodies of one command or call.
+/// Counts the pending deliveries of one command or call.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct PendingCommands {

@@ -33,10 +33,11 @@ pub const REPLICA_REPAIRS: &str = "phalanx_replica_repairs_total";
 pub const FEED_EVENTS: &str = "phalanx_feed_remote_events_total";
 /// Changes of the member that supplies a shard's events.
 pub const FEED_SWITCHES: &str = "phalanx_feed_switches_total";
-/// Long polls of other members' replicas: the followed `source`, or a `standby`. Labels: `duty`.
+/// Long polls of other members' replicas. The label `duty` is `source` for the member that supplies the events, and
+/// `standby` for the others.
 const FEED_POLLS: &str = "phalanx_feed_polls_total";
-/// Shards whose events are fetched from the peer because no local replica is current; 0 without views and
-/// readers. Labels: `peer`.
+/// Shards whose events are fetched from the peer because this node has no up-to-date replica. It is 0 if no view or
+/// other reader needs the events. Labels: `peer`.
 const FEED_FOLLOWED: &str = "phalanx_feed_followed_shards";
 
 /// Expiry of this node's certificate, in Unix time; only with TLS.
@@ -112,7 +113,7 @@ pub fn set_disk_full(is_full: bool) {
 pub fn set_lag(peer: NodeId, entries: u64) {
     describe_gauge!(
         REPLICATION_LAG,
-        "Log entries that a node's slowest replica lacks"
+        "How many log entries the peer's slowest replica is behind"
     );
     gauge!(REPLICATION_LAG, "peer" => peer.to_string()).set(entries as f64);
 }
@@ -192,7 +193,7 @@ impl FeedMetrics {
         self.events.increment(events);
     }
 
-    /// Counts a change of a shard's source.
+    /// Counts a switch to another member for fetching a shard's events.
     pub fn switched(&self) {
         self.switches.increment(1);
     }

@@ -20,7 +20,7 @@
     missing_docs,
     missing_debug_implementations,
     rustdoc::private_intra_doc_links,
-    reason = "public for the layers above"
+    reason = "items are public only for use by other Phalanx crates"
 )]
 
 mod control;

@@ -73,7 +73,7 @@ test("states are frozen JSON, and evolve is pure", () => {
 
 test("an effect must fit its target", () => {
   const effect = (it: object) => () => set({ event: { effects: () => [it] } });
-  assert.throws(effect({ timer: "t", at: 0, command: "Reset" }), /`Reset` is not among the commands of counter: Set/);
+  assert.throws(effect({ timer: "t", at: 0, command: "Reset" }), /`Reset` is not one of the commands of counter: Set/);
   assert.throws(effect({ send: "counter", id: "c", command: "Set" }), /`Set` for counter violates its schema/);
   assert.throws(effect({ send: "account", id: "a/b", command: "Deposit" }), /"a\/b" is not a valid id/);
   assert.throws(effect({ claim: "names", value: "ada", done: { command: "Set" } }), /violates its schema/);
@@ -90,8 +90,8 @@ test("a row must fit its columns", () => {
   assert.throws(view((rows) => rows.put({ id: "c" })), /`n` of the view counts is not nullable/);
   assert.throws(view((rows) => rows.put({ id: "c", n: 1, m: 1 })), /no column `m`/);
   assert.throws(view((rows) => rows.get(1)), /`id` of the view counts has the type text/);
-  assert.throws(view(() => {}, "Sett"), /`Sett` is not among the events/);
-  assert.throws(() => reading(0)().given("countre", "c", []), /`countre` is not among/);
+  assert.throws(view(() => {}, "Sett"), /`Sett` is not one of the events/);
+  assert.throws(() => reading(0)().given("countre", "c", []), /`countre` is not one of/);
   reading(250)();
   assert.throws(reading(251), /more than 250 rows/);
 });

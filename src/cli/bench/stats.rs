@@ -22,7 +22,7 @@ const MAX_CODES: usize = 64;
 /// Counts that the progress line shows while threads run.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
-    /// Aggregates that are prepared.
+    /// The number of aggregates that the setup phase has prepared so far.
     pub(super) prepared: AtomicU64,
     /// Successful commands, warm-up included.
     pub(super) commands: AtomicU64,
@@ -69,7 +69,7 @@ pub(crate) struct Stats {
     pub(super) lateness: Histogram<u64>,
     /// Replies by status.
     pub(super) statuses: BTreeMap<u16, u64>,
-    /// Domain refusals (422 `command-rejected`) by rejection: answers, not errors.
+    /// The number of 422 `command-rejected` replies by rejection code. They do not count as errors.
     pub(super) rejections: BTreeMap<String, u64>,
     /// Error replies by status and code.
     pub(super) errors: BTreeMap<(u16, String), u64>,

@@ -124,7 +124,7 @@ impl Connection {
             Err(error) => {
                 let url = &self.url;
                 return output::failed(&format_args!(
-                    "{url} sent an answer that this program cannot read: {error}"
+                    "failed to parse the response from {url}: {error}"
                 ));
             }
         };

@@ -70,7 +70,7 @@ struct Connection {
 enum WaitError {
     #[error(transparent)]
     Request(#[from] RequestError),
-    #[error("{url} sent an answer that this program cannot read: {source}")]
+    #[error("failed to parse the response from {url}: {source}")]
     Malformed {
         url: String,
         #[source]

@@ -56,7 +56,7 @@ impl Arguments {
             if self.shards > 1 && !deployed.is_empty() {
                 text += "# A transaction that has not run yet may need another boundary.\n";
                 let names = output::printable(&Vec::from_iter(deployed).join(", "));
-                writeln!(text, "# Check the deployed ones: {names}").ok();
+                writeln!(text, "# Check these deployed transactions: {names}").ok();
             }
             return Ok(text);
         }
@@ -94,7 +94,7 @@ impl Arguments {
         let page = get_page(url, path).map_err(|error| standby::refused(url, &error, self.json))?;
         serde_json::from_slice(&page.body).map_err(|error| {
             output::failed(&format_args!(
-                "{url} sent an answer that this program cannot read: {error}"
+                "failed to parse the response from {url}: {error}"
             ))
         })
     }
@@ -123,14 +123,14 @@ fn warnings(planned: &Layout, current: &Layout, summary: &TypeSummary) -> Vec<St
     }
     for name in &summary.unresolved {
         warnings.push(format!(
-            "a pending `{name}` is left out of the plan, because the active code cannot determine its \
-             participants; see `phalanx effects list`"
+            "the plan omits a pending `{name}` transaction, because the deployed code cannot determine which \
+             aggregates it involves; see `phalanx effects list`"
         ));
     }
     if !planned.refines(current) {
         warnings.push(format!(
-            "this layout requires `phalanx restore --shards {}`; to switch to a standby instead, the layout \
-             needs a multiple of {} shards and the present boundaries, {}",
+            "this layout requires `phalanx restore --shards {}`. Switching to a standby is possible only if \
+             the shard count is a multiple of {} and the boundaries stay the same (currently {})",
             planned.shards(),
             current.shards(),
             layout::describe(current.boundaries())

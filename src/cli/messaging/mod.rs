@@ -29,7 +29,7 @@ fn path(collection: &str, segments: &[&str]) -> String {
 fn parse(url: &str, body: &[u8]) -> Result<Value, ExitCode> {
     serde_json::from_slice(body).map_err(|error| {
         output::failed(&format_args!(
-            "{url} sent an answer that this program cannot read: {error}"
+            "failed to parse the response from {url}: {error}"
         ))
     })
 }

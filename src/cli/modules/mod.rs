@@ -167,7 +167,7 @@ impl Connection {
             Ok(_) if self.json => output::result(&[answer.as_slice(), b"\n"].concat()),
             Ok(answer) => output::result(text(&answer).as_bytes()),
             Err(error) => output::failed(&format_args!(
-                "{} sent an answer that this program cannot read: {error}",
+                "failed to parse the response from {}: {error}",
                 self.node.url
             )),
         }

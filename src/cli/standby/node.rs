@@ -1,4 +1,4 @@
-//! An HTTP client for one node in a switch, in either the source or the standby cluster.
+//! An HTTP client for one node during a switchover. The node may be in the source or the standby cluster.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::cli::client::{self, RequestError};
 
-/// The request timeout is over twice a node's default, because the node first makes a change and then reads
-/// the status.
+/// More than twice a node's default request timeout, because a request has two steps: making a change and reading the
+/// status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Kept short, because neither cluster may be serving while a step of the switch is retried.
+/// Kept short, because both clusters may be unavailable while a step of the switchover is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Node<'a> {

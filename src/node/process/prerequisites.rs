@@ -28,8 +28,8 @@ pub(crate) async fn wait(settings: &Settings, notifier: &Notifier) {
     if let Some(point) = mounts::unmounted_above(&settings.node.data_dir) {
         tracing::warn!(
             mount_point = %point.display(),
-            "node.data_dir already holds data, although it is under an /etc/fstab mount point that is not \
-             mounted; using that data"
+            "node.data_dir is under an /etc/fstab mount point that is not mounted; starting anyway, because the \
+             directory already holds data"
         );
     }
 }
@@ -62,6 +62,6 @@ fn missing_address(settings: &Settings) -> Option<String> {
         return None;
     };
     Some(format!(
-        "waiting for the address of {key} = {address}: no interface of this machine has it"
+        "waiting for {key} = {address} to become available: no network interface has this IP address"
     ))
 }

@@ -34,7 +34,7 @@ impl RetryRecorder for Recorder {
                 Answer::Accepted(_) => Ok(true),
                 Answer::Failed(failure) => Err(failure),
                 _ => Err(internal(
-                    "the request to record a dead letter's retry was refused",
+                    "failed to record the retry of a dead letter: the internal command was rejected",
                 )),
             }
         })

@@ -53,7 +53,10 @@ fn the_printed_section_keeps_partitioned_and_purged_transactions_whole() {
         "{text}"
     );
 
-    let deployed = text.split_once("# Check the deployed ones: ").unwrap().1;
+    let deployed = text
+        .split_once("# Check these deployed transactions: ")
+        .unwrap()
+        .1;
     assert!(deployed.contains("MoveMoney"), "{text}");
 
     point(&mut http, "end");

@@ -35,13 +35,13 @@ fn listen_addresses_that_appear_late_are_waited_for() {
         .set("CLUSTER__LISTEN", "10.0.0.2:7080");
 
     let mut impatient = setup.spawn();
-    wait_log(&mut impatient, "waiting for the address of http.listen");
+    wait_log(&mut impatient, "waiting for http.listen");
     impatient.stop();
     assert!(!setup.data_dir.exists());
 
     let mut node = setup.spawn();
     for (key, ip) in [("http.listen", "10.0.0.1"), ("cluster.listen", "10.0.0.2")] {
-        let reason = format!("waiting for the address of {key} = {ip}");
+        let reason = format!("waiting for {key} = {ip}");
         wait_log(&mut node, &reason);
         systemd.wait_for(&reason);
         assert!(!systemd.has_heard("READY=1"));
@@ -106,7 +106,7 @@ fn a_volume_that_is_mounted_late_is_waited_for() {
 
     // A stale fstab entry does not stop a node from using its existing data.
     listing(&volume);
-    wait_log(&mut booted.start(), "that is not mounted; using that data");
+    wait_log(&mut booted.start(), "that is not mounted; starting anyway");
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub(crate) trait Members {
 
     fn occurred_at(&self) -> Option<Timestamp>;
 
-    /// A value of the aggregate's `State` type, with the events of earlier commands.
+    /// The participant's state after the transaction's earlier commands. Its concrete type is the aggregate's `State`.
     fn state(&self, participant: usize) -> &dyn Any;
 
     /// The state as JSON. Only modules need this, so the test kit, which runs no modules, does not implement it.
@@ -45,7 +45,7 @@ pub(crate) trait Members {
         command: AnyCommand,
     ) -> Result<(), Box<Answer>>;
 
-    /// Adds the result of a condition that holds.
+    /// Adds a result for a participant whose condition was met.
     fn observe(&mut self, participant: usize);
 }
 

@@ -1,5 +1,5 @@
-//! Reads bincode by the shape that wrote it, and hands fields and variants to a type by name, as a
-//! self-describing format would. serde then applies the type's order, aliases and defaults.
+//! Decodes bincode using the `Shape` (recorded schema) with which it was written. Fields and variants are passed to
+//! serde by name, as in a self-describing format, so reordering, aliases and defaults work.
 
 use serde::Deserialize;
 use serde::de::value::{Error, StrDeserializer};
@@ -67,7 +67,9 @@ pub(super) fn take_variant<'a>(
 ) -> Result<&'a Member, Error> {
     let index = usize::try_from(take::<u32>(rest)?).ok();
     let variant = index.and_then(|index| variants.get(index));
-    variant.ok_or_else(|| Error::custom("a variant is not in the recorded shape"))
+    variant.ok_or_else(|| {
+        Error::custom("the stored enum variant is not in the type's recorded schema")
+    })
 }
 
 /// Returns the first recorded name of a field or variant. Any alias would do, because a compatible type accepts all of

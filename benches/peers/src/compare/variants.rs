@@ -36,7 +36,8 @@ pub(super) struct Options {
     /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`.
     #[arg(value_name = "VARIANT")]
     pub(super) variants: Vec<Variant>,
-    /// Clients of the variants. Four or more counts are fitted to the Universal Scalability Law.
+    /// Numbers of concurrent clients to measure. With four or more, the results are fitted to the Universal
+    /// Scalability Law.
     #[arg(
         long,
         value_delimiter = ',',
@@ -79,7 +80,7 @@ struct Results<'a> {
     turns: Vec<Turn>,
 }
 
-/// Measures the variants and prints their table; returns the turns that failed.
+/// Measures the variants and prints the results as a table. Returns a description of each failed measurement.
 pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
     let options = &args.variants;
     let args = &match options.soak_minutes {

@@ -239,7 +239,7 @@ class AsyncAggregate:
             return State(reply.body["state"], number, reply.body["position"])
 
         if justification and not re.fullmatch(r"[!-~]+( [!-~]+)*", justification):
-            raise ValueError(f"a justification must be an ASCII name, not {justification!r}")
+            raise ValueError(f"`justification` must be ASCII words separated by single spaces, not {justification!r}")
         headers = {"Phalanx-Justification": justification} if justification else {}
         request = Request("GET", self._path, headers=headers, shard_key=shard_key_of(self._name))
         after = after or self._positions.of(self._name)

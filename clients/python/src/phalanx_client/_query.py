@@ -11,7 +11,7 @@ from uuid import UUID
 from ._json import timestamp
 
 Where: TypeAlias = Mapping[str, object] | Sequence[Mapping[str, object]]
-"""Filters by query parameter name. A row must match all, even several on one column."""
+"""Filters, keyed by query parameter name. A row must match every filter. A column may have several."""
 
 _PREFIX = re.compile(r"^(and[0-9]+\.)+")
 _PAGING = re.compile(r"sort|limit|cursor|after|wait|page\[(offset|count|fields|with)\]")

@@ -36,7 +36,9 @@ pub(super) struct WebIdentity {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("failed to exchange backup.web_identity_token_file at {endpoint}")]
+#[error(
+    "failed to exchange the token in backup.web_identity_token_file for credentials at {endpoint}"
+)]
 pub(super) struct ExchangeError {
     pub(super) endpoint: String,
     pub(super) source: Box<dyn std::error::Error + Send + Sync>,
@@ -44,7 +46,7 @@ pub(super) struct ExchangeError {
 
 /// The message omits the STS response, which may contain keys.
 #[derive(Debug, thiserror::Error)]
-#[error("the response holds no usable keys; check backup.sts_endpoint")]
+#[error("the token service returned no usable credentials; check backup.sts_endpoint")]
 pub(super) struct NoKeys;
 
 #[derive(Deserialize)]
@@ -126,7 +128,7 @@ impl WebIdentity {
         settings: &BackupSettings,
         client: Client,
     ) -> Result<Self, CredentialsError> {
-        // With `--from`, the settings may describe an identity in another cloud.
+        // The role may be missing: `--from` can point to S3 while the settings are for another cloud provider.
         if settings.role_arn.trim().is_empty() {
             let needed = "backup.role_arn for S3";
             return Err(CredentialsError::IncompleteIdentity { needed });

@@ -1,12 +1,12 @@
 //! Runs the handler of a call until the call has a stored outcome.
 //!
 //! ```text
-//! look the outcome up --none--> wait for the provider's turn --> handler --> store the outcome
+//! look the outcome up --none--> wait for a concurrency slot ---> handler --> store the outcome
 //!        '------------------------------ after a failure, with backoff ------------'
 //! ```
 //!
-//! Invariants: every attempt of a call has the same key; the source receives the first stored outcome; no attempt
-//! starts after `give_up_after_s`, unless an operator has retried the call since.
+//! Invariants: every attempt of a call has the same idempotency key; the calling aggregate receives the first stored
+//! outcome; no attempt starts after `give_up_after_s`, unless an operator has retried the call since.
 
 mod holds;
 pub mod outcomes;
@@ -209,7 +209,8 @@ impl Calls {
         attempts.spawn(Tasks::current().supervise("call", task));
     }
 
-    /// A name without a handler also gets a provider, so that its waiting calls are reported.
+    /// Gets or creates the `Provider` for a call name. This includes names without a handler, so that their waiting
+    /// calls are reported.
     fn provider(&self, name: &str) -> Arc<Provider> {
         let mut providers = self.providers.lock();
         let settings = self.settings.get(name).cloned().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Runs the SQL of the in-process client: locally, or at a member whose views have caught up.
 //!
-//! Invariant: no HTTP request reaches this. Statements are sent only between members, under a target that is
-//! not a valid URI, so earlier releases refuse them.
+//! Invariant: no HTTP request reaches this module. Statements are sent only between members. Their request path is
+//! not a valid URI, so earlier releases reject them.
 
 use std::time::Duration;
 
@@ -99,9 +99,9 @@ pub(crate) async fn run(
     Ok(serde_json::from_slice(&answer.body).map_err(internal)?)
 }
 
-/// Returns the views that a statement may read, which must all be in one store. A view's name may also appear as a
-/// mere prefix, as in the name of a private table. The store is therefore taken from a view that the statement names
-/// exactly, if there is one.
+/// Returns the views that a statement may read, which must all be in one store. A view matches if its name appears
+/// exactly or as a prefix, as in a private table's name. A prefix may match by accident, so an exact match is
+/// preferred when choosing the store.
 fn views_of(app: &App, query: &SqlQuery) -> Result<Vec<&'static str>, ViewError> {
     let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
     views.retain(|view| query.mentions(view));

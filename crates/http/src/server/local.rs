@@ -36,7 +36,8 @@ tokio::task_local! {
     static HAS_STORED: Cell<bool>;
 }
 
-/// Runs an application's handler. Once it has stored a command, no later problem may say `not_applied`.
+/// Runs an application's handler. If it fails after a command may have been stored, the error reports the outcome as
+/// unknown rather than `not_applied`.
 pub(super) async fn track_commands<T>(
     handler: impl Future<Output = Result<T, Box<Problem>>>,
 ) -> Result<T, Box<Problem>> {
@@ -73,7 +74,7 @@ impl Drop for InFlight {
     }
 }
 
-/// Serves trusted code on any node, whatever its roles.
+/// The in-process API for trusted application code. It works on any node, regardless of the node's roles.
 #[derive(Debug)]
 pub struct LocalApi {
     app: Arc<App>,
@@ -174,7 +175,8 @@ impl LocalApi {
         Ok(())
     }
 
-    /// Reads a fresh state. Any position in `after` justifies the read, even another aggregate's.
+    /// Reads an aggregate's current state. No `justification` is needed if `after` has a position, even one from a
+    /// write to another aggregate.
     pub async fn state(
         &self,
         stream: &StreamName,

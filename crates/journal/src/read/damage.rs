@@ -44,7 +44,8 @@ pub fn count_damage(times: u64) {
 }
 
 impl Shard {
-    /// Reports damage that a read has found. A caller that cannot go on without the row must also refuse the shard.
+    /// Reports damage that a read has found. The shard may stay in service, so a caller that cannot continue without
+    /// the row must also call `refuse`.
     pub(crate) fn corrupt(&self, what: impl Into<String>, reason: impl ToString) -> JournalError {
         let error = JournalError::Corrupt {
             shard: self.id,
@@ -57,13 +58,13 @@ impl Shard {
             return self.refuse(error);
         }
         if is_new {
-            phalanx_base::error!(shard = self.id, %error, "a read found damage; the replica stays in service");
+            phalanx_base::error!(shard = self.id, %error, "found damaged data in the journal; the replica stays in service");
         }
         error
     }
 
-    /// Records damage, and returns whether none was known before. Ignores out-of-service shards, whose rows may be
-    /// missing because of a discard.
+    /// Records damage, and returns `true` if it is the first known damage. Ignores out-of-service shards, whose rows
+    /// may have been deleted on purpose.
     pub(crate) fn note_damage(&self, error: &JournalError) -> bool {
         if self.is_detached || self.health().is_err() {
             return false;

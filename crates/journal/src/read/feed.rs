@@ -131,8 +131,8 @@ impl Feed for UnhiddenFeed {
 type ReadPage = fn(&Shared, &mut FeedCursor, usize) -> Result<Vec<Record>, JournalError>;
 
 impl Journal {
-    /// The feed without hiding: an erased stream's records keep their content until the purge. For readers
-    /// that copy the log, which would otherwise lose pending effects.
+    /// A feed that returns the full records of erased streams until they are purged. Readers that copy the log need
+    /// this, because redacted records lack their pending effects.
     #[doc(hidden)]
     #[must_use]
     pub fn unhidden_feed(&self) -> Arc<dyn Feed> {

@@ -1,4 +1,4 @@
-//! Lists the hashes of a stream's idempotency keys, for its actor's filter.
+//! Lists the hashes of a stream's idempotency keys. The stream's actor uses them to skip lookups of unused keys.
 
 use std::ops::ControlFlow;
 

@@ -78,7 +78,7 @@ impl DiskMonitor {
             } else {
                 phalanx_base::info!(
                     free,
-                    "there is space again; replication resumes for all shards"
+                    "disk space is available again; replication resumes for all shards"
                 );
             }
         }
@@ -94,7 +94,11 @@ impl DiskMonitor {
                     "free disk space is below the reserve; commands are refused until space is freed"
                 );
             } else {
-                phalanx_base::info!(free, reserve, "there is space again; commands are accepted");
+                phalanx_base::info!(
+                    free,
+                    reserve,
+                    "disk space is available again; accepting commands"
+                );
             }
         }
     }

@@ -44,8 +44,8 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Once a sync takes this long, the standby thread takes over writing.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(10);
-/// Used instead of `SLOW_SYNC_THRESHOLD` while aggregates are waiting for the index in order to load. Index
-/// rows can be written without waiting for the sync.
+/// Replaces `SLOW_SYNC_THRESHOLD` while the loading of an aggregate is blocked on index writes. Those writes need not
+/// wait for the sync.
 const URGENT_SYNC_THRESHOLD: Duration = Duration::from_millis(1);
 /// How long the urgent threshold applies after a reader begins waiting for the index.
 const URGENT_PERIOD: Duration = Duration::from_millis(200);
@@ -295,8 +295,8 @@ impl Writer {
         }
     }
 
-    /// Prepares a truncation. Syncs earlier work first, because the rows to delete are found on disk, and
-    /// lowers the mark before deleting them.
+    /// Prepares a log truncation. Syncs earlier writes first, because the rows to delete are looked up on disk. Lowers
+    /// the high-water mark before any row is deleted.
     fn truncate(
         &self,
         shared: &Shared,
@@ -415,9 +415,9 @@ impl Writer {
         }
     }
 
-    /// Writes a batch. Retries while there is no space for tables, since the write has not started; a failed
-    /// write is never retried. A concurrent sync reports its error first: RocksDB rejects writes after a failed
-    /// sync, and only the sync has the root cause.
+    /// Writes a batch. Retries only on `NoSpace`, which means that the write has not started. On other errors, lets a
+    /// concurrent sync report its error first. RocksDB rejects writes after a failed sync, so the sync's error is the
+    /// root cause.
     fn write(
         &self,
         shared: &Shared,
@@ -447,7 +447,7 @@ impl Writer {
                     // If a disk reserve is configured, the disk monitor clears the `full` flag instead.
                     if waited && shared.reserve_bytes == 0 {
                         shared.space_flags.full.store(false, Ordering::Relaxed);
-                        phalanx_base::info!("there is space again; commands are accepted");
+                        phalanx_base::info!("disk space is available again; accepting commands");
                     }
                     return Ok(());
                 }
@@ -536,7 +536,11 @@ impl Writer {
             Ok(()) => {}
             // Everything acknowledged is in the write-ahead log; the next start reads it from there.
             Err(DiskError::NoSpace(reason)) => {
-                phalanx_base::warn!(reason, "no space to flush the tables");
+                phalanx_base::warn!(
+                    reason,
+                    "not enough disk space to flush the journal's tables; the next start will recover them from the \
+                 write-ahead log"
+                );
             }
             Err(error) => self.fail(shared, "the tables", error, &mut Vec::new()),
         }

@@ -1,7 +1,7 @@
 //! Where each record went when the number of shards changed, kept in a temporary file.
 //!
-//! Checkpoints are logged after the events that they cover, and a seek may name any position. So every move is needed
-//! until the log ends, and there are too many for memory.
+//! Checkpoints are logged after the events that they cover, and a seek can move a checkpoint to any position. The
+//! mapping is therefore needed until the whole log has been read, and it is too large for memory.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};

@@ -14,13 +14,13 @@ use crate::store::sqlite::alarm::CorruptionAlarm;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Activity {
-    /// It applies events as they commit.
+    /// The projection applies events as they commit.
     Running,
-    /// An operator has paused it.
+    /// An operator has paused the projection.
     Paused,
     /// Some of its projectors are failing and being restarted.
     Failing,
-    /// The served rows are of another version, or differ from a replay, and are being rebuilt.
+    /// The view is being rebuilt, because its rows come from another version or differ from what a replay produces.
     Outdated,
     /// The SQLite file is being checked. Queries are served after at most `projections.check_wait_ms`.
     Checking,
@@ -31,21 +31,21 @@ pub enum Activity {
 /// A projection as it is on this node.
 #[derive(Debug, Clone, Serialize)]
 pub struct ProjectionStatus {
-    /// Its name, and that of its view.
+    /// The name of the projection and its view.
     pub name: &'static str,
     /// The view's description.
     pub description: &'static str,
     /// The version of the rows that answer queries.
     pub version: u32,
-    /// The live build's id, which grows with each rebuild.
+    /// The id of the set of tables that serves queries. It increases with each rebuild.
     pub build: i64,
-    /// Its state.
+    /// The projection's state.
     pub state: Activity,
     /// The aggregate types that it subscribes to.
     pub aggregate_types: Vec<&'static str>,
-    /// How far it is behind.
+    /// How far the projection is behind the log.
     pub lag: Lag,
-    /// Events that it has handled since the node started.
+    /// The number of events handled since the node started.
     pub events_handled: u64,
     /// The recent rate of handled events, including a rebuild's.
     pub events_per_second: f64,
@@ -66,11 +66,11 @@ pub struct RebuildStatus {
     pub percent: f64,
     /// The number of events left to read.
     pub events_left: u64,
-    /// How fast it reads, on average.
+    /// The rebuild's average read rate.
     pub events_per_second: f64,
     /// The estimated time left; `None` until there is a rate.
     pub seconds_left: Option<f64>,
-    /// Why it is stalled in some shard, if it is.
+    /// The error that is stalling the rebuild in a shard, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -90,7 +90,8 @@ pub struct ShardStatus {
 }
 
 impl Views {
-    /// Counts a status request as reader activity, so that it reports what readers would see.
+    /// Counts a status request as a read. Views update less often without readers, so the status would otherwise
+    /// overstate the lag.
     pub fn look(&self) {
         self.0.reader_activity.record_read();
     }
@@ -112,7 +113,7 @@ impl Views {
         self.0.entries.get(name).map(|entry| self.status_of(&entry))
     }
 
-    /// Whether a view has rows from before a deployment that declined to rebuild it.
+    /// Whether a view still has rows written by older code, because a deployment skipped the rebuild.
     #[doc(hidden)]
     #[must_use]
     pub fn has_kept_rows(&self, name: &str) -> bool {
@@ -132,7 +133,8 @@ impl Views {
     }
 
     fn status_of(&self, entry: &Entry) -> ProjectionStatus {
-        // Read first, so that a build being promoted appears as either the rebuild or the live build.
+        // Read `rebuild` before `live`. Otherwise, a rebuild that finishes between the two reads would appear in
+        // neither.
         let rebuild = entry.rebuild.lock().clone();
         let live = entry.live();
         let reached = Reached::now(&live);

@@ -79,8 +79,8 @@ struct Commit {
 }
 
 impl Commit {
-    /// The time from this commit's start to the next one's. A commit writes each changed page, so under load fewer
-    /// and larger ones cost much less.
+    /// The time between the start of this commit and the start of the next. Every commit rewrites each changed page,
+    /// so under load it is much cheaper to commit less often.
     fn spacing(&self, interval: Duration) -> Duration {
         let wanted = (self.ended - self.began) * TIME_PER_COMMIT_TIME;
         wanted
@@ -97,7 +97,7 @@ pub(crate) struct Writer {
     loads: Vec<BulkLoad>,
     /// No bulk load is flushed before this time.
     flush_at: Instant,
-    /// The builds with shards lent to other nodes.
+    /// The view builds for which other nodes project some of the shards.
     lent: HashMap<BuildId, Arc<Build>>,
     /// See [`WriterHandle::take_purge_notice`].
     purge_notice: Arc<AtomicBool>,
@@ -219,7 +219,8 @@ impl Writer {
         self.pending.push(batch);
     }
 
-    /// Alternates between committing all small batches and some large ones, starting with the longest-waiting build.
+    /// Commits either all small batches or some large ones, alternating between the two. Among large batches, the view
+    /// that has waited longest goes first.
     async fn commit_next(&mut self) {
         let is_small = |batch: &Batch| batch.rows() <= SMALL_ROWS;
         let served = |batch: &Batch| {
@@ -272,7 +273,7 @@ impl Writer {
         while !self.pending.is_empty() {
             self.commit_next().await;
         }
-        // A shared database already stores every offset move.
+        // In a shared database, offsets are stored whenever they advance, so there is nothing to flush.
         if self.store.is_shared() {
             return;
         }
@@ -351,8 +352,8 @@ impl Writer {
         let mut builds: Vec<BuildId> = batches.iter().map(|batch| batch.build.id).collect();
         builds.sort_unstable();
         builds.dedup();
-        // Either all batches are for shards that the writing node has delegated to this node, or none is. A node stops
-        // one kind of projector before it starts the other.
+        // `borrowed` marks shards that this node projects on behalf of the writer node. A commit never mixes borrowed
+        // and ordinary batches, because a node stops one kind of projector before it starts the other.
         let committed = if batches.iter().any(|it| it.build.sharing.borrowed.is_some()) {
             Box::pin(self.try_commit_borrowed(&mut batches)).await
         } else {
@@ -395,7 +396,7 @@ impl Writer {
         self.store.failed(error);
     }
 
-    /// A build's ledger, loaded from the store unless cached.
+    /// Returns the writer's cached state for `build`, loading it from the store if necessary.
     async fn ledger(&mut self, build: &Build) -> Result<(&mut Ledger, &mut Store), StoreError> {
         let borrowed = build.sharing.borrowed;
         if borrowed.is_none() {
@@ -431,7 +432,8 @@ impl Writer {
         {
             phalanx_base::error!(
                 projection = build.name, %stream, event = letter.sequence_number, dead_letters = letters,
-                "an event was set aside as a dead letter; list the dead letters for the reason (logged at most once a minute)"
+                "an event could not be applied and was set aside as a dead letter; list the dead letters to see why \
+                 (logged at most once a minute)"
             );
         }
         Ok(())
@@ -468,7 +470,7 @@ impl Writer {
     }
 }
 
-/// Groups batches by build, so that small batches from many shards share SQL statements.
+/// Groups batches that write to the same tables, so that small batches from many shards share SQL statements.
 fn by_build(batches: &mut [Batch]) -> Vec<&mut [Batch]> {
     batches.sort_by_key(|batch| batch.build.id);
     batches

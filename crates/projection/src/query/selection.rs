@@ -309,13 +309,13 @@ impl Selection {
         refused(
             "sort",
             format!(
-                "the sort values exceed about {most} bytes, too long for a cursor: sort by \
-                 another column, or request more rows at once"
+                "the values in the sort columns are too long for a cursor (the limit is about {most} bytes); \
+                 sort by another column, or request more rows at once"
             ),
         )
     }
 
-    /// The rows to skip. A cursor is already past them.
+    /// The number of rows to skip. `None` if the query has a cursor, which already points past those rows.
     pub(super) fn offset(&self) -> Option<u32> {
         self.options.offset.filter(|_| self.after.is_none())
     }
@@ -360,7 +360,7 @@ impl Selection {
     }
 }
 
-/// A filter's name without a prefix such as `and1.`, which lets a query have it more than once.
+/// Strips a prefix such as `and1.` from a filter's name. These prefixes let a query repeat a filter.
 pub(super) fn without_prefix(parameter: &str) -> &str {
     let split = parameter
         .strip_prefix("and")
@@ -467,7 +467,7 @@ pub(super) fn filtered_column(
     column_at(table, name).ok_or_else(|| {
         let hint = match name.split_once('.') {
             Some((link, _)) if table.links().any(|it| it.name == link) => {
-                "only a grouping of this view can use the columns of the views that it links to"
+                "columns of linked views can be used only in a grouped query of this view"
                     .to_owned()
             }
             _ => known(table),

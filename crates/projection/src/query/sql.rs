@@ -1,8 +1,8 @@
 //! Runs an application's own `SELECT` over the views.
 //!
-//! Each table that the statement names is defined in front of it, as a common table expression over the live build. The
-//! views for SQL tools would not do: in PostgreSQL they follow a rebuild only later. Invariant: the statement sees one
-//! snapshot, in which every view that it names holds the positions that were asked for.
+//! A `WITH` clause is prepended to map each table name to the table that currently serves queries. The SQL views that
+//! exist for external tools are not used, because in PostgreSQL they switch to rebuilt tables only after a delay.
+//! Invariant: the statement reads one snapshot, in which all of its views have reached the requested positions.
 
 mod fetch;
 mod rows;
@@ -89,13 +89,14 @@ impl Views {
             let known: Vec<&str> = entries.iter().map(|it| it.name).collect();
             let known = known.join(", ");
             return Err(refused(format!(
-                "the statement names none of the views; the available views are: {known}"
+                "the statement does not refer to any view; the available views are: {known}"
             )));
         }
         Ok(named)
     }
 
-    /// The list after `WITH`. The planners inline these, so indexes apply.
+    /// Builds the common table expressions for the `WITH` clause. Both databases inline them, so queries can still use
+    /// indexes.
     fn definitions(&self, builds: &Builds, words: &BTreeSet<String>) -> String {
         let sources = builds
             .iter()
@@ -106,9 +107,9 @@ impl Views {
         sources.map(define).collect::<Vec<String>>().join(", ")
     }
 
-    /// Returns the name and `SELECT` of each of the build's tables that `words` mentions. The possible names are the
-    /// view's own, `VIEW_TABLE` for a private table, and `VIEW_COLUMN` for a list column's items. If another view has
-    /// the same name, that view takes precedence.
+    /// Returns the name and `SELECT` of each table of `build` that appears in `words`. The main table is named `VIEW`,
+    /// a private table `VIEW_TABLE`, and a list column's items `VIEW_COLUMN`. If such a name is also another view's
+    /// name, it refers to that view.
     fn sql_tables(&self, build: &Build, words: &BTreeSet<String>) -> Vec<(String, String)> {
         let Some((view, others)) = build.tables.split_first() else {
             return Vec::new();

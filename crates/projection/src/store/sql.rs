@@ -236,7 +236,9 @@ impl TableSql {
                 Stored::Row(row) => Some(row),
                 Stored::Absent => None,
                 Stored::Unknown => {
-                    return Err(self.sums.damaged("a row was changed without being read"));
+                    return Err(self
+                        .sums
+                        .damaged("the old value of a changed row was not loaded"));
                 }
             };
             if let Some(known) = known {
@@ -434,7 +436,8 @@ fn chunked<'a, T>(
     })
 }
 
-/// Splits `items` by the largest statement size, padding the last chunk to the next size.
+/// Splits `items` into chunks that fit the largest prepared statement. Pads the last chunk to the nearest statement
+/// size by repeating its last item.
 fn filled<'a, T>(
     texts: &'a [(usize, Arc<str>)],
     items: &'a [T],

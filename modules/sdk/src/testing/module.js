@@ -1,4 +1,4 @@
-// A module in a test: the engine's runner, with the checks that a node makes around it.
+// Runs a module in a test, using the same runner and the same validation as a node.
 
 import { randomBytes } from "node:crypto";
 
@@ -155,7 +155,7 @@ export class LoadedModule {
     if (!presented) return state;
     const result = this.run((runner) => runner.present(type, state, { id, principal, roles, claims }));
     const mismatch = this.#validators.get(presented)?.(result);
-    if (mismatch) throw new ContractError(`the result of \`present\` of ${type} ${violation(mismatch)}`);
+    if (mismatch) throw new ContractError(`the value that \`present\` returned for ${type} ${violation(mismatch)}`);
     return result;
   }
 
@@ -207,5 +207,5 @@ function validator(part, definition, path, api) {
 function find(all, name, subject) {
   const found = all.find((it) => it.name === name);
   if (found) return found;
-  throw new ContractError(`\`${name}\` is not among ${subject}: ${all.map((it) => it.name).join(", ") || "there are none"}`);
+  throw new ContractError(`\`${name}\` is not one of ${subject}: ${all.map((it) => it.name).join(", ") || "there are none"}`);
 }

@@ -20,7 +20,7 @@ function formatOf(timeZone) {
 export function zoneName(name) {
   if (NOT_IANA.test(name)) return undefined;
   try {
-    // The engine does not resolve an alias.
+    // Node.js resolves zone aliases, but the server's engine does not. Use the resolved name only to correct the case.
     const { timeZone } = formatOf(name).resolvedOptions();
     return timeZone.toLowerCase() === name.toLowerCase() ? timeZone : name;
   } catch {

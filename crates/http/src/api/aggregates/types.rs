@@ -24,7 +24,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .shared_body()
             .reply_schema(
                 200,
-                "`types` and `transactions`, each with its JSON Schemas, the number of `shards`, and any `boundaries`.",
+                "The `types` and `transactions` with their JSON Schemas. Also includes the number of `shards` and any \
+                 `boundaries`.",
                 any_object(),
             )
             .problems(&[400]),

@@ -65,7 +65,8 @@ fn problem() -> Value {
     let codes = Code::ALL.iter().filter(|c| **c != Code::CommandRejected);
     let codes: Vec<&str> = codes.map(|code| code.describe().name).collect();
     let mut problem = problem_base(
-        "RFC 9457. Some codes have members of their own. `command-rejected` has its own schemas.",
+        "An error response in RFC 9457 format. Some error codes add extra properties. The code `command-rejected` is \
+         described by separate schemas.",
         &json!({"type": "string", "enum": codes}),
         &json!({"type": "string", "enum": ["not_applied", "applied", "unknown"]}),
     );
@@ -78,7 +79,7 @@ fn problem() -> Value {
         ("current_sequence_number", json!({"type": "integer"})),
         (
             "index",
-            json!({"type": "integer", "description": "The item of a transaction, from 0."}),
+            json!({"type": "integer", "description": "The zero-based index of the transaction item that failed."}),
         ),
         (
             "justifications",
@@ -99,12 +100,12 @@ fn problem() -> Value {
 pub(crate) fn rejection() -> Value {
     let code = Code::CommandRejected.describe();
     let mut problem = problem_base(
-        "The aggregate rejected the command. The rejection's fields are further members.",
+        "The aggregate rejected the command. The rejection's fields are included as additional properties.",
         &json!({"type": "string", "const": code.name}),
         &json!({"type": "string", "const": code.outcome.as_str()}),
     );
     problem["properties"]["rejection"] =
-        json!({"type": "string", "description": "The domain's own code."});
+        json!({"type": "string", "description": "The application's rejection code."});
     if let Some(required) = problem["required"].as_array_mut() {
         required.push("rejection".into());
     }
@@ -157,8 +158,8 @@ fn saga_outcome() -> Value {
                 "description": "The rejection codes of all commands that the effects sent, without duplicates.",
                 "items": text,
             },
-            "after": {"type": "string", "description": "Log positions that cover all of the effects. Send them as \
-                `after` when querying a view."},
+            "after": {"type": "string", "description": "The log positions after all effects have finished. Pass them as \
+             `after` in a view query to see the effects' results."},
         },
     })
 }
@@ -187,7 +188,7 @@ pub(crate) fn inserted_event() -> Value {
                 "minimum": 0,
                 "description": "Insert after this many recorded events.",
             },
-            "type": {"type": "string", "description": "An event of the aggregate type."},
+            "type": {"type": "string", "description": "The name of one of the aggregate's event types."},
             "data": reference("AnyObject"),
         },
         "additionalProperties": false,
@@ -197,7 +198,7 @@ pub(crate) fn inserted_event() -> Value {
 fn json_patch() -> Value {
     json!({
         "type": "array",
-        "description": "RFC 6902: turns the first state into the second.",
+        "description": "A JSON Patch (RFC 6902) that turns the first state into the second.",
         "items": {
             "type": "object",
             "required": ["op", "path"],
@@ -217,7 +218,8 @@ pub(crate) fn cloud_event() -> Value {
         "required": ["specversion", "id", "source", "type", "time", "sequence", "position", "data"],
         "properties": {
             "specversion": {"const": "1.0"},
-            "id": {"type": "string", "description": "`type/id/sequence`, plus `.part` for the later parts of a split event."},
+            "id": {"type": "string", "description": "`type/id/sequence`. If an upcaster splits a stored event, every \
+             part after the first has the suffix `.part`."},
             "source": text,
             "type": text,
             "subject": text,
@@ -235,8 +237,8 @@ pub(crate) fn cloud_event() -> Value {
                 that caused the effect. Otherwise, the command's idempotency key."},
             "correlationid": text,
             "traceparent": text,
-            "authtype": {"const": "unknown", "description": "The kind of principal, which is not recorded. Present \
-                whenever `authid` is."},
+            "authtype": {"const": "unknown", "description": "Always `unknown`, because the kind of principal is not \
+             recorded. Present whenever `authid` is present."},
             "authid": {"type": "string", "description": "The principal who sent the command."},
             "occurredat": {"type": "string", "format": "date-time", "description": "The business \
                 time, from the header Phalanx-Occurred-At."},

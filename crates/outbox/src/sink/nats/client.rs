@@ -175,7 +175,7 @@ fn token(text: &str) -> Result<String, Expected> {
 }
 
 fn creds(text: &str) -> Result<String, Expected> {
-    // The client wants a line end after the last marker.
+    // The NATS library requires a newline after the final `END` line.
     let text = format!("{text}\n");
     let expected = "a user's JWT and NKey seed, as `nsc generate creds` writes them";
     match ConnectOptions::with_credentials(&text) {

@@ -10,7 +10,7 @@ use crate::state::error::StoreError;
 use crate::store::Store;
 use crate::store::staged::{Decoder, encode, encode_row};
 
-/// A slice ends at either limit. Live views wait while one is applied.
+/// The row and byte limits of one slice of buffered rows. Updates to other views wait while a slice is written.
 const SLICE_ROWS: usize = 1024;
 const SLICE_BYTES: usize = 256 << 10;
 
@@ -41,7 +41,7 @@ fn weight(key: &Key, row: &str) -> usize {
 
 pub(super) struct RowBuffer {
     tables: Vec<BTreeMap<SortKey, Box<str>>>,
-    /// An estimate of its memory.
+    /// The buffer's estimated memory use.
     pub(super) bytes: usize,
     /// Whether the build's tables may have had rows when the bulk load began. If not, they need not be
     /// read.
@@ -141,7 +141,7 @@ impl RowBuffer {
     /// An aggregate's buffered rows, including deletions.
     fn owned(&self, scan: &Scan) -> Result<Vec<Loaded>, StoreError> {
         let (table, id) = (scan.table, text_of(&scan.value));
-        // `0` follows `/` in ASCII.
+        // `0` follows `/` in ASCII, so `from..to` covers all keys with the prefix `id/`.
         let [own, from, to] = ["", "/", "0"].map(|end| sort_key(format!("{id}{end}").into()));
         let (rows, mut found) = (&self.tables[table], Vec::new());
         for ((_, key), row) in rows

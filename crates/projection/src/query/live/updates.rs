@@ -26,7 +26,7 @@ pub struct Mark {
     /// Changes when all results may be invalid, as after a rebuild, node change, dead-letter retry or linked row
     /// change.
     epoch: Vec<u64>,
-    /// The number of the next change in the view's window.
+    /// The number of the next entry to read from the view's buffer of recent changes.
     next: u64,
     /// The lowest offsets among the view and its linked views.
     pub offsets: Offsets,
@@ -94,7 +94,8 @@ impl Views {
         let mut own = None;
         for view in views {
             let entry = self.entry(view)?;
-            // Changes are recorded before their offsets are published, so the offsets are read first.
+            // Read the offsets before the changes. A change is recorded before its offset is published, so this order
+            // misses no change up to those offsets.
             let (build, reached) = self.shown(&entry)?;
             let from = since.filter(|_| own.is_none()).map(|mark| mark.next);
             let recent = build.changes.since(from);

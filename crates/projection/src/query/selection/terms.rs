@@ -1,6 +1,7 @@
 //! The filters `[has]`, `[lacks]`, `[search]` and `[match]`, which look terms up in a column's side table.
 //!
-//! A search is split into words as the stored text was, and each word is bound. It has no syntax.
+//! Search text is split into words in the same way as stored text, and each word becomes a bound SQL parameter. There
+//! are no search operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,7 +26,7 @@ const MAX_SUBQUERIES: usize = 32;
 /// List and search conditions, all of which a row must meet.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Terms {
-    /// Column and term.
+    /// The (column, term) pairs that a row must contain.
     required: BTreeSet<(String, Value)>,
     /// Whether a search has only punctuation, and so matches no row.
     is_unmatchable: bool,

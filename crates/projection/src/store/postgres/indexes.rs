@@ -25,8 +25,8 @@ pub(crate) const MAX_BYTES: usize = 2600;
 /// The size of a non-text value, including alignment.
 const NUMBER_BYTES: usize = 16;
 
-/// The lock timeout: new readers of the table queue meanwhile. The server cancels a blocking autovacuum after a second
-/// (`deadlock_timeout`).
+/// How long dropping an index waits for the table lock. It is short, because new readers are blocked during the wait.
+/// It exceeds the one second (`deadlock_timeout`) after which PostgreSQL cancels a blocking autovacuum.
 const LOCK_TIMEOUT_MS: u32 = 2_000;
 
 /// The indexes of a table, against which the size of each row is checked.
@@ -90,8 +90,8 @@ fn explained(error: sqlx::Error, index: &str) -> StoreError {
         return error.into();
     }
     StoreError::Away(format!(
-        "a row's text is too long for the index {index}, which cannot be dropped until the \
-         transactions that have read its table end"
+        "a row's text is too long for the index {index}, so the index must be dropped; waiting for open \
+         transactions on its table to finish"
     ))
 }
 

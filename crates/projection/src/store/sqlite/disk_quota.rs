@@ -16,12 +16,13 @@ use tokio::time::Instant;
 use super::file::{log_length, log_of};
 use crate::state::build::Build;
 
-/// Live builds stop growing when free space falls below this multiple of the journal's reserve.
+/// Writes to the serving views pause when free disk space falls below this multiple of `journal.reserve_free_bytes`.
 const LIVE_RESERVES: u64 = 2;
-/// The multiple of the journal's reserve at which rebuilds stop.
+/// Rebuilds pause when free disk space falls below this multiple of `journal.reserve_free_bytes`.
 const REBUILD_RESERVES: u64 = 3;
 
-/// Writing pauses at this WAL size, reached when a long read, such as the startup check, prevents a WAL reset.
+/// Writing pauses at this WAL size. The WAL keeps growing while a long read, such as the startup check, prevents its
+/// reset.
 const MAX_WAL_BYTES: u64 = 1 << 30;
 
 /// How long a free-space reading is cached.
@@ -42,7 +43,7 @@ struct Quotas {
     rebuilds: Quota,
 }
 
-/// The quota of live builds or rebuilds.
+/// A disk quota. Serving views share one, and rebuilds share another.
 #[derive(Debug)]
 struct Quota {
     /// Its name in log messages.
@@ -129,7 +130,7 @@ impl Quota {
 
     fn space_shortage(&self, space: DiskSpace, log_bytes: u64) -> Option<String> {
         let least = space.reserve_bytes.saturating_mul(self.reserves);
-        // Hysteresis: resuming needs an extra eighth of a reserve.
+        // To avoid flapping, resuming requires slightly more free space than the threshold for pausing.
         let enough = least.saturating_add(space.reserve_bytes / 8);
         let wanted = if self.pause_reason.is_some() {
             enough

@@ -390,10 +390,10 @@ async fn bad_reports_are_refused_with_the_cause(world: World) {
             "group[by]=source.id,target.id,granted.id&parent.id=1&same.id=1",
             "at most 4 links",
         ),
-        ("source.id=1", "only a grouping"),
+        ("source.id=1", "only in a grouped query"),
         (
             "walk[edge]=group,walk&walk[from]=a&source.id=1",
-            "only a grouping",
+            "only in a grouped query",
         ),
         ("group[select]=distinct:tags", "neither a list"),
         (

@@ -25,7 +25,7 @@ export class Endpoints {
   /** @param {string} name */
   get(name) {
     const endpoint = this.#endpoints.get(name);
-    if (!endpoint) throw new ContractError(`no call in the world's modules uses the endpoint \`${name}\``);
+    if (!endpoint) throw new ContractError(`the modules under test have no call that uses the endpoint \`${name}\``);
     return endpoint;
   }
 
@@ -41,7 +41,7 @@ export class Endpoints {
     if (mismatch) throw new ContractError(`an effect is invalid: the call \`${name}\` ${violation(mismatch)}`);
     const { endpoint } = module.described("calls", name);
     const { handler, requests } = this.get(endpoint);
-    if (!handler) throw new ContractError(`the call \`${name}\` needs a stand-in for its endpoint: add one with \`.endpoint("${endpoint}", ...)\``);
+    if (!handler) throw new ContractError(`the call \`${name}\` needs a mock handler for its endpoint: add one with \`.endpoint("${endpoint}", ...)\``);
     /** @type {<T>(hook: string, action: (call: any) => T) => T} */
     const run = (hook, action) =>
       module.run((runner) => {

@@ -57,7 +57,7 @@ export class Modules {
     const found = this.#loaded.find((module) => module.has(name, group));
     if (found) return found;
     const known = this.all(group).map((it) => it.name).join(", ") || "there are none";
-    throw new ContractError(`\`${name}\` is not among the world's ${group} (${known}): give \`world()\` the module that has it`);
+    throw new ContractError(`\`${name}\` is not one of the world's ${group} (${known}): give \`world()\` the module that has it`);
   }
 
   /**

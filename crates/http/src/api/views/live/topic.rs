@@ -179,7 +179,8 @@ impl Topic {
         };
         let result = source::run(&self.app, source, query).await?;
         if !result.cursor.lower.covers(offsets) {
-            let detail = "the view was replaced by a copy that is still catching up";
+            let detail =
+                "the view's tables were replaced, and the new tables are still catching up";
             return Err(Box::new(Problem::new(Code::NotReady, detail)));
         }
         let answer = Answer::new(

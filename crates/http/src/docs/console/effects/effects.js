@@ -1,4 +1,5 @@
-// Effects and timers that are not delivered yet, with retry, reject and discard for parked ones; schedules and calls.
+// The effects page: undelivered effects, timers, schedules and calls. Parked effects can be retried, rejected or
+// discarded.
 
 import { href, withQuery } from "../app/router.js";
 import { aggregateLink, may, serves } from "../app/session.js";
@@ -23,7 +24,7 @@ const SCHEDULE = "_schedule/";
 /** @param {Effect} effect */
 function buttons({ id, command, target }) {
   const text = `${command} will never be sent to ${target}, and any saga waiting for it will get no reply.`;
-  const compensates = `${target} will reject ${command} as given-up, and any saga waiting for it will start its compensation.`;
+  const compensates = `${target} will reject ${command} with the code "given-up", and any saga waiting for it will start its compensation.`;
   const reject = async () => {
     const { rejection } = await post(path`/v1/effects/${id}/reject`);
     return rejection ? `${command} is rejected as ${rejection}.` : `${command} was not rejected, because ${target} had already accepted it.`;
@@ -41,7 +42,7 @@ function buttonsForAll() {
     const answer = await post(`/v1/effects/${verb}`);
     return `${count(answer.count, "effect")} ${done}.`;
   };
-  const text = "None of the parked effects will be sent, including those that are only blocked by another. Sagas waiting for them will get no reply.";
+  const text = "None of the parked effects will be sent, including those that are only queued behind another parked effect. Sagas waiting for them will get no reply.";
   return [
     action("Retry all", resolve("retry", "attempted again")),
     action("Discard all", resolve("discard", "discarded"), { ask: { title: "Discard all parked effects?", text, verb: "Discard all" } }),

@@ -24,7 +24,7 @@ function drainButton({ id, role }) {
     if (kept.length) throw new Error(`Node ${id} is draining, but still leads ${count(kept.length, "shard")}.`);
     return `Node ${id} is drained.`;
   };
-  const text = "It hands its shards to other nodes and leads none until it is undrained or restarted. It still answers requests.";
+  const text = "The node transfers leadership of its shards to other nodes, and leads no shard until it is undrained or restarted. It still answers requests.";
   return action("Drain", drain, { name: `Drain node ${id}`, ask: { title: `Drain node ${id}?`, text, verb: "Drain" } });
 }
 
@@ -44,7 +44,7 @@ function cell(member, { shard, leader, term, voters, learners, followers }, hasL
   }
   const lag = followers.find(({ node }) => node === member.id)?.lag ?? 0;
   const transfer = () => post(path`/v1/shards/${shard}/transfer`, { to: member.id }).then(() => `Node ${member.id} leads shard ${shard}.`);
-  const text = `Node ${leader} leads it now, and node ${member.id} lacks ${lag} of its log entries. Commands wait during the transfer.`;
+  const text = `Node ${leader} is the current leader, and node ${member.id} is ${lag} log entries behind. Commands wait during the transfer.`;
   return action(String(shard), transfer, {
     className: "shard follower",
     name: `Transfer shard ${shard} to node ${member.id}`,
