@@ -105,7 +105,7 @@ def commands(node: Node, accounts: int) -> None:
         node.ask(f"{account(number)}/commands/Deposit", "POST", '{"amount_cents": 1}')
         times.append((time.perf_counter() - began) * 1000)
     print(
-        f"the first command takes {times[0]:.0f} ms; the first to other accounts {statistics.median(times[1:]):.0f} ms"
+        f"first command: {times[0]:.0f} ms; median for other cold accounts: {statistics.median(times[1:]):.0f} ms"
     )
 
 
@@ -157,9 +157,9 @@ def main() -> None:
         with running(options.binary, "sqlite", directory) as node:
             node.ask("/readyz")
             ready = time.monotonic()
-            print(f"== {name}: ready after {ready - began:.1f} s, in {peak_mib(node)} MiB")
+            print(f"== {name}: ready after {ready - began:.1f} s, peak memory {peak_mib(node)} MiB")
             steps[name](node, options.millions * 1_000_000 // EVENTS_PER_ACCOUNT)
-            print(f"{time.monotonic() - ready:.0f} s, in at most {peak_mib(node)} MiB")
+            print(f"{time.monotonic() - ready:.0f} s, peak memory {peak_mib(node)} MiB")
         for path in sorted((directory / "data").iterdir()):
             if megabytes := sum(file.stat().st_size for file in files(path)) // 10**6:
                 print(f"{path.name}: {megabytes} MB")

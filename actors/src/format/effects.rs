@@ -101,7 +101,7 @@ impl Delivery {
 /// A command as a client would send it. JSON stays readable when the command enum is reordered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JsonCommand {
-    /// Its name.
+    /// The command's name.
     pub name: String,
     /// Its fields: a JSON object.
     pub body: String,
@@ -116,7 +116,7 @@ pub struct Timer {
     pub due_us: i64,
 }
 
-/// The command that reports an outcome to the source.
+/// The command that reports an effect's outcome to the aggregate that sent the effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     /// The command, before anything is filled in.
@@ -168,7 +168,7 @@ impl Reply {
 pub struct EffectId {
     /// The aggregate whose event triggered the effect.
     pub source: StreamName,
-    /// That event's sequence number.
+    /// The triggering event's sequence number.
     pub sequence: u64,
     /// Its index among the effects of the record.
     pub number: u32,
@@ -224,7 +224,7 @@ pub struct PendingEffect {
     pub id: EffectId,
     /// The position number of the triggering event.
     pub position: u64,
-    /// That event's time, in microseconds since the Unix epoch.
+    /// The triggering event's time, in microseconds since the Unix epoch.
     pub time_us: i64,
     /// What to deliver.
     pub delivery: Delivery,
@@ -234,7 +234,7 @@ pub struct PendingEffect {
     pub principal: String,
     /// The originating command's `traceparent`, or empty.
     pub traceparent: String,
-    /// Its depth in the chain, from 1.
+    /// The effect's depth in its chain of effects, starting at 1.
     pub depth: u32,
     /// If parked, why the effect awaits an operator.
     pub parked: Option<String>,
@@ -336,8 +336,9 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
     Ok(changes)
 }
 
-/// Whether a timer set at `now_us` starts a new chain of effects, so that periodic timers never reach the depth limit.
-/// It does if it is due in the future, or is the next in a series that is catching up after an outage.
+/// Whether a timer set at `now_us` resets the depth of its effect chain. Without the reset, periodic timers would
+/// reach the depth limit. True if the timer is due in the future, or if it continues a series that is catching up
+/// after an outage.
 pub(crate) fn starts_chain(due_us: i64, now_us: i64, fired_due_us: Option<i64>) -> bool {
     due_us > now_us || fired_due_us.is_some_and(|fired_us| fired_us < due_us && due_us < now_us)
 }
@@ -392,7 +393,7 @@ pub fn home_stream(record: &Record) -> Result<StreamName, CodecError> {
 /// The one event of every bookkeeping record; its content is in the effects section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum BookkeepingEvent {
-    /// Something was recorded.
+    /// A placeholder event without data.
     Recorded {},
 }
 

@@ -27,7 +27,8 @@ use crate::format::record::Record;
 use crate::runtime::publications::PublicationRegistry;
 use crate::runtime::types::TypeRegistry;
 
-/// How long a running node stays ready while it loads modules. All nodes load a deployment at the same time.
+/// How long a running node still reports ready while it loads modules. All nodes load a deployment at the same time,
+/// so without this delay they would all become unready together.
 const LOADING_GRACE: Duration = Duration::from_secs(5);
 
 /// A conflict between modules, or with the node's binary.
@@ -41,7 +42,7 @@ pub enum Conflict {
         module: String,
         /// Such as `aggregate type` or `view`.
         kind: &'static str,
-        /// The name.
+        /// The conflicting name.
         name: String,
         /// The node's binary or another module.
         owner: String,
@@ -58,7 +59,7 @@ pub enum Conflict {
         /// The type or event.
         missing: String,
     },
-    /// A view of a state has a column that the state's schema lacks.
+    /// A view that mirrors an aggregate's state has a column with no matching field in the state's schema.
     #[error(
         "the view `{view}` of the module `{module}` has the column `{column}`, but the state of `{kind}` has no \
          such field; give the view a `row` function"
@@ -81,13 +82,13 @@ pub enum Conflict {
 pub struct Revision {
     /// Starts at 1.
     pub number: u64,
-    /// Its aggregate types.
+    /// The aggregate types in this revision.
     pub types: Arc<TypeRegistry>,
-    /// Its views.
+    /// The views in this revision.
     pub projections: ProjectionRegistry,
-    /// Its publications.
+    /// The publications in this revision.
     pub publications: PublicationRegistry,
-    /// The earlier revisions that built its views' rows.
+    /// The earlier revisions whose code built the views' existing rows.
     pub formers: Formers,
     pub(super) views: BTreeMap<&'static str, Arc<ViewCode>>,
 }
@@ -108,7 +109,7 @@ impl Revision {
 /// The version of a module's view in a revision.
 #[derive(Debug, Clone, Copy)]
 pub struct ViewVersion {
-    /// The version of its rows.
+    /// The version of the view's rows.
     pub version: u32,
     /// The last revision that changed the view's code without rebuilding its rows, if any.
     pub kept: Option<u64>,
@@ -124,7 +125,7 @@ struct Program {
     turns: Semaphore,
 }
 
-/// A node's revisions.
+/// Tracks which revision (numbered set of deployed modules) this node has installed.
 #[derive(Debug, Default)]
 pub struct Revisions {
     /// Unset if this process does not track module deployments.
@@ -356,8 +357,8 @@ impl Revisions {
         in_doubt.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Records that the newest revision was installed after these unknown aggregate types were encountered, so readers
-    /// no longer wait for them.
+    /// Stops readers from waiting for the code of these unknown aggregate types. The caller must have confirmed, after
+    /// the types were encountered, that the newest revision is installed.
     pub fn settle(&self, types: Vec<String>) {
         self.has_caught_up.store(true, Ordering::Relaxed);
         (self.unknown_types.lock()).extend(types.into_iter().map(|name| (name, true)));
@@ -401,7 +402,7 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
     {
         owners.insert(
             name,
-            "the node's program (to reuse a sample's name, set `[modules] samples = false`)"
+            "the node's binary (to reuse the name of a built-in sample, set `[modules] samples = false`)"
                 .to_owned(),
         );
     }

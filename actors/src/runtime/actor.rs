@@ -1,8 +1,8 @@
 //! The actor that holds one aggregate's live state and handles its messages one at a time.
 //!
 //! The state may be ahead of the log (*speculative*), so the actor never replies directly: every
-//! reply goes through the shard's sequencer with the ticket of the last record that the state
-//! contains.
+//! reply goes through the shard's sequencer, which holds it until the last record applied to the
+//! state is committed. A *ticket* is that record's number in the sequencer's queue.
 //!
 //! A panic in domain code quarantines only this aggregate. The actor reports the quarantine until
 //! it is passivated; a later activation tries again. Commands stored earlier remain valid, and
@@ -93,10 +93,10 @@ impl Drop for AggregateState {
 pub(crate) enum Phase {
     /// Not loaded; the next message triggers the load.
     Cold,
-    /// Serving.
+    /// The state is loaded, and the actor is serving requests.
     Live(Box<Live>),
-    /// The code or stream failed. Holds the reason, the idempotency keys (earlier replies stay valid), and the ticket
-    /// of the failed state's newest record.
+    /// The domain code failed or the stream could not be loaded. Holds the reason, the idempotency keys (earlier
+    /// replies stay valid), and the sequencer's number for the last record appended.
     Quarantined(String, Keys, u64),
     /// The aggregate's tombstone has been appended.
     Erased(Box<Erased>),
@@ -179,7 +179,8 @@ impl Actor for AggregateActor {
 }
 
 impl AggregateState {
-    /// If this message requires a reload, returns the sequencer ticket that must commit first.
+    /// If the state must be reloaded for this message, returns the sequencer's number for the record that must commit
+    /// first.
     fn reloads_after(&self, message: &AggregateMessage) -> Option<u64> {
         let is_newer = |current: Arc<dyn Decider>| current.revision() != self.rules.revision();
         let is_outdated = (self.rules.is_module() || self.is_placeholder())
@@ -408,8 +409,8 @@ impl AggregateState {
     /// Takes part in a transaction.
     ///
     /// # Errors
-    /// When the state is not returned, which only a runtime panic causes. It may have had uncommitted events, so
-    /// the shard must restart from its log.
+    /// If the transaction does not give the state back, which happens only after a runtime panic. The lost state may
+    /// have included uncommitted events, so the shard must restart from its log.
     async fn join_transaction(
         &mut self,
         lend: Lend,
@@ -428,8 +429,9 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Lends the state to a transaction. If a deployment replaced the code in the meantime, returns the request, which
-    /// must be retried once the returned ticket has committed.
+    /// Gives a transaction temporary ownership of the state. If a deployment replaced the code in the meantime,
+    /// returns the request and a sequencer record number. The caller must retry the request once that record is
+    /// committed.
     async fn lend(
         &mut self,
         mut lend: Lend,
@@ -518,7 +520,7 @@ impl AggregateState {
     fn passivate(&mut self) {
         let is_replaced = (self.shard_term).holds_replaced_code(&self.stream, &self.occupancy);
         let state = match std::mem::replace(&mut self.phase, Phase::Cold) {
-            // Do not save a state that replaced code has computed, because the new code replays the stream anyway.
+            // Do not save a state computed by code from before a deployment. The new code replays the stream anyway.
             Phase::Live(_) if is_replaced => None,
             Phase::Live(live) => live.passivate(&self.stream, &self.shard_term),
             // The aggregate was never loaded, for example because its requests were refused before they reached the

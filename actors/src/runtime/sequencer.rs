@@ -42,11 +42,11 @@ pub struct Committed(());
 /// Bounds on what is proposed at once.
 #[derive(Debug, Clone, Copy)]
 pub struct SequencerLimits {
-    /// Commands in one log entry.
+    /// The maximum number of commands in one log entry.
     pub batch_commands: usize,
-    /// Bytes in one log entry.
+    /// The maximum number of bytes in one log entry.
     pub batch_bytes: usize,
-    /// Proposals that are not yet committed.
+    /// The maximum number of uncommitted proposals.
     pub proposals_in_flight: usize,
 }
 
@@ -54,9 +54,9 @@ pub struct SequencerLimits {
 #[expect(clippy::reversed_empty_ranges, reason = "empty on purpose")]
 const NO_TICKETS: std::ops::RangeInclusive<u64> = 1..=0;
 
-/// What waits for a commit.
+/// A reply or snapshot that is waiting for a record to commit.
 enum Held {
-    /// The reply to the command whose record has this ticket.
+    /// A command's reply, sent once the command's record is committed.
     Command(Reply, Answer),
     /// A stored reply for a retry.
     Replay(Reply, Answer),
@@ -88,7 +88,7 @@ impl Inner {
     }
 }
 
-/// The FIFO of one `ShardTerm`.
+/// Orders a shard's records during one leadership term, and holds replies until their records commit.
 pub struct Sequencer {
     shard: ShardId,
     term: u64,
@@ -122,7 +122,7 @@ pub struct NewRecord {
     pub stream: StreamName,
     /// Sequence number of the first event.
     pub first_sequence: u64,
-    /// When it was decided, in microseconds since the Unix epoch.
+    /// When the command was decided, in microseconds since the Unix epoch.
     pub time_us: i64,
     /// Hash of the idempotency key.
     pub key_hash: u128,
@@ -133,7 +133,7 @@ pub struct NewRecord {
 /// A record's place in the FIFO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ticket {
-    /// The number that dependent replies wait for.
+    /// The record's number in append order. Replies that depend on the record wait until this number is committed.
     pub number: u64,
     /// Position number of the record's last event.
     pub last_position: u64,
@@ -413,7 +413,7 @@ impl Sequencer {
                 return;
             }
             if *tickets.start() != inner.committed + 1 {
-                // Releasing out of order could acknowledge uncommitted records.
+                // Sending this batch's replies could acknowledge earlier records that are not committed.
                 tracing::error!(shard = self.shard, ?tickets, "batch committed out of order");
                 drop(inner);
                 return self.close();
@@ -455,7 +455,8 @@ impl Sequencer {
         }
     }
 
-    /// Publishes the newest released position before any of the replies is out.
+    /// Advances `released_position` to the newest event that these replies acknowledge. Must be called before any of
+    /// them is sent.
     fn note_released(&self, released: &VecDeque<(u64, Held)>) {
         let newest = released.iter().rev().find_map(|(_, held)| match held {
             Held::Command(_, Answer::Accepted(accepted)) => Some(accepted.position.number),

@@ -160,7 +160,8 @@ impl Caller {
         &self.claims
     }
 
-    /// The permissions that could not be bound and so allow nothing, with reasons.
+    /// The permissions whose placeholders could not be filled in for this caller, each with the reason. They allow
+    /// nothing.
     pub fn unbound(&self) -> impl Iterator<Item = (&str, String)> {
         let unbound = self.binding.unbound.iter();
         unbound.map(|(permission, reason)| (permission.as_str(), self.explain(reason)))
@@ -173,9 +174,11 @@ impl Caller {
             let view = &source.view;
             return match state {
                 ClaimState::Unread => {
-                    format!("no value of the claim `{name}` would allow this request")
+                    format!("it would not cover this request with any value of the claim `{name}`")
                 }
-                _ => format!("the view `{view}` gives the caller no value for the claim `{name}`"),
+                _ => {
+                    format!("the view `{view}` has no value of the claim `{name}` for this caller")
+                }
             };
         }
         reason.to_string()
@@ -331,7 +334,7 @@ impl Caller {
         self.roles.iter().filter_map(|role| role.rate_limit).max()
     }
 
-    /// The caller's identity for fair sharing.
+    /// The data needed to compute this caller's fair share of the node's resources.
     pub fn holder(&self) -> Holder<'_> {
         Holder {
             principal: &self.principal,

@@ -1,4 +1,4 @@
-//! Reads and changes a shard's phase from any node.
+//! Reads and changes a shard's phase (serving, sealed or standby) from any node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::routing::calls::{Bincode, Reply, Replying, ServiceCall, internal};
 use crate::routing::{LeaderService, Router};
 
-/// A shard's phase according to its leader.
+/// Whether a shard is serving, sealed or a standby, according to its leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ShardPhase {
     pub phase: Phase,
@@ -38,14 +38,15 @@ impl ServiceCall for Call {
 #[derive(Debug)]
 struct Service(Router);
 
-/// Answers for the shards that this node leads, until the result is dropped.
+/// Serves phase requests for the shards that this node leads, until the returned service is dropped.
 pub fn serve(router: &Router) -> Arc<dyn LeaderService> {
     let service: Arc<dyn LeaderService> = Arc::new(Service(router.clone()));
     router.serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
     service
 }
 
-/// Reads a shard's phase. The result reflects every change that completed before the call.
+/// Reads whether a shard is serving, sealed or a standby. The result reflects every change that completed before the
+/// call.
 pub async fn read(
     router: &Router,
     shard: ShardId,
@@ -54,8 +55,8 @@ pub async fn read(
     router.ask(shard, Call::Read, within).await
 }
 
-/// Stores the change if it applies, and returns the phase once it is in effect. A failed call may have stored
-/// the change, and is safe to retry.
+/// Stores the change if the shard's current `Phase` allows it, and returns the resulting phase. A failed call may have
+/// stored the change, and is safe to retry.
 pub async fn change(
     router: &Router,
     shard: ShardId,

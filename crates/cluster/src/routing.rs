@@ -191,7 +191,8 @@ impl Router {
         self.0.model.compiled_types()
     }
 
-    /// Reads the description of a type that is not hidden. Rust types are looked up without writing shared memory.
+    /// Calls `read` with the description of a type that is not hidden. Compiled-in types are checked first, because
+    /// that needs no lock or reference count update.
     #[doc(hidden)]
     pub fn with_type<T>(&self, name: &str, read: impl FnOnce(&TypeDescription) -> T) -> Option<T> {
         match self.compiled_types().get(name) {
@@ -390,8 +391,8 @@ impl Router {
         (result.and_then(expect_answer), node)
     }
 
-    /// Runs the attempts until a result or [`Self::end`]. `may_be_stored` means that an earlier attempt's outcome
-    /// is unknown.
+    /// Tries to forward the request until there is a result or [`Self::end`] is called. `may_be_stored` means that an
+    /// earlier attempt's outcome is unknown.
     async fn follow(
         &self,
         attempts: ForwardingAttempts<'_>,

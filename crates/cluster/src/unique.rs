@@ -62,8 +62,8 @@ struct Service {
     progress: Progress,
 }
 
-/// Serves unique values until the tasks are aborted. Install the stored modules first: this discards the backfill
-/// progress of types that this node lacks.
+/// Starts the tasks that enforce unique values. They run until aborted. Install the stored modules first, because the
+/// tasks discard the backfill progress of aggregate types that this node lacks.
 pub fn start(
     router: &Router,
     model: &CommandModel,
@@ -152,8 +152,8 @@ fn unavailable(reason: &str) -> Failure {
     Failure::new(FailureKind::Overloaded, reason)
 }
 
-/// Reports a failed claim as "nothing was stored": even if its outcome is unknown, the command's events are
-/// dropped.
+/// Reports a failure to claim a unique value as "nothing was stored". That is true even if the claim's outcome is
+/// unknown, because the command's events are dropped.
 fn not_stored(failure: Failure) -> Failure {
     if failure.kind == FailureKind::StorageFull || failure.is_sealed() || failure.is_standby() {
         return failure;

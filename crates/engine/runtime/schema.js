@@ -61,12 +61,13 @@ export function describeFields(schema, side, path) {
 export function validate(schema, value) {
   const standard = schema?.["~standard"];
   if (!standard) return { value };
-  // Always provide a clock, because luxon reads it while parsing. None is set when a pending command is checked.
+  // Always provide a clock, because luxon reads it while parsing. Validating a pending command would otherwise run
+  // without one.
   const result = withAnyClock(() => standard.validate(value));
   if (result instanceof Promise) {
     // zod also returns a promise when a refinement throws.
     result.catch(() => {});
-    throw new ContractError("the schema throws, or validates asynchronously");
+    throw new ContractError("the schema threw an exception or is asynchronous; schemas must validate synchronously");
   }
   if (!result.issues) return { value: result.value };
   const [issue] = result.issues;

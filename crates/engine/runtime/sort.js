@@ -1,7 +1,7 @@
 // A sort that makes the same comparisons as V8, in the same order. The language does not define the result for an
 // inconsistent comparator, such as `(a, b) => a > b ? -1 : 1` with equal items, and libraries rely on V8's result.
 //
-// Invariant: histories replay through this file, so no comparison may be added, dropped or moved.
+// Invariant: no comparison may be added, dropped or reordered, or replaying stored events could give different states.
 
 /** @typedef {(one: any, other: any) => boolean} Less */
 /** @typedef {{items: unknown[], low: number, high: number, wins: number}} Side What is left of a run in a merge. */

@@ -354,10 +354,10 @@ impl Reporter {
     fn explain(&self, error: &CaughtError<'_>) -> String {
         let message = if self.budget.is_exceeded.get() {
             let limit = self.budget.limit.get().as_millis();
-            format!("it took more than {limit} ms of CPU time (modules.cpu_limit_ms)")
+            format!("the call took more than {limit} ms of CPU time (modules.cpu_limit_ms)")
         } else if is_out_of_memory(error) {
             let limit = self.limits.heap_bytes;
-            format!("it needs more than {limit} bytes of memory (modules.heap_bytes)")
+            format!("the call needs more than {limit} bytes of memory (modules.heap_bytes)")
         } else {
             message_of(error).chars().take(MAX_MESSAGE_CHARS).collect()
         };

@@ -1,7 +1,7 @@
-//! A node's engines. They start on demand, and each takes one call at a time.
+//! A node's JavaScript engines. They start on demand, and each takes one call at a time.
 //!
-//! Calls are synchronous, like those of an aggregate in Rust. One that takes longer than a millisecond moves
-//! off its Tokio worker, so a module never delays a heartbeat.
+//! Calls are synchronous, like those of an aggregate in Rust. A call that takes longer than a millisecond moves
+//! off its Tokio worker, so a module never delays a Raft heartbeat.
 
 use std::ffi::OsString;
 use std::io;
@@ -286,8 +286,8 @@ impl Engines {
         if connection.exceeded_cpu_limit() {
             let (name, limit) = (&program.name, self.limits.cpu_of(is_long).as_millis());
             return Err(EngineError::Script(ScriptFailure::new(format!(
-                "{name}.js: it took more than {limit} ms of CPU time (modules.cpu_limit_ms), in a loop around \
-                 built-in functions such as `sort` or `JSON.stringify`"
+                "{name}.js: the call took more than {limit} ms of CPU time (modules.cpu_limit_ms), in a loop that \
+                 calls built-in functions such as `sort` or `JSON.stringify`"
             ))));
         }
         tracing::warn!(module = program.name, %error, "a JavaScript engine exited");

@@ -76,7 +76,8 @@ pub(super) struct Service {
     pub(super) has_scans: Notify,
 }
 
-/// Starts the tasks, which run until they are aborted. None has a timer while nothing is erased.
+/// Starts the purge tasks, which run until they are aborted. They do not wake up periodically unless something has
+/// been erased.
 pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()>> {
     let shards = deps.router.shards();
     let interval_us = settings.purge_interval_s.saturating_mul(1_000_000);
@@ -122,7 +123,7 @@ impl Service {
         (self.scans.get(index)).ok_or_else(|| internal("there is no such shard"))
     }
 
-    /// Frees unused schedule scans.
+    /// Drops cached scans of scheduled commands once they expire.
     async fn expire_scans(self: Arc<Self>) {
         loop {
             self.has_scans.notified().await;

@@ -25,15 +25,16 @@ pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(7);
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
-    /// Try a candidate on the shard's streams.
+    /// Test modules against the shard's stored streams before they are activated.
     Try(Argument<Trial, Reply<Findings, Json>>),
-    /// Install this revision. A leader also writes its shard's marker. The reply is empty, not JSON.
+    /// Install this revision. A leader also stores it as its shard's minimum revision. The reply is empty, not JSON.
     Adopt(Argument<u64, Reply<()>>),
     /// Search part of the shard's log. Release 0.3.0 lacks this and all later variants.
     Search(Argument<Step, Reply<Searched, Json>>),
     /// The shard's progress in this revision's background check.
     Progress(Argument<u64, Reply<Progress, Json>>),
-    /// The check's total progress, from the head stream's leader.
+    /// The background check's progress across all shards. Answered by the leader of the shard that records the active
+    /// revision.
     Sum(Argument<u64, Reply<Progress, Json>>),
     /// Asks which of these endpoints the member needs but has not configured.
     Lacks(Argument<BTreeSet<String>, Reply<BTreeSet<String>, Json>>),
@@ -51,7 +52,8 @@ impl ServiceCall for Request {
 }
 
 impl Modules {
-    /// Installs the revision and writes the marker in the same term. Later leaders read it before serving.
+    /// Installs the revision and stores it as the shard's minimum revision, both in the same term. Later leaders read
+    /// that minimum before serving.
     async fn mark(&self, term: &Leadership, revision: u64) -> Result<(), Failure> {
         let installed = self.wait_for_revision(revision, INSTALL_TIMEOUT).await?;
         term.passivate_texts();

@@ -27,7 +27,7 @@ pub(super) enum Request {
         #[serde(skip)]
         reply: Reply<bool>,
     },
-    /// Copies the definitions of a revision to a shard.
+    /// Copies the subscription definitions, as of `revision`, to a shard.
     Assign {
         revision: u64,
         assignments: BTreeMap<String, Assignment>,

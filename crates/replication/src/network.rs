@@ -132,7 +132,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// The answers to a stream of appends. A probe is the only request of its stream.
+    /// Returns the responses to a stream of append requests. When openraft probes for the end of a follower's log, the
+    /// stream has only that one request.
     async fn answers<S>(
         &mut self,
         mut input: S,
@@ -288,7 +289,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let request = wire::vote_ask_to_bytes(self.link.shard, &rpc);
-        // A voter stores its vote first, which takes as long as storing entries.
+        // Use the same timeout as for appends, because a voter must write its vote to disk before it responds.
         let answer = self
             .link
             .ask(CallKind::Vote, request, self.link.response_timeout)
@@ -321,8 +322,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let text = format!(
-            "shard {}: a snapshot was requested for node {}, but the log is never purged and is \
-             replicated instead; this is a bug",
+            "shard {}: a snapshot was requested for node {}, but snapshots are not supported because the full \
+             log is always kept; this is a bug",
             self.link.shard, self.link.target
         );
         let error = Unreachable::new(&AnyError::error(text));

@@ -43,7 +43,7 @@ async fn save(s: &Session, id: &str, form: &Form, is_new: bool) -> Result {
         true => send.if_new(),
         false => send.if_exists(),
     };
-    // The password's salt differs on a retry, so compare the form instead of the command.
+    // A retry gets a new password salt, so its command differs. Tie the idempotency key to the form instead.
     send.key_for(&s.key, &form.0).await?;
     user_reply(s, id, &account(s, id).await?)
 }

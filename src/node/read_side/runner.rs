@@ -218,8 +218,8 @@ impl ReadSide {
         let mut markers = blocking::run(move || files::markers(&data_dir)).await?;
         let config = &self.deps.config;
         markers.extend(config.named.keys().filter_map(|it| config.marker(it)));
-        // A member on release 0.3.0 purges the default store without reporting it. So expect such a report
-        // only once the cluster accepts data format 4.
+        // Members on release 0.3.0 purge the default store but do not report it, so it would look abandoned. Check it
+        // only once the cluster accepts data format 4, which rules out such members.
         if let Some(marker) = config.marker(DEFAULT_STORE)
             && !config.hosts(DEFAULT_STORE)
             && self.deps.router.accepts_format(4).await
@@ -244,9 +244,9 @@ impl ReadSide {
                 tracing::warn!(
                     file,
                     "the purge is waiting for a view database that no reachable member uses. To keep the \
-                     database, give its store a `url` and a member in `nodes`. Otherwise drop its schema \
-                     `phalanx`, remove it from the settings, and delete this file from the data directory if \
-                     it exists"
+                     database, set its store's `url` and list a member in the store's `nodes`. Otherwise, drop the \
+                      `phalanx` schema, remove the store from the settings, and delete the file named in `file` from \
+                      the data directory if it exists"
                 );
             }
             return Ok(false);

@@ -20,7 +20,7 @@ fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
     assert_refused(
         &bob.send(&write("red!plan")),
         403,
-        "the view `teams` gives the caller no value",
+        "the view `teams` has no value of the claim",
     );
 
     bob.ok(&found("blue"));

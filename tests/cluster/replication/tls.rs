@@ -181,7 +181,7 @@ fn a_node_with_an_expired_certificate_is_refused() {
 
 #[test]
 fn a_node_with_the_certificate_of_another_one_is_refused() {
-    let words = "certificate of node 3 carries node-2.phalanx and not node-3.phalanx";
+    let words = "certificate of node 3 has node-2.phalanx but needs node-3.phalanx";
     third_is_refused(
         |ca, directory| Some(ca.issue(directory, &Wish::node(2))),
         words,

@@ -20,7 +20,7 @@ fn a_member_that_says_hello_as_another_one_is_refused_and_not_remembered() {
     cluster.start(1);
     cluster.start(2);
     wait_connected(&cluster, 1, 2);
-    let words = "certificate of node 3 carries node-2.phalanx and not node-3.phalanx";
+    let words = "certificate of node 3 has node-2.phalanx but needs node-3.phalanx";
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     {
         let _entered = runtime.enter();

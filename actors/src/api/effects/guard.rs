@@ -81,7 +81,7 @@ pub(crate) enum Stop {
 }
 
 impl GuardError {
-    /// Rejects the command with this code, such as `currency-mismatch`, as if its target had.
+    /// Rejects the command with this code, such as `currency-mismatch`, as if the target aggregate had rejected it.
     #[must_use]
     pub fn rejected(code: impl Into<String>) -> Self {
         Self(Stop::Rejected(code.into()))

@@ -30,9 +30,9 @@ pub enum ColumnType {
 /// A column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Column {
-    /// Its name.
+    /// The column's name.
     pub name: Cow<'static, str>,
-    /// Its type.
+    /// The column's type.
     pub column_type: ColumnType,
     /// Whether it may be null.
     pub nullable: bool,
@@ -44,7 +44,7 @@ pub struct Column {
 /// A table definition: columns, key and indexes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// Its name within the projection.
+    /// The table's name within the projection.
     pub name: Cow<'static, str>,
     /// Its columns, in the order in which they are shown.
     pub columns: Vec<Column>,

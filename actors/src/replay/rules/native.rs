@@ -72,8 +72,8 @@ impl<A: Aggregate> Rules for Native<A> {
         A::TYPE
     }
 
-    /// Returns `STATE_SCHEMA_VERSION`, or the catalog's substitute if a state of another shape already used that
-    /// number.
+    /// Returns `STATE_SCHEMA_VERSION`. If that number was already used for a state with a different structure, returns
+    /// the replacement that the schema catalog assigned.
     fn state_version(&self) -> u16 {
         let translated = self.schema.translation().state_version();
         translated.unwrap_or(A::STATE_SCHEMA_VERSION)

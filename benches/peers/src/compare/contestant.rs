@@ -136,21 +136,23 @@ impl Contestant {
 
     pub(super) fn description(self) -> &'static str {
         match self {
-            Self::Phalanx => "Phalanx, one voter; orders with 100-byte events",
-            Self::PhalanxAccount => "the same with accounts, whose events are shorter",
+            Self::Phalanx => "Phalanx, one voter; order workload with 100-byte events",
+            Self::PhalanxAccount => "Phalanx, one voter; account workload with smaller events",
             Self::RocksdbFloor => "axum + RocksDB, one writer, group commit, nothing else",
             Self::Wal => "axum + one log file, group commit",
-            Self::Postgres => "axum + PostgreSQL, one transaction a command",
-            Self::Fastify => "Fastify in Node.js + PostgreSQL, one transaction a command",
+            Self::Postgres => "axum + PostgreSQL, one transaction per command",
+            Self::Fastify => "Fastify in Node.js + PostgreSQL, one transaction per command",
             Self::Pekko => "Apache Pekko HTTP, sharding and persistence (JDBC) over PostgreSQL",
             Self::Restate => "Restate, with a virtual object of its TypeScript SDK in Node.js",
             Self::Redis => "Redis, appendfsync always, rule in Lua, driven without HTTP",
             Self::Map => "axum answering from a map, nothing stored",
-            Self::Phalanx3 => "three Phalanx nodes, eight shards; orders with 100-byte events",
-            Self::Phalanx3OneShard => "the same with one shard",
+            Self::Phalanx3 => {
+                "three Phalanx nodes, eight shards; order workload with 100-byte events"
+            }
+            Self::Phalanx3OneShard => "like phalanx-3, but with one shard",
             Self::Postgres3 => "axum + PostgreSQL, two synchronous standbys, ANY 1",
             Self::Pekko3 => "three Pekko nodes over PostgreSQL, two synchronous standbys, ANY 1",
-            Self::Etcd3 => "etcd, three members, rule by compare-and-put, driven by gRPC",
+            Self::Etcd3 => "etcd, three members, rule enforced with compare-and-put over gRPC",
         }
     }
 

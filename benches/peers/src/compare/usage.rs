@@ -50,8 +50,8 @@ pub(super) fn directory_bytes(directory: &Path) -> Result<u64, CompareError> {
     Ok(files.map(|file| file.len()).sum())
 }
 
-/// Reads the statistics of the servers and their children. Children are found by parent id, because
-/// PostgreSQL's leave its process group.
+/// Reads the statistics of the servers and their child processes. Children are found by parent id, because
+/// PostgreSQL's child processes leave the server's process group.
 fn with_children(servers: &[Process]) -> Result<Vec<Stat>, CompareError> {
     let ids: Vec<u32> = servers.iter().map(Process::id).collect();
     let entries = std::fs::read_dir("/proc").map_err(CompareError::system("read /proc"))?;

@@ -32,7 +32,8 @@ export function useQueue<Api>(client: Client<Api>, principal: string | undefined
 
   const { subscribe, getSnapshot, add, resolve } = useMemo(() => {
     let subscribed: Queue<Api> | undefined;
-    // Acquire per call: a child's effect runs before this component subscribes, and handlers may outlive it.
+    // Acquire the queue for each call, because this component may not be subscribed. A child's effect runs before the
+    // subscription, and a handler may run after unmount.
     const withQueue = async <T>(action: (queue: Queue<Api>) => Promise<T>): Promise<T> => {
       if (principal === undefined) throw new TypeError("the queue is closed, because useQueue has no principal");
       const [queue, release] = acquire(client, { principal, cluster, store: latest.current.store });

@@ -1,6 +1,6 @@
 //! Purges a shard's backup while this node leads the shard, and reports progress.
 //!
-//! A purge that fails does not make the backup `failing`: it can still be restored, and points can be made.
+//! A failed purge does not mark the backup as `failing`, because restores and new restore points still work.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,9 +27,10 @@ const FORMAT_WITH_PROBES: u32 = 4;
 /// A shard's backup purge progress.
 #[derive(Debug)]
 pub struct Purged {
-    /// This timeline's folder is purged through the purge record at this position. `u64::MAX` without a backup.
+    /// The position of the last purge record applied to this timeline's backup. `u64::MAX` if there is no backup.
     pub through: u64,
-    /// Other timelines in the store, even if only as old object versions. This cluster never purges them.
+    /// Other timelines that have data in the backup store, including old versions of deleted objects. This cluster
+    /// never purges them.
     pub other_timelines: Vec<u64>,
     /// The timelines of the standbys that have not confirmed the purge.
     pub standbys: Vec<u64>,
@@ -113,7 +114,7 @@ pub(super) async fn report(
     if let Err(error) = &other_timelines
         && worker.log_throttle.should_log("other timelines")
     {
-        phalanx_base::warn!(%error, "failed to look for other timelines; the purge stays pending");
+        phalanx_base::warn!(%error, "failed to check the backup store for other timelines; the purge stays pending");
     }
     // List the standbys after reading the purge marker. Any standby that registers later will find only purged objects.
     let mut standbys = Box::pin(worker.source_folder().standbys()).await?;

@@ -24,7 +24,7 @@ pub(super) struct Progress {
     pub(super) inherited: Option<u64>,
     /// The last position in the store, once the shipper has read it.
     pub(super) stored: Option<u64>,
-    /// How often the shipper has found that the store lost the end of the backup, or all of it.
+    /// The number of times that the shipper found the backup's newest objects, or all of them, missing from the store.
     pub(super) losses: u64,
     /// Why shipping is failing.
     pub(super) error: Option<String>,
@@ -56,7 +56,7 @@ pub(super) struct Slot {
     progress: watch::Sender<Progress>,
     /// Triggers shipping early.
     pub(super) ship: Notify,
-    /// Triggers a check early.
+    /// Triggers the periodic backup check early.
     pub(super) check: Notify,
     /// Wakes the purge task.
     pub(super) purge: Notify,

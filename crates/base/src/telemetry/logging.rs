@@ -154,7 +154,7 @@ where
     Ok((Registry::default().with(lines), handle))
 }
 
-/// Caps libraries that see requests at `info`.
+/// Drops `debug` and `trace` output from libraries that would log the contents of requests.
 fn cap() -> FilterFn<impl Fn(&Metadata<'_>) -> bool> {
     filter_fn(|metadata| *metadata.level() <= Level::INFO || !sees_requests(metadata.target()))
         .with_max_level_hint(LevelFilter::TRACE)

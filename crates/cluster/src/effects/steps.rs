@@ -1,6 +1,6 @@
 //! Lists a saga's steps so far, including rejected and pending ones.
 //!
-//! It walks the records like [`outcome`](super::outcome), but does not wait for settlement.
+//! It walks the records like [`outcome`](super::outcome), but does not wait for the effects to finish.
 
 use futures_util::future::try_join_all;
 use phalanx_actors::format::effects::{self, Change, PendingEffect};
@@ -75,9 +75,9 @@ pub struct SagaStep {
     pub refusal: Option<Refusal>,
     /// The first event that the command stored in the target.
     pub target_sequence: Option<u64>,
-    /// The first event that the reply stored in its source.
+    /// The first event that the reply stored in the sending aggregate.
     pub reply_sequence: Option<u64>,
-    /// Why the source rejected the reply.
+    /// Why the sending aggregate rejected the reply.
     pub reply_refusal: Option<Refusal>,
 }
 

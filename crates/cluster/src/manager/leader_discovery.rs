@@ -55,7 +55,8 @@ impl LeaderDiscovery {
         }
     }
 
-    /// The shards whose leader and voters the local replica cannot supply.
+    /// The shards whose leader and voters must be learned from peers, because the local replica is missing or may be
+    /// out of date.
     fn gaps(&self) -> BTreeSet<u32> {
         let me = self.node.membership.me;
         // A group gets no updates if it has stopped, or if it is empty because its replica was discarded. Its last
@@ -222,8 +223,8 @@ impl LeaderDiscovery {
             };
             self.asked.lock().insert(shard, Instant::now());
             if !view.voters.contains(&me) && !view.learners.contains(&me) {
-                // Once the replica is retired, this node polls its peers about the shard (see `gaps`). The replica
-                // is not retired if it knows a newer membership.
+                // The leader no longer lists this node, so stop campaigning and poll peers about the shard instead
+                // (see `gaps`). The replica keeps campaigning if it knows a newer membership.
                 self.retire(shard, Some(view.log_end()));
             }
         }

@@ -82,7 +82,7 @@ impl Rebalancer {
         }
     }
 
-    /// Takes the next steps, if this node leads the membership shard.
+    /// Runs one rebalancing iteration, if this node leads the shard that stores the membership.
     pub(super) async fn rebalance(&self, router: &Router) -> Round {
         let Some(stream) = Members::stream() else {
             return Round::NotLeader;
@@ -111,7 +111,7 @@ impl Rebalancer {
         for Move { shard, .. } in postponed {
             phalanx_base::warn!(
                 shard,
-                "a new replica is not catching up; postponing it until other moves finish"
+                "a new replica is not catching up; postponing this replica move until the other moves finish"
             );
             self.scheduler.lock().record_result(shard, true);
         }
@@ -156,7 +156,7 @@ impl Rebalancer {
         waiting
     }
 
-    /// Asks the shard's leader to make a move. Returns whether it progressed.
+    /// Asks the shard's leader to perform the next step of a replica move. Returns whether the move made progress.
     async fn take_step(&self, step: Move) -> bool {
         let Move { shard, voters } = step;
         let Some(led) = self.node.leaders.known(shard).led() else {
@@ -218,7 +218,7 @@ impl Rebalancer {
             &BTreeMap::new(),
             Urgency::Required,
         );
-        let to = to.ok_or("no remaining voter has caught up and can take over")?;
+        let to = to.ok_or("cannot transfer leadership: none of the remaining voters is caught up and able to lead")?;
         let moved = self
             .transfers
             .move_away(led, shard, to, Urgency::Required)
@@ -226,7 +226,7 @@ impl Rebalancer {
         moved.map(|_| outcome).map_err(|error| error.to_string())
     }
 
-    /// Builds a survey from the leaders' views.
+    /// Builds a snapshot of the members and replicas from the nodes' status reports.
     pub(super) fn survey(&self, views: &[NodeView]) -> Survey {
         let heard = self.node.membership.roster.heard();
         let member = |(id, _): (NodeId, String)| {
@@ -278,8 +278,9 @@ impl Rebalancer {
 }
 
 impl Survey {
-    /// The joins and removals to confirm, and whether any is still pending. It uses the surveyed membership: a node
-    /// that began leaving later may have received a replica since the survey.
+    /// Returns the joins and removals to confirm, and whether any is still pending. Uses the membership from the time
+    /// of this snapshot. With a newer membership, a leaving node could appear empty although it received a replica
+    /// after the snapshot.
     pub(super) fn confirmations(&self, planned: bool) -> (Vec<MembersCommand>, bool) {
         let holds = |id: NodeId| {
             let mut copies = self.copies.iter();

@@ -269,8 +269,8 @@ fn mark_as_original(reply: &mut Reply) {
     }
 }
 
-/// Whether a leader has looked up the idempotency key and decided to store nothing. `KeyReused` does not count,
-/// because it proves that no other attempt can take effect either.
+/// Whether a leader has looked up the idempotency key and decided to store nothing, so that another attempt could
+/// still take effect. Excludes `KeyReused`, which proves that no attempt can.
 pub(super) fn stores_nothing(result: &OperationResult) -> bool {
     match result {
         Ok(Reply::Answer(Answer::Rejected { .. } | Answer::SequenceMismatch { .. })) => true,

@@ -37,8 +37,8 @@ const READ_BYTES: usize = 16 << 10;
 /// The most events that a lookup scans to reach a position; beyond that it seeks.
 const MAX_SCAN_EVENTS: u64 = 256;
 
-/// Six digits that identify a history up to some position. Clients store them in ids, so the algorithm must
-/// never change.
+/// Six digits that identify a log's contents up to some position. Clients store them in SSE event ids, so the
+/// algorithm must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Checksum(u64);
 
@@ -46,7 +46,7 @@ impl Checksum {
     const MIN: u64 = 100_000;
     const COUNT: u64 = 900_000;
 
-    /// The checksum of the history that ends with this record.
+    /// The checksum that identifies the log up to and including this record.
     pub(crate) fn of(record: &Record) -> Self {
         Self::of_fields(record.time_us, record.key_hash)
     }
@@ -140,7 +140,7 @@ async fn refuse_gap(
         return Ok(());
     }
     let detail = format!(
-        "position {position} is not in this history: the cluster was restored, recovered or promoted, and the \
+        "position {position} is no longer valid: the cluster was restored, recovered or promoted, and the \
          event at that position was lost or has moved"
     );
     Err(unknown(app, position, detail))
@@ -173,8 +173,8 @@ async fn require_within_log(
         return Ok(());
     }
     let detail = format!(
-        "position {position} is ahead of the log, which ends at {shard}:{head}: it comes from \
-         another cluster, or this one was restored from an older copy"
+        "position {position} is ahead of the log, which ends at {shard}:{head}: either the position comes from \
+         another cluster, or this cluster was restored to an earlier state"
     );
     Err(unknown(app, position, detail))
 }
@@ -194,8 +194,8 @@ pub(crate) async fn may_be_refolded(app: &App, view: &StateView) -> bool {
 /// The 409 for an SSE id whose checksum does not match the record at its position.
 pub(crate) fn other_history(position: Position) -> Problem {
     let detail = format!(
-        "the event at position {position} is not the one that the id was issued for: the id comes \
-         from another cluster, or this one was restored from an older copy"
+        "the event id does not match the event at position {position}: either the id comes \
+         from another cluster, or this cluster was restored to an earlier state"
     );
     Problem::new(Code::PositionUnknown, detail).with("position", position.to_string())
 }

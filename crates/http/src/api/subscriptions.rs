@@ -160,7 +160,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "/v1/subscriptions/{subscription}/dead-letters/{letter}/skip",
             true,
             "skipParkedMessage",
-            "Skip the failed message, and deliver its aggregate's later ones",
+            "Skip the failed message, and deliver the later messages of the same aggregate",
         ),
         attempt_all(
             "/v1/subscriptions/{subscription}/dead-letters/retry",

@@ -48,8 +48,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let tagged = |status, description| {
         Response::new(status, description).header("ETag", "A weak tag, for `If-None-Match`.")
     };
-    let next = "Send it as `cursor` with the same query for the next page. A page with fewer rows than \
-        `limit` need not be the last.";
+    let next = "To get the next page, repeat the query with this value as `cursor`. More pages may follow even if \
+     this one has fewer rows than `limit`.";
     let page = object(
         &["rows", "next_cursor", "lag"],
         json!({
@@ -63,8 +63,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 groups or rows were left out. Rows beyond a walk's maximum depth count as left out."},
         }),
     );
-    let sort = "Comma-separated columns; `-` before a column sorts it in descending order. Groups are also \
-        sorted by what they select, as in `-sum:cents`.";
+    let sort = "Comma-separated columns; `-` before a column sorts it in descending order. Groups can also \
+     be sorted by a value from `group[select]`, as in `-sum:cents`.";
     vec![
         Endpoint::get(PAGE_PATH, list)
             .access(Permission::ViewPage, NodeRole::Views)
@@ -72,11 +72,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details(
                 "Filter with `column=value`, `column[gte|gt|lte|lt|ne]=value`, `column[in]=a,b,c`, \
                  `column[any]=value`, `column[is]=null|notnull`, `column[prefix]=text`, `column[has|lacks]=item` or \
-                 `column[search|match]=words`; a prefix, as in `and1.column[in]`, adds a second filter of a kind. \
-                 `page[fields]=a,b` chooses columns, and `page[with]=link` adds linked rows. `group[...]` answers with \
-                 `groups` and no rows, and `walk[...]` follows rows as edges. With `Accept: text/csv` the answer is CSV, \
-                 and has everything that matches unless there is a `limit`. Formulas in it are escaped; \
-                 `text/csv; form=spreadsheet` also has a byte order mark, and `text/csv; form=exact` changes no value.",
+                 `column[search|match]=words`. To repeat a filter, add a prefix, as in `and1.column[in]`. \
+                 `page[fields]=a,b` chooses columns, and `page[with]=link` adds linked rows. `group[...]` returns \
+                  `groups` instead of rows. `walk[...]` traverses a graph in which each row is an edge. With \
+                  `Accept: text/csv`, all results are returned as CSV unless `limit` is set. Values that look like \
+                  spreadsheet formulas are escaped. `text/csv; form=spreadsheet` also adds a byte order mark, and \
+                  `text/csv; form=exact` leaves all values unchanged.",
             )
             .specialized_as("list")
             .parameters([slot("filters"), query("sort", sort, string()), limit(50), cursor()])
@@ -122,8 +123,8 @@ fn report_parameters() -> [Value; 7] {
         parameter["explode"] = false.into();
         parameter
     };
-    let by = "Up to three columns, each written as `column` or `link.column`. A time takes `:minute`, `:hour`, `:day`, \
-        `:week`, `:month`, `:quarter` or `:year`.";
+    let by = "Up to three columns, each written as `column` or `link.column`. To group a time column into \
+     buckets, append `:minute`, `:hour`, `:day`, `:week`, `:month`, `:quarter` or `:year`.";
     let select = "`count` (the default), `sum:column`, `min:column`, `max:column`, `avg:column` or `distinct:column`.";
     let having = "Keeps the groups that meet a condition, such as `count:gte:22` or `sum:cents:lt:0`. The operators are \
         `eq`, `ne`, `gt`, `gte`, `lt` and `lte`. Repeat the parameter for each condition.";
@@ -167,7 +168,7 @@ fn freshness_parameters() -> [Value; 4] {
         query("wait", wait, string()),
         header(
             "Prefer",
-            "`wait=2`: the same as `wait`, in seconds.",
+            "An alternative to the `wait` parameter, in seconds, such as `wait=2`.",
             string(),
         ),
         header(

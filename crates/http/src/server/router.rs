@@ -95,7 +95,8 @@ fn allow(has: impl Fn(&Method) -> bool) -> HeaderValue {
     HeaderValue::try_from(list).unwrap_or(HeaderValue::from_static("OPTIONS"))
 }
 
-/// Answers a method for which the path has no endpoint, including the guard's synthetic request.
+/// Answers a request whose method the path does not support. Also answers the placeholder request that `server::guard`
+/// substitutes for an invalid request head.
 async fn other_method(
     State(app): AppState,
     Extension(connection): Connection,

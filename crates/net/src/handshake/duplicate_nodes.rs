@@ -30,8 +30,7 @@ const UNKNOWN: u64 = 0;
 pub(crate) struct DuplicateDetector {
     me: u64,
     connected: Mutex<HashMap<NodeId, (u64, Weak<()>)>>,
-    /// The number of lanes on which the last connection attempt was refused because this node has a
-    /// duplicate.
+    /// The number of peer connections whose last attempt was refused because another process is using this node's id.
     reported: watch::Sender<usize>,
 }
 
@@ -79,7 +78,7 @@ impl DuplicateDetector {
         })
     }
 
-    /// Creates one lane's duplicate flag, initially clear.
+    /// Creates a `DuplicateFlag` for one peer connection. It starts unset.
     pub(crate) fn lane(self: &Arc<Self>) -> DuplicateFlag {
         DuplicateFlag {
             duplicates: Arc::clone(self),
@@ -106,7 +105,7 @@ impl DuplicateDetector {
     }
 }
 
-/// Whether a lane's last connection attempt was refused as a duplicate.
+/// Whether a peer refused the last connection attempt because another process is using this node's id.
 #[derive(Debug)]
 pub(crate) struct DuplicateFlag {
     duplicates: Arc<DuplicateDetector>,

@@ -22,7 +22,7 @@ const SMALL_BYTES: u32 = 1024;
 /// The largest probe: one jumbo frame. Only loopback carries larger packets.
 const LARGEST_BYTES: u32 = 9000;
 
-/// Chooses the TCP segment size of a lane's next connection.
+/// Chooses the TCP segment size for the next connection attempt to a peer.
 #[derive(Debug, Default)]
 pub(crate) struct MtuProbe(Mutex<Attempt>);
 
@@ -53,14 +53,14 @@ impl MtuProbe {
         Ok(socket)
     }
 
-    /// Records a connect timeout. It counts as a stall if TCP had connected, since TLS certificates can fill a
-    /// large packet.
+    /// Records a connect timeout. If TCP had connected, the link is assumed to drop large packets, because TLS
+    /// certificates can fill one.
     pub(crate) fn timed_out(&self) {
         let mut attempt = self.0.lock();
         attempt.has_stalled = attempt.bytes > 0;
     }
 
-    /// A frame that fills a segment, to be sent now.
+    /// Builds an echo frame that fills one TCP segment and starts timing it. The caller must send it immediately.
     pub(crate) fn echo(&self) -> Frame {
         let mut attempt = self.0.lock();
         attempt.echo_since = Some(Instant::now());

@@ -87,16 +87,14 @@ pub(crate) fn lacks(name: &str, carried: &[String]) -> String {
     } else {
         ""
     };
-    format!(
-        "carries {carried} and not {name}: issue a certificate with exactly this DNS name{hint}"
-    )
+    format!("has {carried} but needs {name}: issue a certificate with exactly this DNS name{hint}")
 }
 
 /// Why the peer refuses; `None` for alerts that say nothing about certificates.
 fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it is not signed by any CA in `transport.tls.ca_file` on that node: sign the \
+            "the certificate is not signed by any CA in `transport.tls.ca_file` on that node: sign the \
              certificates of all members with the same CA, or add the other CA to that file"
         }
         AlertDescription::CertificateExpired => {
@@ -117,5 +115,6 @@ fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
 /// Formats Unix seconds as a timestamp.
 pub(crate) fn format_time(seconds: u64) -> String {
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
-    Timestamp::from_second(seconds).map_or_else(|_| "the end of time".to_owned(), |t| t.to_string())
+    Timestamp::from_second(seconds)
+        .map_or_else(|_| "a date in the far future".to_owned(), |t| t.to_string())
 }

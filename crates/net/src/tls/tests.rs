@@ -59,8 +59,11 @@ fn only_the_exact_name_of_the_node_fits() {
         "node-02.phalanx",
     ] {
         let error = judged(&ca, &Wish::name(other)).unwrap_err();
-        assert!(error.contains("and not node-2.phalanx"), "{other}: {error}");
-        assert!(error.contains(&format!("carries {other} and")), "{error}");
+        assert!(
+            error.contains("but needs node-2.phalanx"),
+            "{other}: {error}"
+        );
+        assert!(error.contains(&format!("has {other} but needs")), "{error}");
         let told = error.contains("wildcard");
         assert_eq!(told, other.contains('*'), "{error}");
     }

@@ -1,10 +1,11 @@
 //! Lets rebuilds that are far behind share their reads of the log.
 //!
-//! A *pass* caches one shard's most recently read pages. The first reader at its end fetches the next page, after a
-//! bounded wait for readers that still need the oldest. A reader that finds no suitable page begins another pass.
+//! A `Pass` is a sliding window of cached pages from one shard. The first reader to reach the end of the window fetches
+//! the next page. Before evicting the oldest page, it waits a limited time for readers that still need that page. A
+//! reader that finds no suitable page starts a new `Pass`.
 //!
-//! Invariant: a reader gets only pages that have all records of its types, and were read under its purge horizon or a
-//! later one.
+//! Invariant: every page given to a reader has all records of the reader's aggregate types, and reflects at least the
+//! purges that the reader requires (its `horizon`).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};

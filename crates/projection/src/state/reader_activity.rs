@@ -54,7 +54,8 @@ impl ReaderActivity {
         }))
     }
 
-    /// Records a read; `true` if events may have been deferred until now.
+    /// Records a read. Returns `true` if the views may be behind because they had no readers, in which case the reader
+    /// should wait for them to catch up.
     pub(crate) fn record_read(&self) -> bool {
         let was_idle = self.is_idle();
         let now = Instant::now();
@@ -64,7 +65,7 @@ impl ReaderActivity {
         if was_idle {
             self.0.returned.send_replace(Some(now));
         }
-        // Readers that arrive during the catch-up wait too.
+        // Readers that arrive while the views are still catching up must also wait.
         was_idle || matches!(*self.0.returned.borrow(), Some(at) if now < at + CATCH_UP_TIMEOUT)
     }
 
@@ -106,7 +107,7 @@ impl ReaderActivity {
         self.0.began + interval.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
     }
 
-    /// Changes when a reader returns. Subscribe before calling `is_idle`, to avoid a lost wake-up.
+    /// Signals the first read after an idle period. Subscribe before calling `is_idle`, to avoid a lost wake-up.
     pub(crate) fn returned(&self) -> watch::Receiver<Option<Instant>> {
         self.0.returned.subscribe()
     }

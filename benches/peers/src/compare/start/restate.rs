@@ -37,8 +37,7 @@ pub(super) async fn start(
     let process = Process::start("restate-object", &mut node, path, Signal::TERM)?;
     running.processes.push(process);
 
-    // By default Restate syncs before replying, but also listens on every interface and sends
-    // telemetry.
+    // Restate already syncs to disk before replying. Stop it from listening on all interfaces and sending telemetry.
     let mut server = Command::new(args.restate.join(SERVER));
     server
         .args(["--listen-mode", "tcp", "--bind-ip", "127.0.0.1"])

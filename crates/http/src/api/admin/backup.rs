@@ -24,7 +24,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Show the backup's state and lag",
             )
-            .reply::<Status>(200, "In total and for each shard.")
+            .reply::<Status>(200, "The backup's status, overall and for each shard.")
             .problems(&[400, 503]),
         Endpoint::post("/v1/backup/points", make_point)
             .access(Permission::Operate, NodeRole::Any)
@@ -67,7 +67,7 @@ async fn make_point(
     JsonBody(NewPoint { name }): JsonBody<NewPoint>,
 ) -> Answered {
     if !is_point_name(&name) {
-        let detail = "a point's name must be 1 to 100 characters from A-Z a-z 0-9 . _ : - and start with a letter or digit";
+        let detail = "a restore point's name must be 1 to 100 characters from A-Z a-z 0-9 . _ : - and start with a letter or digit";
         let problem = Problem::new(Code::MalformedBody, detail).with("pointer", "/name");
         return Err(Box::new(problem));
     }
@@ -86,7 +86,12 @@ async fn make_point(
 }
 
 fn find(app: &App) -> Result<&Backup, Problem> {
-    let missing = || Problem::new(Code::NotFound, "this server runs no backup");
+    let missing = || {
+        Problem::new(
+            Code::NotFound,
+            "the backup service is not running on this server",
+        )
+    };
     app.backup.as_deref().ok_or_else(missing)
 }
 

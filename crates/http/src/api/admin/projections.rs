@@ -259,7 +259,7 @@ fn check_skip(app: &App, name: &str, skip: bool) -> Result<(), Box<Problem>> {
         return Ok(());
     };
     let detail = format!(
-        "the view `{view}` is the source of the claim `{}`, so none of its events can be skipped",
+        "the view `{view}` supplies the claim `{}` for access control, so none of its events can be skipped",
         claim.name
     );
     Err(Box::new(Problem::new(Code::SkipRefused, detail)))

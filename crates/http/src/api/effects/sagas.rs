@@ -65,8 +65,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::OperateOnData, NodeRole::Events)
             .describe("searchSagas", Tag::OPERATION, "Search sagas")
             .details(
-                "Reads the logs backwards for about a second, so a page may be empty. Only a null \
-                 `next_cursor` ends the search.",
+                "Each request scans the logs backwards for about a second, so a page may be empty. The search is \
+                 complete only when `next_cursor` is null.",
             )
             .parameters([query("status", "Only sagas with this status.", status)])
             .parameters(scan::parameters())

@@ -39,9 +39,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::OperateOnData, NodeRole::Events)
             .describe("searchEvents", Tag::EVENTS, "Search past events")
             .details(
-                "Reads the logs backwards for about a second, so a page may be empty. Only a null `next_cursor` \
-                 ends the search. The caller also needs `events:` for the searched type, or for all types if \
-                 none is given.",
+                "Each request scans the logs backwards for about a second, so a page may be empty. The search is \
+                 complete only when `next_cursor` is null. The caller also needs the `events:` permission for the \
+                 searched aggregate type, or for all types if none is given.",
             )
             .parameters([
                 selection::parameter(),

@@ -232,7 +232,7 @@ async fn resume(
         if Instant::now() >= deadline {
             let detail = format!(
                 "the id {known} is ahead of the aggregate, which is at sequence number {current}: it \
-                 comes from another cluster, or this one was restored from an older copy"
+                 comes from another cluster, or this cluster was restored to an earlier state"
             );
             let problem = Problem::new(Code::PositionUnknown, detail);
             return Err(problem.with("current_sequence_number", current));

@@ -14,7 +14,7 @@ use crate::format::disk::DiskError;
 use crate::format::mark::{Marks, SLOTS, ShardMark};
 use crate::write::shared::Shared;
 
-/// How long a written mark may stay unsynced.
+/// How long a written high-water mark may stay unsynced.
 pub(super) const MARK_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
 struct State {
@@ -22,7 +22,7 @@ struct State {
     synced_ns: u64,
 }
 
-/// The marks of all shards, shared by the writer's threads.
+/// The high-water marks of all shards, shared by the writer's threads.
 pub(super) struct MarkWriter {
     state: Mutex<State>,
     /// Whether the mark changed since its last lazy sync.
@@ -55,7 +55,7 @@ impl MarkWriter {
         self.write(shared, &mut state.marks)
     }
 
-    /// Changes the mark of a shard in both slots, one after the other, and syncs each.
+    /// Changes a shard's high-water mark. Writes and syncs the two on-disk copies one after the other.
     pub(super) fn set(
         &self,
         shared: &Shared,

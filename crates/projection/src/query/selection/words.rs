@@ -1,6 +1,7 @@
 //! The filter `[match]`, which ignores accents and takes its last word as a prefix.
 //!
-//! It looks up each word's unaccented spelling among terms and variants, so a match never depends on other rows.
+//! The index stores each word along with its unaccented spelling (a *variant*). The filter looks up the unaccented
+//! spelling, so whether a row matches never depends on other rows.
 //!
 //! A view built by release 0.4.0 has no variants. Until it is replaced, the spellings of each word are first looked up
 //! in the terms' index, letter by letter, and the filter then asks for any of them.
@@ -157,7 +158,8 @@ impl Views {
             spelt.map_err(|error| self.store_error(error))?;
             if word.spellings.len() > MAX_SPELLINGS {
                 let reason = format!(
-                    "a word has more than {MAX_SPELLINGS} spellings in the view: use `[search]`"
+                    "a search word matches more than {MAX_SPELLINGS} spellings that differ only in accents; use \
+                     `[search]` instead"
                 );
                 return Err(refused(&format!("{}[match]", word.column), reason));
             }

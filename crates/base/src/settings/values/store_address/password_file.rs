@@ -34,7 +34,7 @@ pub struct Password {
 /// Why there is no password.
 #[derive(Debug, thiserror::Error)]
 pub enum NoPassword {
-    #[error("there is no home directory with a .pgpass")]
+    #[error("~/.pgpass cannot be read, because the home directory is unknown")]
     NoHome,
     #[error("{} cannot be read: {source}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },

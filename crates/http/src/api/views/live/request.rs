@@ -44,8 +44,8 @@ impl LiveRequest {
         let by_name = |description: &str| json!({"type": "object", "additionalProperties": string(), "description": description});
         let properties = json!({
             "queries": by_name("Up to 100 paths of views or rows, with their query strings, each under a name of your choice."),
-            "cursors": by_name("To resume a stream, send the last `cursor` received for each query. No result will \
-                be older than its query's cursor."),
+            "cursors": by_name("To resume a stream, send the last `cursor` received for each query. Each query's results \
+             will be at least as recent as its cursor."),
         });
         let mut schema = object(&["queries"], properties);
         schema["examples"] = json!([{"queries": {"first": "/v1/views/accounts?limit=5"}}]);
@@ -119,7 +119,7 @@ fn require_shard(app: &App, position: Position) -> Result<(), Problem> {
     if position.shard < app.router.shards() {
         return Ok(());
     }
-    let detail = format!("position {position} is not in this history, which has fewer shards");
+    let detail = format!("position {position} refers to a shard that this cluster does not have");
     Err(Problem::new(Code::PositionUnknown, detail).with("position", position.to_string()))
 }
 
@@ -137,7 +137,8 @@ impl Target {
     /// Returns the query and its `after` positions.
     fn parse(app: &App, path: &str) -> Result<(Self, Vec<Position>), Problem> {
         let invalid = || {
-            let detail = "a query must be /v1/views/VIEW or /v1/views/VIEW/KEY with its parameters, percent-encoded, in at most 8 KiB";
+            let detail = "a query must be a percent-encoded path of at most 8 KiB: /v1/views/VIEW or \
+             /v1/views/VIEW/KEY, with an optional query string";
             Problem::query("queries", detail)
         };
         if !path.starts_with("/v1/views/") || path.len() > MAX_TARGET_BYTES || path.contains('#') {

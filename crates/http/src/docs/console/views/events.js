@@ -29,7 +29,7 @@ async function recentPositions() {
   return shards.map(({ shard, committed }) => `${shard}:${Math.max(0, committed - MAX_SHOWN)}`).join(",");
 }
 
-/** Times in UTC sort as text without their "Z", whatever the length of the fraction. @param {CloudEvent} event */
+/** Drops the trailing "Z", so that times sort correctly as text even if their precision differs. @param {CloudEvent} event */
 function sortKey(event) {
   return event.time.slice(0, -1);
 }
@@ -161,7 +161,7 @@ function tailCard({ query, signal }) {
 export function eventsView(page) {
   const isPast = page.path[0] === "past" && maySearch(null);
   return [
-    heading("Events", "What is committed anywhere in the cluster."),
+    heading("Events", "Committed events from the whole cluster."),
     maySearch(null) && tabs([["Live", href(["events"]), !isPast], ["Past", href(["events", "past"]), isPast]]),
     isPast ? pastCard(page) : tailCard(page),
   ];

@@ -92,7 +92,7 @@ async fn a_certificate_of_a_foreign_ca_is_refused_also_where_only_one_side_minds
     let (one, two) = pair_of(good(&ca, 1), secured(2, files)).await;
     let words = [
         "presents a certificate that is not signed by any CA",
-        "refuses the certificate of this node: it is not signed by any CA",
+        "refuses the certificate of this node: the certificate is not signed by any CA",
     ];
     refuse(&one, &two, words).await;
 }
@@ -128,7 +128,7 @@ async fn a_certificate_of_another_node_is_refused_on_both_sides() {
     for other in ["node-3.phalanx", "*.phalanx", "node-2.other", "*.a.phalanx"] {
         let (wrong, _dir) = security(&ca, 2, &Wish::name(other));
         let (one, two) = pair_of(good(&ca, 1), wrong).await;
-        let words = format!("certificate of node 2 carries {other} and not node-2.phalanx");
+        let words = format!("certificate of node 2 has {other} but needs node-2.phalanx");
         refuse(&one, &two, [&words, &words]).await;
     }
 }
@@ -153,7 +153,7 @@ async fn whoever_says_another_id_than_its_certificate_is_refused_and_not_remembe
     for (side, peer) in [(&one, 3), (&three, 1)] {
         until("refused", || refused(side, peer).is_some()).await;
         let reason = refused(side, peer).unwrap();
-        let words = "certificate of node 3 carries node-2.phalanx and not node-3.phalanx";
+        let words = "certificate of node 3 has node-2.phalanx but needs node-3.phalanx";
         assert!(reason.contains(words), "{reason}");
     }
     assert_eq!(one.echo.calls.load(Ordering::Relaxed), 0);
