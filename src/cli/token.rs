@@ -92,7 +92,10 @@ impl Arguments {
         let note = match &new.policy {
             None => format!("# Add this to the policy file of every node:\n{block}"),
             Some(file) => match append(file, &block) {
-                Ok(()) => format!("Added to {}. Copy it to the other nodes.\n", file.display()),
+                Ok(()) => format!(
+                    "Added the token's hash to {}. Copy that file to the other nodes.\n",
+                    file.display()
+                ),
                 Err(error @ TokenError::Policy(_)) => return output::unusable(&error),
                 Err(error) => return output::failed(&error),
             },

@@ -319,7 +319,7 @@ async fn delete_set_aside(journal: Journal, manager: Arc<ClusterManager>) {
     while !manager.is_whole().await {
         if journal.is_full() && !std::mem::replace(&mut has_warned, true) {
             tracing::error!(
-                "there is no space for new replicas beside the damaged database that was set aside; move \
+                "the disk is too full to rebuild the replicas, and still holds the old, damaged database; move \
                  the directory `damaged` out of the data directory to another disk"
             );
         }
@@ -327,10 +327,10 @@ async fn delete_set_aside(journal: Journal, manager: Arc<ClusterManager>) {
     }
     match blocking::run(move || journal.delete_set_aside()).await {
         Ok(()) => {
-            tracing::info!("every shard is repaired; deleted the database that was set aside")
+            tracing::info!("every shard is repaired; deleted the old, damaged database")
         }
         Err(error) => {
-            tracing::warn!(%error, "failed to delete the damaged database that was set aside")
+            tracing::warn!(%error, "failed to delete the old, damaged database")
         }
     }
 }

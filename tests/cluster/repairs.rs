@@ -375,7 +375,7 @@ fn killed_at_each_step_of_a_repair_it_goes_on_at_the_next_start() {
         site.wait_repaired(u32::from(!blank), since);
         let log = site.cluster.node(ILL).log();
         assert_eq!(
-            log.contains("it was being discarded"),
+            log.contains("while deleting the replica"),
             !blank,
             "{step}:\n{log}"
         );

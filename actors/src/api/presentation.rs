@@ -119,7 +119,7 @@ impl Identity {
         self
     }
 
-    /// Sets the values of a claim.
+    /// Sets the values of the token claim `name`.
     #[must_use]
     pub fn claim(
         mut self,

@@ -25,7 +25,7 @@ use super::shape::outline::Outline;
 pub struct Catalog(pub(crate) BTreeMap<String, TypeShapes>);
 
 impl Catalog {
-    /// Whether it has every shape that `other` has.
+    /// Whether this catalog contains every layout in `other`.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         let has = |(name, theirs)| self.0.get(name).is_some_and(|ours| ours.includes(theirs));
@@ -48,7 +48,7 @@ impl Catalog {
     }
 }
 
-/// The shapes of one aggregate type, oldest first.
+/// The recorded event and state layouts of one aggregate type, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TypeShapes {
     pub(crate) events: Vec<Layout>,
@@ -78,9 +78,9 @@ pub(crate) struct Layout {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fields {
     pub(crate) shape: Shape,
-    /// What the JSON Schema says about the parts of `shape` that cannot be traced. `None` if there are no such parts or
-    /// no schema is known. An upcaster's struct has no schema, so its outline covers only field types that a current
-    /// event also has.
+    /// Field names and types from the JSON Schema, for the parts of `shape` that cannot be discovered through serde.
+    /// `None` if there are no such parts or no schema is known. An upcaster's struct has no schema, so only field
+    /// types that it shares with a current event are described.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) outline: Option<Outline>,
 }
@@ -95,7 +95,7 @@ impl Fields {
         Ok(added)
     }
 
-    /// Whether each can read the other, ignoring order.
+    /// Whether data written with either set of fields can be read with the other. Field order is ignored.
     fn is_equivalent(&self, other: &Self) -> bool {
         self.read_by(other).is_ok() && other.read_by(self).is_ok()
     }
@@ -114,7 +114,7 @@ struct StateLayout {
 #[derive(Debug)]
 pub(crate) struct Declared {
     pub(crate) aggregate_type: &'static str,
-    /// By variant index.
+    /// The event types, indexed by enum variant.
     pub(crate) events: Vec<DeclaredEvent>,
     pub(crate) state_version: u16,
     pub(crate) state: Fields,
@@ -129,7 +129,7 @@ pub(crate) struct DeclaredEvent {
     pub(crate) names: &'static [&'static str],
     /// The fields of each version, from 1. A retired variant has only its upcasters' versions.
     pub(crate) versions: Vec<Fields>,
-    /// Indexed like `versions`.
+    /// The field defaults of each version, in the same order as `versions`.
     pub(crate) defaults: Vec<Vec<FieldDefault>>,
     /// The version of new events; `None` for a retired variant.
     pub(crate) current: Option<u16>,
@@ -162,14 +162,15 @@ impl Declared {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Problem {
     #[error(
-        "this build has no such variant (if renamed, add `#[serde(alias)]`; if dropped, keep it as `Retired`)"
+        "this binary's event enum has no such variant (if you renamed it, add `#[serde(alias)]`; if you removed it, \
+         keep it as `Retired`)"
     )]
     NoVariant,
-    #[error("this build has no upcaster for that version")]
+    #[error("this binary has no upcaster for that version")]
     NoVersion,
     #[error(transparent)]
     Fields(#[from] Mismatch),
-    #[error("the default of `{path}` was {recorded}, but in this build it is {declared}")]
+    #[error("the default of `{path}` was {recorded}, but in this binary it is {declared}")]
     Default {
         path: String,
         recorded: String,
@@ -200,17 +201,19 @@ impl fmt::Display for Conflict {
         if let Problem::Default { fingerprint, .. } = &self.problem {
             return write!(
                 f,
-                "`{}`, event `{event}`, version {version}: {}, and events may be stored without that field. Undo \
-                 the edit, or keep the earlier default in an upcaster of `Aggregate::upcasters`. If no stored \
-                 event is affected, add `.accept(\"{event}\", \"{fingerprint}\")` there instead",
+                "`{}`, event `{event}`, version {version}: {}. Stored events that lack this field would now be read \
+                 differently. Undo the edit, or add an upcaster with the old default to `Aggregate::upcasters`. If \
+                 no stored event is affected, add `.accept(\"{event}\", \"{fingerprint}\")` to the upcasters \
+                 instead",
                 self.aggregate_type, self.problem,
             );
         }
         write!(
             f,
-            "`{}`, event `{event}`, version {version}: {}. Undo the edit, or copy the earlier fields, and each \
-             edited type within them, into an upcaster of `Aggregate::upcasters`: `struct {event}V{version} {}`. \
-             If no stored event is affected, add `.accept(\"{event}\", \"{}\")` there instead",
+            "`{}`, event `{event}`, version {version}: {}. Undo the edit, or add an upcaster to \
+             `Aggregate::upcasters` that reads the old fields: `struct {event}V{version} {}`. If you edited a type \
+             that those fields use, copy its old definition too. If no stored event is affected, add \
+             `.accept(\"{event}\", \"{}\")` to the upcasters instead",
             self.aggregate_type,
             self.problem,
             self.layout.fields.shape,
@@ -272,8 +275,8 @@ impl Layout {
         problems
     }
 
-    /// Whether both layouts have the same tag, version, event and shape. Outlines are ignored, since an upcaster's
-    /// struct has none.
+    /// Whether both layouts have the same tag, version, event and shape. `outline` is ignored, because it comes from a
+    /// JSON Schema, which an upcaster's struct does not have.
     fn is_same(&self, other: &Self) -> bool {
         (self.tag, self.version, &self.event, &self.fields.shape)
             == (other.tag, other.version, &other.event, &other.fields.shape)
@@ -414,8 +417,8 @@ impl TypeShapes {
         needed
     }
 
-    /// Chooses the tag that events of a new layout are stored with. Prefers the event type's first tag, or a new type's
-    /// variant index. If that is taken, picks an unused tag.
+    /// Chooses the numeric tag that identifies a new layout in stored events. A known event type reuses its first tag,
+    /// and a new one uses its variant index. If that tag is taken, an unused one is chosen.
     fn choose_tag(
         &self,
         declared: &Declared,

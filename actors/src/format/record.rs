@@ -38,7 +38,7 @@ use crate::api::names::{Position, StreamName};
 pub const FLAG_CREATED: u8 = 1;
 /// Set when the reply carried the events' data (`Prefer: return=representation`).
 pub const FLAG_REPRESENTATION: u8 = 2;
-/// Set when the entry node generated the idempotency key.
+/// Set when the client sent no idempotency key, so the node that received the request generated one.
 pub const FLAG_GENERATED_KEY: u8 = 4;
 /// Set when a [`StateHash`] follows the events.
 pub const FLAG_STATE_HASH: u8 = 8;
@@ -108,7 +108,7 @@ impl CommandMetadata<'_> {
 pub struct RecordTrailer<'a> {
     /// The command's metadata.
     pub circumstances: CommandMetadata<'a>,
-    /// The id of the storing request.
+    /// The id of the request that stored the events.
     pub request_id: Option<u64>,
     /// The resulting state's hash.
     pub state: Option<StateHash>,
@@ -190,7 +190,7 @@ pub fn hash_key(key: &str) -> u128 {
 /// The events of one command, encoded and known to round-trip.
 #[derive(Debug)]
 pub(crate) struct EncodedEvents {
-    /// Their common schema version, or [`MIXED`].
+    /// The schema version of all the events, or [`MIXED`] if their versions differ.
     version: u16,
     bytes: Vec<u8>,
 }
@@ -447,7 +447,7 @@ impl<'a> RecordView<'a> {
     pub fn open(bytes: &'a [u8]) -> Result<Self, CodecError> {
         let (version, payload) = codec::open(ValueType::Record, bytes)?;
         let event_schema_version = match version {
-            // These versions are only markers: the record holds the ordinary bookkeeping event, which is at version 1.
+            // These values mark special records, and are not real schema versions. The event inside is at version 1.
             REDACTED_BOOKKEEPING | PURGE => 1,
             version => version,
         };

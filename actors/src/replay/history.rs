@@ -25,7 +25,7 @@ pub enum At {
 /// position.
 #[derive(Debug, Clone)]
 pub struct RecordedEvent {
-    /// Its name.
+    /// The name of the event's type.
     pub event_type: Cow<'static, str>,
     /// Its sequence number in the stream.
     pub sequence_number: u64,
@@ -41,7 +41,7 @@ pub struct RecordedEvent {
     pub command: String,
     /// The idempotency key of that command.
     pub causation_id: String,
-    /// The trace it belongs to; the causation id where there was no trace.
+    /// The id of the event's trace, or the causation id if there was no trace.
     pub correlation_id: String,
     /// W3C `traceparent` of the command; empty when there was none.
     pub traceparent: String,
@@ -54,14 +54,14 @@ pub struct RecordedEvent {
 /// A part of a stream.
 #[derive(Debug, Clone, Default)]
 pub struct HistoryPage {
-    /// Its events in order.
+    /// The page's events, in order.
     pub events: Vec<RecordedEvent>,
     /// Where the next page begins; `None` at the end of the stream.
     pub next_sequence: Option<u64>,
 }
 
-/// Pairs each event with its part index, which is 0 except for the later parts of a split event. Split events must
-/// be complete, as in pages.
+/// Pairs each event with its part index. If an upcaster split a stored event, the parts are numbered from 0. Other
+/// events get 0. `events` must contain all parts of a split event, as a `HistoryPage` does.
 pub fn parts(events: &[RecordedEvent]) -> impl Iterator<Item = (usize, &RecordedEvent)> {
     let mut before = None;
     let mut part = 0;
@@ -83,7 +83,7 @@ pub enum Comparison {
         /// The later sequence number.
         to: u64,
     },
-    /// The actual and a hypothetical state. Holds the request's JSON body.
+    /// Compares the actual state with a hypothetical one. Holds the JSON body of the what-if request.
     WhatIf(Bytes),
 }
 

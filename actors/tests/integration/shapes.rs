@@ -142,7 +142,8 @@ fn what_was_recorded_must_stay_readable_unless_the_build_is_a_rollback() {
     drop(start::<Renamed>(catalog).unwrap());
     assert_eq!(*catalog, recorded);
     assert!(
-        refusal::<Sibling>(catalog).contains("`Muted`, version 1: this build has no such variant")
+        refusal::<Sibling>(catalog)
+            .contains("`Muted`, version 1: this binary's event enum has no such variant")
     );
     assert!(refusal::<Dropped>(catalog).contains("`Opened`"));
 }

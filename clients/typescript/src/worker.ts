@@ -117,7 +117,7 @@ class Lease {
 
   end(reason: string): void {
     if (this.signal.aborted) return;
-    const error = new PhalanxError("lease-ended", `a batch's lease ended, so it will be delivered again: ${reason}`);
+    const error = new PhalanxError("lease-ended", `the lease on a batch ended, so the batch will be delivered again: ${reason}`);
     this.release(error);
     this.#transport.report(error);
   }

@@ -37,8 +37,8 @@ impl<'a> Selector<'a> {
             Grant::Subscription(name) => (Space::Subscriptions, None, name),
             _ => return None,
         };
-        // Skip an id pattern that consists of a single claim. The claim then lists the ids explicitly, so any overlap
-        // is deliberate.
+        // Skip an id pattern that is just `{claim:NAME}`. Such a claim lists the caller's ids explicitly, so if two
+        // callers share an id, that is deliberate.
         let lists_ids = pattern.is_one_claim() && matches!(space, Space::Ids | Space::Column("id"));
         (pattern.has_placeholder() && !lists_ids).then_some(Self {
             space,
@@ -54,8 +54,8 @@ impl<'a> Selector<'a> {
     }
 }
 
-/// Replaces each view claim in the pattern with the name of its view. Claims from the same view then compare equal,
-/// because they are just different levels of access to the same values.
+/// Renders the pattern, replacing each claim that is read from a view with that view's name. Claims from the same view
+/// then compare equal, because they are just different levels of access to the same values.
 fn with_view_names(policy: &Policy, pattern: &Pattern) -> String {
     policy
         .claims
@@ -85,7 +85,7 @@ pub(super) fn find(policy: &Policy) -> Vec<String> {
                 let mut pair = [own.pattern, other.pattern].map(Pattern::to_string);
                 pair.sort();
                 found.entry(pair).or_insert_with(|| {
-                    format!("{other_place} and {place} can give different callers the same data")
+                    format!("{other_place} and {place} can give different callers access to the same data")
                 });
             }
             if earlier.iter().all(|(it, _)| *it != own) {

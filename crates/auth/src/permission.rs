@@ -29,7 +29,7 @@ const NOT_COLUMNS: [&str; 9] = [
 pub enum Need<'a> {
     /// To send a command, whatever its body: type, id, command.
     Command(&'a str, &'a str, &'a str),
-    /// To send a command with at least one possible body; the body is checked later.
+    /// To send a command whose body has not been checked yet. It is enough that some body would be allowed.
     SomeCommand(&'a str, &'a str, &'a str),
     /// To send at least one command; the request's items are checked later.
     AnyCommand,
@@ -60,7 +60,7 @@ pub enum Need<'a> {
 }
 
 impl fmt::Display for Need<'_> {
-    /// Formats the need in policy syntax.
+    /// Formats the required permission as it is written in a policy file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Command(kind, id, command) | Self::SomeCommand(kind, id, command) => {
@@ -98,7 +98,7 @@ pub(super) enum Grant<P = Pattern> {
     Everything,
     /// Allows a command whose body meets all conditions.
     Command([P; 3], Vec<Condition<P>>),
-    /// Allows a transaction whose body meets all conditions, including every command that the transaction sends.
+    /// Allows a transaction whose body meets all conditions. The commands that it sends need no further permission.
     Transaction(P, Vec<Condition<P>>),
     Read([P; 2]),
     History([P; 2]),
@@ -320,7 +320,8 @@ impl Grant {
         self.patterns().iter().any(|it| it.names_claim(name))
     }
 
-    /// Each pattern is bound independently, so two uses of one list claim may match different elements.
+    /// Substitutes the caller's subject and claims into the grant's patterns. Each pattern is handled separately, so
+    /// if two patterns use the same list-valued claim, they may match different elements of the list.
     pub(super) fn bind(&self, subject: &str, claims: &Claims) -> Result<Grant<Scope>, BindError> {
         self.bind_with(|pattern| pattern.bind(subject, claims))
     }

@@ -104,7 +104,7 @@ impl Backup {
         this.router
             .serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
         if this.timeline.is_drill() {
-            phalanx_base::warn!("this cluster is a drill, and writes no backup");
+            phalanx_base::warn!("this cluster is a test restore (--drill), so it writes no backup");
         }
         let mut tasks = Vec::new();
         if this.worker().is_some() {

@@ -32,8 +32,8 @@ impl Upkeep {
         }
     }
 
-    /// Checks that the objects cover every position up to `stored`, judging by a listing and earlier reads. Rereads
-    /// damaged objects, so it passes after a repair.
+    /// Checks that the backup objects cover every position up to `stored`, using a listing and cached reads. Objects
+    /// that were found damaged are read again, so that the check passes once they are repaired.
     pub(super) async fn check(&mut self, stored: u64) -> Result<(), BackupError> {
         if !self.has_loaded_suspect {
             let folder = &self.inventory.folder;
@@ -74,7 +74,7 @@ impl Upkeep {
                 .replace(&suspect_object_name(folder), note)
                 .await
             {
-                phalanx_base::warn!(%error, "failed to record backup damage for the next leader");
+                phalanx_base::warn!(%error, "failed to record which backup object is damaged");
             }
         }
         found
@@ -102,8 +102,8 @@ impl Upkeep {
     }
 }
 
-/// Names the object that records where a scrub last failed. Each leader rereads that object first, so findings
-/// survive failover.
+/// The name of the marker that records which backup object last failed a scrub. A new leader rechecks the recorded
+/// object first, so known damage is not forgotten after a failover.
 fn suspect_object_name(folder: &ShardFolder) -> String {
     format!("{}/suspect", folder.name())
 }

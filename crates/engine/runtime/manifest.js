@@ -13,7 +13,7 @@ const TRANSACTION = { pattern: /^[A-Za-z][A-Za-z0-9_]{0,63}$/, rule: "a letter, 
 const CALL = { pattern: /^[a-z0-9][a-z0-9_-]{0,63}$/, rule: "1 to 64 of a-z, 0-9, _ and -, starting with a letter or digit" };
 const PUBLIC_EVENT = { pattern: /^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/, rule: "up to 128 of A-Z, a-z, 0-9, ., _ and -" };
 const COLUMN_TYPES = ["text", "integer", "boolean", "time", "float", "list", "json"];
-/** Higher versions are reserved for special log records. */
+/** The highest version that a module may declare. Higher numbers are reserved for marking special log records. */
 const MAX_VERSION = 60_000;
 
 /**
@@ -92,7 +92,8 @@ function aggregate(value, path) {
     events: each(it.events, `${path}.events`, VARIANT, event),
     isErasable: it.erase !== undefined,
     ...(unique.length > 0 && { unique }),
-    // Test for the key, so that a mistyped function name cannot expose the state.
+    // Use `in`, so that `present: undefined` (from a mistyped name) is an error. Ignoring it would expose the full
+    // state.
     ...(("present" in it || it.presented !== undefined) && { presented: presented(it, path) }),
   };
 }
@@ -265,8 +266,8 @@ function privateTable(value, path) {
 export function checkErasure(it, type) {
   if (it.isScoped || it.keepsErased || !it.sources.some((/** @type {any} */ source) => source.name === type && !source.handlesErasure)) return;
   throw new ContractError(
-    `the view \`${it.name}\` would keep the rows of an erased \`${type}\` until a purge; ` +
-      `give it \`scope: "aggregate"\`, \`onErased.${type}\` or \`keepsErased: true\``,
+    `the view \`${it.name}\` would keep the rows of an erased \`${type}\` aggregate until the next purge; ` +
+      `give the view \`scope: "aggregate"\`, \`onErased.${type}\` or \`keepsErased: true\``,
   );
 }
 

@@ -91,7 +91,7 @@ struct Values<'js> {
     prevent_extensions: Function<'js>,
     /// The private field, invisible to JavaScript, that stores a sealed object's `Size`.
     mark: Atom<'js>,
-    /// The heap of the largest value that the running call has sealed.
+    /// The heap size of the largest value that has been sealed (checked and frozen) during the current call.
     largest_bytes: Cell<usize>,
 }
 
@@ -113,8 +113,8 @@ impl<'js> Values<'js> {
 
 /// Registers the Rust implementations in `runtime/native.js`. They work as long as the returned value lives.
 ///
-/// The garbage collector cannot see what a Rust closure holds. So JavaScript must not reach that value, or the
-/// context could never be freed.
+/// The garbage collector cannot see what a Rust closure holds. The returned function must therefore stay unreachable
+/// from JavaScript, or the context could never be freed.
 pub(crate) fn install<'js>(ctx: &Ctx<'js>, exports: &Object<'js>) -> Result<Function<'js>> {
     let marked: Object<'js> = ctx.eval("new class { #sealed }")?;
     let values = Rc::new(Values {

@@ -101,7 +101,7 @@ struct Purger<'a> {
     read_at: (u64, Option<LastPurge>),
 }
 
-/// Takes a step per tick while there is work, until cancelled.
+/// Runs the shard's purger until cancelled. While there is work, it performs one purge step on each timer tick.
 pub(super) async fn run(service: &Service, leadership: &Leadership) {
     let shard = leadership.shard();
     let mut purger = Purger {
@@ -138,8 +138,8 @@ pub(super) async fn run(service: &Service, leadership: &Leadership) {
 }
 
 impl Purger<'_> {
-    /// Whether there is no work. This does not need to reload the purge request, because a running purge always has
-    /// either streams awaiting it or a purge record.
+    /// Whether there is no work. The cached purge request need not be reloaded: a new purge would show up in the
+    /// journal, either as streams waiting to be purged or as a new purge record.
     fn is_idle(&self) -> bool {
         let journal = &self.service.journal;
         journal.purge_progress(self.shard).awaiting == 0

@@ -109,7 +109,7 @@ fn open_or_quarantine(
         },
     };
     let kept = quarantine.path();
-    phalanx_base::error!(%reason, kept = %kept.display(), "the database is set aside because it is damaged; all replicas will be rebuilt");
+    phalanx_base::error!(%reason, kept = %kept.display(), "the database is damaged; moving it to a separate directory and rebuilding all of this node's replicas");
     quarantine
         .admit(&mut directory.marks)
         .map_err(|error| io(&kept, error))?;
@@ -185,7 +185,7 @@ pub(crate) fn build(
     })
 }
 
-/// Loads one shard. A damaged shard is returned as refused.
+/// Loads one shard. If it is damaged, returns an empty shard that is marked as corrupt.
 fn load_shard(disk: &dyn Disk, id: ShardId, mark: ShardMark) -> Result<Shard, OpenError> {
     let loaded = check_shard(disk, id, mark).and_then(|(log, position)| {
         let shard = Shard::new(id, log, position);
@@ -212,14 +212,14 @@ pub(crate) fn check_shard(
     mark: ShardMark,
 ) -> Result<(LogState, u64), ReadError> {
     if mark.is_abandoned() {
-        let reason = "it was being discarded when the process ended, or its database was set aside";
+        let reason = "the process ended while deleting the replica, or the database was damaged and replaced";
         return Err(damage("the local replica", reason));
     }
     let vote = read_vote(disk, id)?;
     let votes = vote.as_ref().map_or(0, |row| row.number);
     if votes < mark.votes {
         let reason = format!(
-            "the last stored vote is number {votes}, but vote {} had already been synced",
+            "a Raft vote was lost: the last vote on disk is number {votes}, but vote {} had already been synced",
             mark.votes
         );
         return Err(damage("the write-ahead log (votes)", reason));
@@ -228,13 +228,16 @@ pub(crate) fn check_shard(
     let end = last_index.map_or(0, |index| index + 1);
     if end < mark.end {
         let found = last_index.map_or_else(|| "is empty".to_owned(), |i| format!("ends at {i}"));
-        let reason = format!("the log {found}, but entry {} was synced", mark.end - 1);
+        let reason = format!(
+            "the log {found}, but entry {} had already been synced to disk",
+            mark.end - 1
+        );
         return Err(damage("the write-ahead log", reason));
     }
     let first_index = first_index(disk, id)?;
     if mark.first > 0 && first_index.map(|index| index + 1) != Some(mark.first) {
         let reason = format!(
-            "the log begins at {first_index:?}, not at {}",
+            "the log's first index is {first_index:?}, but should be {}",
             mark.first - 1
         );
         return Err(damage("the log", reason));
@@ -342,7 +345,8 @@ fn whole_log<'a>(from: &'a [u8], to: &'a [u8]) -> Scan<'a> {
     }
 }
 
-/// The index must lie within the log, agree with it on positions, and hold the tail's rows.
+/// Checks the index against the log. The last applied entry must be in the log, at the position that the index
+/// records. The applied records in `tail` must be indexed.
 fn check_applied(
     disk: &dyn Disk,
     id: ShardId,
@@ -352,7 +356,7 @@ fn check_applied(
 ) -> Result<(), ReadError> {
     if log.is_empty() || !log.contains(&applied.index) {
         let reason = format!(
-            "entry {} is marked as applied, but the log holds only the entries {log:?}",
+            "entry {} is marked as applied, but the log only contains the entries in the range {log:?}",
             applied.index
         );
         return Err(damage("the log", reason));
@@ -361,7 +365,9 @@ fn check_applied(
     let position = at.first().map_or(0, |positioned| positioned.last_position);
     if position != applied.position {
         let found = applied.position;
-        let reason = format!("the index has position {found}, but the log has {position}");
+        let reason = format!(
+            "the last applied entry ends at position {found} in the index, but at {position} in the log"
+        );
         return Err(damage("the applied mark", reason));
     }
     let mut records = Vec::new();

@@ -81,18 +81,20 @@ impl Arguments {
         });
         if restored.split_transactions > 0 {
             cli::settings::warn(&format!(
-                "transactions without a common partition were split into single commands: {}. Their events \
-                 are kept, but their idempotency keys are not, and with {} shards such a transaction gets \
-                 400 cross-partition. To keep them whole, run `phalanx cluster plan --shards {}` on the original \
-                 cluster, and restore again with the [cluster.boundaries] that it prints",
+                "some transactions were split into single commands, because their aggregates share no partition. \
+                 Transactions split: {}. Their events were restored, but their idempotency keys were not. With {} \
+                 shards, new transactions like these will fail with 400 cross-partition. To avoid this, run `phalanx \
+                 cluster plan --shards {}` on the original cluster, and restore again with the [cluster.boundaries] \
+                 that it prints",
                 restored.split_transactions, restored.shards, restored.shards
             ));
         }
         if restored.reordered > 0 {
             cli::settings::warn(&format!(
-                "events with equal times (as in a transaction or an import) may now reach views with shared \
-                 rows in a different order. Events reordered: {}. If a view depends on that order, restore \
-                 with the backup's shard count and boundaries, or use export and import, which preserve it",
+                "the restore changed the order of some events that have the same timestamp, as in a transaction or \
+                 an import. Events reordered: {}. This can affect views in which several aggregates update the same \
+                 row. To keep the original order, restore with the backup's shard count and boundaries, or use \
+                 export and import",
                 restored.reordered
             ));
         }
@@ -110,8 +112,8 @@ impl Arguments {
 fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     if was_undo_asked && report.erased > 0 {
         cli::settings::warn(&format!(
-            "erased aggregates that cannot be brought back, because a purge or an earlier restore has made \
-             their erasure final: {}",
+            "some erased aggregates cannot be brought back, because a purge or an earlier restore made their erasure \
+             permanent. Aggregates affected: {}",
             report.erased
         ));
     }
@@ -119,7 +121,8 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     warn_of_effects(report);
     for damage in &report.damaged_notes {
         cli::settings::warn(&format!(
-            "{}. The aggregates that this backup object lists as erased may have been restored; erase them again",
+            "{}. This backup object records erasures, so some erased aggregates may have been restored; erase them \
+             again",
             output::printable(damage)
         ));
     }
@@ -147,8 +150,9 @@ fn warn_of_withheld(report: &ErasureReport, was_undo_asked: bool) {
                  a balance) is missing: {list}. {undo}"
             ),
             Some(timeline) => format!(
-                "these aggregates are missing because timeline {timeline} has erased them: {list}. If that was \
-                 a drill (a test restore), delete the backup's folder timeline-{timeline} and restore again"
+                "these aggregates are missing because another cluster that uses this backup (timeline {timeline}) \
+                 erased them: {list}. If that cluster was only a test restore, delete the backup's folder \
+                 timeline-{timeline} and restore again"
             ),
         });
     }
@@ -160,8 +164,8 @@ fn warn_of_effects(report: &ErasureReport) {
         None => format!("{} (call {})", it.id, it.command),
     });
     warn_of(
-        "these effects are held, because their source or target aggregate was erased after the restore point, so \
-         their sagas cannot end as they originally did. They stay parked until you run `phalanx effects reject`, \
+        "some sagas cannot finish as they originally did, because the sender or target of an effect was erased after \
+         the restore point. These effects will not be sent until you resolve them with `phalanx effects reject`, \
          `retry` or `discard`",
         &held.collect::<Vec<String>>(),
     );
@@ -170,12 +174,13 @@ fn warn_of_effects(report: &ErasureReport) {
         &report.lost_effect_ids,
     );
     warn_of(
-        "once effects are resumed, erasures made after the restore point will cascade to these aggregates",
+        "some erasures made after the restore point cascade to other aggregates. Once you resume effects, these \
+         aggregates will be erased too",
         &report.cascades,
     );
     warn_of(
-        "the tombstones of these aggregates cannot be read, so their erasures may not have cascaded fully. \
-         Manually erase any aggregates that their cascades have left",
+        "some erasures may not have cascaded to dependent aggregates, because their tombstones cannot be read. \
+         Manually erase any remaining dependents of these aggregates",
         &report.unknown_cascades,
     );
 }
@@ -216,8 +221,8 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     if let Some(newest) = restored.ends_at {
         writeln!(
             text,
-            "\nThe backup's newest event is dated {newest}, before the target. If there were later events, \
-             they are not in the backup."
+            "\nThe backup's newest event is dated {newest}, which is before the requested restore time. If there \
+             were later events, they are not in the backup."
         )
         .ok();
     }
@@ -225,7 +230,7 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
     if erasures.erased + erasures.undone > 0 {
         writeln!(
             text,
-            "\nErased aggregates: {}, of which {} were erased after the restore point. Claims released: {}. \
+            "\nErased aggregates: {}, of which {} were erased after the restore point. Reserved values released: {}. \
              Erasures undone: {}.",
             erasures.erased, erasures.erased_later, erasures.released_claims, erasures.undone
         )
@@ -244,12 +249,12 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
         writeln!(text, "- set cluster.shards = {shards}").ok();
     }
     if restored.is_rehashed {
-        text += "- every position has changed: consumers of /v1/events must drop their ids of the last events \
-                 read, and divide the new shards among themselves\n";
+        text += "- every event's position has changed, so consumers of /v1/events cannot resume where they stopped. \
+            They must discard their saved event ids, and divide the new shards among themselves\n";
     }
     for (key, url) in extra.store_urls(settings) {
         if matches!(StoreAddress::parse(url), Ok(StoreAddress::Postgres(_))) {
-            let advice = "give it a PostgreSQL database that does not contain the original cluster's `phalanx` schema";
+            let advice = "give the node a PostgreSQL database without the original cluster's `phalanx` schema";
             writeln!(text, "- {advice} ({key})").ok();
         }
     }
@@ -258,27 +263,28 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
         if !nodes.is_empty() && !nodes.contains(&id) {
             writeln!(
                 text,
-                "- add {id} to stores.{name}.nodes, or queries of that store's views get 503 until one of the \
-                 nodes {nodes:?} joins"
+                "- add {id} to stores.{name}.nodes. Otherwise, queries of that store's views will fail with 503 \
+                 until one of the nodes {nodes:?} joins"
             )
             .ok();
         }
     }
     if restored.drill {
         return text
-            + "- start it. It was restored with --drill, so it never writes a backup\n\
-               - effects, subscriptions and sources are paused. If resumed, they reach the providers, sinks and \
-               brokers that they are set up with\n";
+            + "- start the node. It was restored with --drill, so it never writes a backup\n\
+               - effects, subscriptions and sources are paused. If you resume them, they will contact the external \
+               services and brokers that they are configured to use\n";
     }
     if !settings.backup.url.trim().is_empty() {
-        text += "- it will write to its backup.url; if this is only a test, restore with --drill instead\n";
+        text += "- the node will write backups to its backup.url; if this is only a test, restore with --drill \
+            instead\n";
     }
-    text += "- start it, and add empty nodes with `phalanx cluster join`\n\
+    text += "- start the node, and add empty nodes with `phalanx cluster join`\n\
              - once the original cluster is stopped for good, resume effects (`phalanx effects resume`), \
              subscriptions (`phalanx subscriptions resume NAME`) and sources (`phalanx sources resume NAME`), \
              which are paused\n\
-             - calls that the original cluster made after the restore point have already reached their \
-             providers. Repeated calls get the same idempotency keys only if commands are repeated in the same \
-             order\n";
+             - the restore does not undo calls that the original cluster made to external services after the restore \
+             point. If such a call is made again, it has the same idempotency key only if the commands are resent in \
+             their original order\n";
     text
 }

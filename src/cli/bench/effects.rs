@@ -30,7 +30,7 @@ pub(super) enum EffectsBenchError {
     Exchange(#[from] ExchangeError),
     #[error(transparent)]
     Request(#[from] client::RequestError),
-    #[error("failed to start the generator: {0}")]
+    #[error("failed to start the load generator: {0}")]
     Runtime(#[from] std::io::Error),
     #[error("a request was answered with {0}")]
     Refused(String),
@@ -101,7 +101,7 @@ pub(super) fn measure(args: &Args, idle_timers: u64) -> Result<String> {
     });
     writeln!(
         text,
-        "timers: {fired} fired while {idle_timers} others were pending; p99 lateness {p99}"
+        "timers: {fired} fired while {idle_timers} others were pending; the p99 firing delay was {p99}"
     )
     .ok();
     Ok(text)

@@ -130,7 +130,7 @@ fn native_binary(launcher: &Path) -> Option<PathBuf> {
 /// Adds advice where esbuild's own is missing or does not apply to modules.
 fn with_hints(mut messages: String) -> String {
     if messages.contains("built into node") {
-        messages += "\nA module has no I/O, and cannot import the libraries of Node.js.";
+        messages += "\nA Phalanx module cannot do I/O or import Node.js built-in modules.";
     }
     if messages.contains(r#"Unexpected "\xf"#) {
         messages += "\nThat file seems to be UTF-16. Save imported files as UTF-8.";

@@ -16,7 +16,7 @@ pub(super) fn lines(plan: &DeploymentPlan) -> Vec<String> {
         ));
         if !view.stops_at.is_empty() {
             lines.push(format!(
-                "  meanwhile, its old rows stop updating at the next {}",
+                "  during the rebuild, the view stops updating as soon as an event of type {} is stored",
                 view.stops_at.join(" or ")
             ));
         }
@@ -35,7 +35,7 @@ pub(super) fn lines(plan: &DeploymentPlan) -> Vec<String> {
             },
         };
         lines.push(format!(
-            "{subject}: {} pending, {} losing a field under the new schema",
+            "{subject}: {} pending, of which {} would lose a field under the new schema",
             pending.count, pending.losing
         ));
     }

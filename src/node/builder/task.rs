@@ -19,7 +19,8 @@ use crate::client::Client;
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-const CANCELLED: &str = "it did not return after `Stop`, and was cancelled";
+const CANCELLED: &str =
+    "the task was cancelled, because it did not return in time after being asked to stop";
 
 /// Tells a [task](super::NodeBuilder::task) that its node is stopping, or that its cluster has been sealed.
 #[derive(Debug, Clone)]

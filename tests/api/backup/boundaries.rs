@@ -80,7 +80,7 @@ fn a_backups_boundaries_change_only_on_request() {
     restore(&without, &site.url, &[]).fails(1, r#"bank = ["account"]"#);
     let restored = restore(&without, &site.url, &["--shards", "4"]);
     restored.fails(0, "phalanx cluster plan --shards 4");
-    assert!(restored.ok().contains("every position has changed"));
+    assert!(restored.ok().contains("every event's position has changed"));
     for (setup, shard) in [(same, 1), (imported, 1), (without, 3)] {
         let node = setup.start();
         let mut http = node.client();

@@ -416,7 +416,7 @@ fn a_backup_without_its_manifest_is_restored_with_the_right_count_of_shards() {
     }
     let present = Timestamp::now().to_string();
     let said = restore(&setup, &site.url, &["--allow-loss", "--to", &present]).ok();
-    assert!(said.contains("before the target"), "{said}");
+    assert!(said.contains("before the requested restore time"), "{said}");
     assert_eq!(balance(&mut setup.start().client(), "a-1"), 5);
 }
 

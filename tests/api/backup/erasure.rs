@@ -242,7 +242,10 @@ fn a_restore_names_what_a_later_erasure_or_a_drill_withholds() {
     drop(node);
 
     let ran = restore(&small(site.plain("b")), &site.url, &["--timeline", "0"]);
-    ran.fails(3, "has erased them: customer/bob. If that was a drill");
+    ran.fails(
+        3,
+        "erased them: customer/bob. If that cluster was only a test",
+    );
     assert!(!ran.err.contains("customer/ada"), "{ran:?}");
 }
 

@@ -179,7 +179,10 @@ fn another_shard_count_keeps_histories_keys_outcomes_and_timers() {
             said.contains(&format!("set cluster.shards = {shards}")),
             "{said}"
         );
-        assert!(said.contains("must drop their ids"), "{said}");
+        assert!(
+            said.contains("must discard their saved event ids"),
+            "{said}"
+        );
         let setup = setup.set("CLUSTER__SHARDS", shards);
         let mut node = setup.start();
         let mut http = node.client();

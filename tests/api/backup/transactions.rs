@@ -117,7 +117,7 @@ fn one_shard_to_several_splits_the_transactions_without_a_partition_and_warns() 
 
     let setup = site.plain("b");
     let restored = restore(&setup, &site.url, &["--shards", "4", "--json"]);
-    restored.fails(0, "split into single commands: 5.");
+    restored.fails(0, "Transactions split: 5.");
     let restored: Value = serde_json::from_str(&restored.ok()).unwrap();
     assert_eq!(restored["split_transactions"], 5);
     let mut node = setup.start();

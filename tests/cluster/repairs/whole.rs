@@ -39,7 +39,8 @@ fn a_database_that_does_not_open_is_kept_until_the_others_have_replaced_it() {
     let kept = flip(&mut site, ".log");
     site.cluster.kill(2);
     site.cluster.start(ILL);
-    site.cluster.wait_log(ILL, "the database is set aside");
+    site.cluster
+        .wait_log(ILL, "the database is damaged; moving it");
     // If the empty replicas voted, node 1 would have a majority.
     wait_lasting("node 1 serves nothing", || {
         let shards = site.cluster.shards(1);

@@ -18,7 +18,9 @@ pub enum ProjectionError {
         projection: &'static str,
     },
     /// It has no table, or its version is 0.
-    #[error("the projection `{projection}` needs a table and a version of at least 1")]
+    #[error(
+        "the projection `{projection}` must have at least one table, and its version must be 1 or higher"
+    )]
     Empty {
         /// Its name.
         projection: &'static str,

@@ -138,7 +138,8 @@ pub struct Promotion {
 pub enum PhaseChange {
     /// Starts a standby's log.
     Found {
-        /// The position at which this change is stored. It begins the standby's history, and so names its timeline.
+        /// The position of this record, which is the first in the standby's log. It also serves as the standby's
+        /// timeline id.
         timeline: u64,
         /// The cluster to copy.
         origin: Origin,
@@ -155,9 +156,9 @@ pub enum PhaseChange {
 /// The record that a standby writes after each batch of copied records, to note how far it has copied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Its sequence number.
+    /// The record's sequence number in its stream.
     pub number: u64,
-    /// Its position.
+    /// The record's position in the standby's shard.
     pub position: u64,
     /// A version byte, the position up to which each source shard is copied, and then the copying task's own state.
     pub content: Vec<u8>,

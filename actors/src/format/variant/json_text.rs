@@ -163,7 +163,8 @@ struct Number {
 }
 
 impl Number {
-    /// A JSON number with a fraction or an exponent, or `-0`; other integers have only one spelling.
+    /// Parses a JSON number that has a fraction or an exponent, or is `-0`. Returns `None` for plain integers, which
+    /// are already in canonical form.
     fn parse(token: &[u8]) -> Option<Self> {
         let is_number = matches!(token.first()?, b'-' | b'0'..=b'9');
         if !is_number || (token != b"-0" && !token.iter().any(|byte| b".eE".contains(byte))) {

@@ -1,7 +1,8 @@
 //! A view's tables, and their rows as a module's handlers see them: JSON, with times in epoch milliseconds.
 //!
-//! Invariant: a row reads back exactly as it was put, because within a call the engine reads its own copy. So numbers
-//! do not pass through `serde_json`, which may round their last digit.
+//! Invariant: a stored row must read back exactly as it was written. Otherwise it would differ from the copy that the
+//! JavaScript engine caches during a call. So numbers do not pass through `serde_json`, which may round their last
+//! digit.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

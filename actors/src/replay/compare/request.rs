@@ -110,7 +110,8 @@ pub(crate) fn parse_variant<A: Aggregate>(
     match unknown {
         None => Ok(event),
         Some(field) if field.is_empty() => {
-            let detail = format!("`{name}` was given an unknown field whose value cannot be read");
+            let detail =
+                format!("the data of event `{name}` has an unknown field with an unparsable value");
             Err(malformed(at(""), detail))
         }
         Some(field) => {

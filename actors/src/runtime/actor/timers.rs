@@ -1,6 +1,7 @@
 //! Tells whether a timer that is about to fire is early, and whether a record changes timers.
 //!
-//! Only the journal's index knows an aggregate's current timers, so a timer's command waits for it.
+//! Only the journal's index knows an aggregate's current timers, so a timer's command waits until the index is
+//! up to date.
 
 use super::message::Key;
 use crate::format::effects::{Action, StoredEffect};

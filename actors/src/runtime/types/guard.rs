@@ -1,4 +1,4 @@
-//! Runs the guard of an effect's source, reading the states that it asks for.
+//! Runs the guard that the sending aggregate defines for an effect, and reads the states that the guard asks for.
 
 use serde_json::value::RawValue;
 

@@ -76,7 +76,7 @@ fn an_explicit_zero_is_not_read_as_a_later_default_unless_that_is_accepted() {
     let record = store::<Free>(&sold(0));
     assert!(read::<First>(&record).is_ok());
     let refused = outcome::<Dear>(catalog);
-    assert_says(&refused, "`fee` was 0, but in this build it is 50");
+    assert_says(&refused, "`fee` was 0, but in this binary it is 50");
     assert_says(&refused, r#".accept("Sold", "854c402b")"#);
 
     let stale = catalog.clone();

@@ -1,6 +1,6 @@
 """Commands, transactions and batches, and their outcomes.
 
-Invariant: once an attempt may have been applied, only an acceptance is reported as certain.
+Invariant: if an earlier attempt may have been applied, any result but success is reported as uncertain.
 """
 
 import re
@@ -35,8 +35,8 @@ T = TypeVar("T")
 BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
 
-# These outcomes are stored under a non-expiring idempotency key. An earlier attempt that arrives late gets the same
-# outcome, so it cannot succeed.
+# With a non-expiring idempotency key, the node stores these failures. So even if an earlier attempt
+# arrives late, it fails in the same way.
 _LASTING_CODES = ("command-rejected", "sequence-mismatch")
 _PROBLEM_MEMBERS = frozenset(
     ("type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection")
@@ -114,7 +114,8 @@ async def _send(
     call.in_doubt = resend or key in cluster.keys_in_doubt
     with _unknown_if_interrupted(cluster, [key], lambda: call.in_doubt):
         async with cluster.turn(aggregates):
-            # A write that we waited for may have used the same key.
+            # Check again: a write queued before this one may have used the same key, with an unknown
+            # outcome.
             call.in_doubt |= key in cluster.keys_in_doubt
             result = await call.fetch(request, lambda reply: parse(key, reply))
             if not isinstance(result, Failure):

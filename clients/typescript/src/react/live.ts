@@ -20,11 +20,15 @@ export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
   key?: (keyof R & string) | undefined;
   /** The views that `page[with]` links to. Required only for nodes older than 0.4.0. */
   linked?: readonly ViewName<Api>[] | undefined;
-  /** A page from the server, shown until the first result. It applies only to the first query and the client's first user. */
+  /**
+   * A prefetched page to show until the first live result arrives. It is ignored if the query or the user has changed.
+   */
   initial?: Page<R> | undefined;
 }
 
-/** Always an `Error`, since hooks have no abort signal. A `PhalanxError` has the `code`. */
+/**
+ * Hooks take no abort signal, so a failure is never an arbitrary abort reason. `code` is set for a `PhalanxError`.
+ */
 type LiveError = Error & { code?: string };
 
 export interface UseLiveGroupsResult<G> extends LiveGroupsSnapshot<G> {

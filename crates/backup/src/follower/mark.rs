@@ -21,8 +21,8 @@ pub(super) type Move = (u64, u32);
 /// What one shard of the standby has copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
-    /// One position per source shard. The entry for the shard being copied says how far the copy has got. The other
-    /// entries are upper bounds on the positions that the copied records depend on. Views also read it, through
+    /// One position per source shard. For the shard being copied, it is the position copied so far. For any other
+    /// shard, no copied record depends on a later position. Views also read this field, through
     /// [`phalanx_actors::format::phase::copy_progress`].
     pub(super) cut: Vec<u64>,
     /// The timestamp of the last source record processed.
@@ -32,7 +32,7 @@ pub(super) struct State {
     pub(super) predecessors: Vec<Predecessor>,
     pub(super) purge: Option<PurgeRequest>,
     pub(super) has_tombstone: bool,
-    /// The newest mirrored generation of the subscriptions' store.
+    /// The newest generation of the source's subscription state that has been copied to this shard.
     pub(super) generation: u64,
     /// The newest module revision whose code is in this shard.
     pub(super) revision: u64,

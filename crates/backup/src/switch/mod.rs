@@ -66,7 +66,7 @@ use crate::store::Store;
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BATCH_BYTES: usize = 256 << 10;
-/// How long a status waits for a member, a shard or the store.
+/// How long a status request waits for an answer from a member, a shard or the backup store.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a standby refuses reads when its source is about to be sealed, so that clients coming from the source do
 /// not see stale rows.
@@ -78,7 +78,7 @@ pub trait Host: Debug + Send + Sync {
     /// Whether all members have completed every purge that is in the cluster's logs.
     fn is_purged(&self) -> BoxFuture<'_, bool>;
 
-    /// Why this node's code or views could not serve yet.
+    /// The reasons why this node's code or views are not ready for the standby to be promoted.
     fn blockers(&self) -> Vec<String>;
 
     /// A member that is known to run a release too old to support sealing.
@@ -96,7 +96,8 @@ pub struct SwitchDeps {
     pub source_store: Option<Store>,
 }
 
-/// Handles switches on a source or standby node. Any node accepts the requests, which are idempotent.
+/// Handles the switchover from a source cluster to its standby, on either side. Any node accepts the requests, which
+/// are idempotent.
 #[derive(Debug)]
 pub struct Switch {
     router: Router,
@@ -165,7 +166,7 @@ impl Switch {
         (this, handles)
     }
 
-    /// Fails only without a leader of shard 0.
+    /// Returns this cluster's standby status. Fails only if shard 0 has no reachable leader.
     pub async fn status(&self, within: Duration) -> Result<SwitchStatus, Failure> {
         let deadline = Instant::now() + within;
         let has_phases =
@@ -218,7 +219,7 @@ impl Switch {
         limited(within, Box::pin(self.source.seal(request, deadline))).await
     }
 
-    /// Lets a sealed cluster serve again, unless it has a successor.
+    /// Lets a sealed cluster serve again, unless a standby has taken over.
     pub async fn unseal(&self, within: Duration) -> Result<(), SwitchError> {
         let deadline = Instant::now() + within;
         limited(within, Box::pin(self.source.unseal(deadline))).await
@@ -281,7 +282,8 @@ impl Switch {
             Err(_) => "the store did not answer in time".to_owned(),
         };
         Err(Refusal::NotReady(format!(
-            "it cannot write its own backup ({cause}); repair that store, or change its `backup.url`"
+            "writing to the standby's own backup store failed ({cause}); repair the store, or change the standby's \
+             `backup.url`"
         )))
     }
 
@@ -342,7 +344,8 @@ impl Switch {
                 Some(MonitorError::Serving(0).to_string())
             }
             (None, true) => Some(format!(
-                "node {} leads shard 0 and has no standby.from; give all members the same [standby]",
+                "node {} leads shard 0 but does not have standby.from set; give all members the same [standby] \
+                 settings",
                 self.router.node_id()
             )),
             (_, false) => None,
@@ -392,8 +395,8 @@ impl Switch {
                 reply.with(())
             }
             MemberCall::Blockers(reply) => {
-                // Refresh the role first. A member that reports no blockers must know that the initial copy is
-                // complete.
+                // Refresh this member's cached role. It must not report that it is ready for promotion before it has
+                // learned that the standby has caught up.
                 if !self.backup.timeline().role().has_caught_up {
                     Box::pin(self.role.refresh(false)).await?;
                 }

@@ -17,7 +17,7 @@ use crate::objects::ShardFolder;
 use crate::standbys::{Registration, SourceFolder};
 use crate::store::Store;
 
-/// How long a founder waits for a store that is empty or unreachable.
+/// How long an initial member of a standby waits if the source's backup store is empty or unreachable.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -29,7 +29,8 @@ pub enum StandbyError {
     #[error("the store in standby.from is not responding")]
     Timeout,
     #[error(
-        "standby.from has the timelines {0:?}; set standby.timeline to the source's current timeline"
+        "the backup in standby.from contains several timelines, {0:?}; set standby.timeline to the source cluster's \
+         current timeline"
     )]
     Ambiguous(Vec<u64>),
     #[error(

@@ -32,7 +32,7 @@ const TAIL_OBJECTS: usize = 16;
 pub(super) struct Inventory {
     pub(super) folder: ShardFolder,
     objects: Vec<Object>,
-    /// Some of the segments that lie within a pack, ascending.
+    /// Some of the segments that have been merged into a pack but not yet deleted, in ascending order.
     pub(super) leftovers: Vec<u64>,
     /// Spans of the objects read so far.
     spans: BTreeMap<u64, Span>,
@@ -118,7 +118,8 @@ impl Inventory {
         Ok(raw_segments)
     }
 
-    /// Walks the chain like a reader, assuming that no hole follows an unread segment.
+    /// Checks that the backup objects cover all positions up to `stored`, and that each refers to its predecessor's
+    /// checksum. The end of an unread segment is unknown, so it is assumed to reach the next object.
     pub(super) async fn check_chain(&mut self, stored: u64) -> Result<(), BackupError> {
         // These describe the previous object: `end` is its last position and `checksum` its checksum, if known, and
         // `before` is its first position.
@@ -135,7 +136,7 @@ impl Inventory {
             let span = self.spans.get(&object.first).copied();
             let links = checksum.zip(span.map(|span| span.previous));
             if end == Some(object.first - 1) && links.is_some_and(|(own, named)| own != named) {
-                // The cached checksums may be stale if the shard was shipped again.
+                // Drop the cached checksums. They may be stale if the shard's log was uploaded again.
                 self.spans.clear();
                 self.suspects.extend([before, object.first]);
                 return Err(self.folder.out_of_chain(object));

@@ -8,7 +8,8 @@ use phalanx_actors::request::{Answer, Precondition};
 use crate::protocol::RequestError;
 use crate::routing::Router;
 
-/// The command to send to the effect's target, with its precondition. Each read may take `within`.
+/// Runs the guard, and returns the command to send to the effect's target, with its precondition. `within` is the
+/// timeout for each state read.
 pub(super) async fn apply(
     router: &Router,
     effect: &PendingEffect,

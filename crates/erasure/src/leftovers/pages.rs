@@ -24,7 +24,7 @@ pub(super) const MAX_NAMED: usize = 20;
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_CLAIMS: usize = 256;
 
-/// The erasures and refusals in a shard's log, up to a position.
+/// Summarizes the accepted and refused erasures in a shard's log, up to `position`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSummary {
     position: u64,
@@ -47,14 +47,15 @@ pub struct OrphanedClaim {
     pub(crate) held: HeldClaim,
     /// Whether an effect of the owner is pending or parked.
     pub(crate) has_effects: bool,
-    /// The owner's tombstone. `None` if only stubs of the owner remain in the log, in which case its erasure is final.
+    /// The record that erased the owner. `None` if the log holds only redacted records of the owner, in which case the
+    /// erasure cannot be undone.
     pub(crate) tombstone: Option<Cause>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimPage {
     pub(crate) held: Vec<HeldClaim>,
-    /// The next page begins after this claim.
+    /// The pagination cursor: the next page begins after this stream.
     pub(crate) next: Option<StreamName>,
 }
 
@@ -125,7 +126,8 @@ impl Pages<'_> {
     ) -> Result<Vec<OrphanedClaim>, Failure> {
         let mut kept = Vec::new();
         for held in all {
-            // Use the index, which shows an erasure together with its effects.
+            // Look the erasure up in the index. Once it is indexed, so are its effects, and `has_effects` cannot miss
+            // them.
             let (shard, owner) = (self.shard, held.owner.clone());
             let erasure = self.journal.read(move |it| it.erasure(shard, &owner)).await;
             let Some(erasure) = erasure.map_err(unreadable)? else {
@@ -145,7 +147,7 @@ impl Pages<'_> {
         Ok(kept)
     }
 
-    /// The tombstone at this position, as the cause of a command.
+    /// Reads the tombstone at this position, and returns a `Cause` that refers to it.
     async fn cause_at(&self, number: u64) -> Result<Cause, Failure> {
         let shard = self.shard;
         let record = record_at(self.journal, shard, number).await;

@@ -270,8 +270,8 @@ pub(crate) async fn ask_until(
             && let Some(nodes) = app.views.directory().elsewhere.get(&store)
             && !nodes.is_empty() {
             detail = format!(
-                "no node of the store `{store}` answers for the view (`stores.{store}.nodes` = {nodes:?}); \
-                 GET /v1/cluster lists the members and their roles"
+                "the view is in the store `{store}`, but none of that store's nodes can serve it now \
+                 (`stores.{store}.nodes` = {nodes:?}); GET /v1/cluster lists the members and their roles"
             );
         }
         if matches!(error, Unanswered::Nobody(_)) && query.target.contains(FILTER_SEPARATOR) {
@@ -284,7 +284,7 @@ pub(crate) async fn ask_until(
             }
             Unanswered::Busy => Problem::new(Code::Overloaded, detail),
             Unanswered::Late(reason) => {
-                phalanx_base::debug!(%reason, "no member answered in time");
+                phalanx_base::debug!(%reason, "no member answered the forwarded query in time");
                 timed_out(false, app.limits.answer_within())
             }
             Unanswered::Unknown(_) => Problem::new(Code::OutcomeUnknown, detail),

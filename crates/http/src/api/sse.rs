@@ -134,7 +134,7 @@ pub(crate) fn respond(method: &Method, reader: impl Reader) -> Response<Body> {
         Body::from_stream(futures_util::stream::empty::<Result<Bytes, Infallible>>())
     } else {
         let hello = futures_util::stream::iter([Ok(Bytes::from_static(RETRY))]);
-        // The stall timer also covers the `retry` line.
+        // Start the timeout for stalled clients now, in case the client never reads the initial `retry` line.
         reader.stream_slot().answering.chunk_pending();
         let pieces = unfold(reader, |mut reader| async move {
             reader.stream_slot().answering.chunk_consumed();
@@ -178,7 +178,7 @@ pub(crate) fn put_line(out: &mut BytesMut, name: &[u8], value: &str) {
     out.put_u8(b'\n');
 }
 
-/// Appends the message that ends a stream with its reason.
+/// Appends the final `error` message, which tells the client why the stream ends.
 pub(crate) fn put_error(out: &mut BytesMut, code: &str, reason: &str) {
     put_problem(out, &serde_json::json!({ "code": code, "detail": reason }));
 }

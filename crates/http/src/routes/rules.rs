@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-/// The part of a declaration that applies while a request is served.
+/// The settings of an endpoint that are enforced on each request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
     /// The path with its parameters in braces: also the OpenAPI path and the metrics label.
     pub(crate) template: &'static str,
     pub(crate) permission: Permission,
     pub(crate) role: NodeRole,
-    /// The endpoint changes nothing, so a large reply may be replaced by 503 `overloaded`.
+    /// Whether the endpoint changes nothing. If so, an overloaded node can safely drop a large reply and send 503
+    /// instead.
     pub(crate) is_read_only: bool,
     pub(crate) has_shared_body: bool,
-    /// The endpoint sends server-sent events, and so accepts a ticket instead of a token.
+    /// Whether the endpoint sends server-sent events. If so, a short-lived ticket in the URL can replace the bearer
+    /// token.
     pub(crate) is_stream: bool,
     pub(crate) forward_timeout: Option<Duration>,
 }
@@ -140,11 +142,13 @@ pub(crate) enum NodeRole {
     Any,
     /// A node with the role `gateway`.
     Gateway,
-    /// A member with the role `gateway` or `query`. A removed node gets no more events, and refuses.
+    /// A member with the role `gateway` or `query`. A node that was removed from the cluster refuses the request,
+    /// because it no longer receives events.
     Events,
     /// The same nodes as for `Events`. Without read models, the node forwards the request to a member that has them.
     Views,
-    /// The same nodes as for `Events`. The handler relays the stream from a member with read models.
+    /// Served by the same nodes as `Events`. A node without read models relays the change stream from a member that
+    /// has them.
     ViewChanges,
     /// Every node. The request is forwarded to the member in `?node=`. Without that parameter, it is routed like
     /// `Views`.

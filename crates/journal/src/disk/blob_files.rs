@@ -71,7 +71,12 @@ impl BlobFile {
         for _ in 0..self.records {
             let (mut header, mut key) = ([0; RECORD_HEADER_BYTES], LogKey::default());
             file.read_exact(&mut header)?;
-            let damaged = || io::Error::new(io::ErrorKind::InvalidData, "a damaged record header");
+            let damaged = || {
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "a blob record's header is damaged",
+                )
+            };
             let value_bytes = value_bytes(&header).ok_or_else(damaged)?;
             file.read_exact(&mut key)?;
             file.seek_relative(value_bytes.cast_signed())?;

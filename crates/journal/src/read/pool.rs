@@ -39,7 +39,7 @@ impl Default for ReadPool {
         describe_counter!(POOL_READS, "Journal reads that ran on a blocking thread");
         describe_counter!(
             WORKER_READS,
-            "Disk reads that could have blocked a runtime worker"
+            "Disk reads that could have blocked a Tokio worker thread"
         );
         counter!(WORKER_READS).increment(0);
         Self {

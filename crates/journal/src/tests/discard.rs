@@ -192,7 +192,7 @@ fn a_crash_in_the_midst_leaves_the_shard_refused_until_it_is_thrown_away_again()
         drop(journal);
         let journal = bench.open();
         let why = journal.shard_health(1).unwrap_err().to_string();
-        assert!(why.contains("it was being discarded"), "{why}");
+        assert!(why.contains("while deleting the replica"), "{why}");
         assert!(journal.is_damaged(1));
         assert!(wait(|done| journal.append(1, history(5, 1), done)).is_err());
         for other in [0, 2] {

@@ -234,7 +234,7 @@ fn a_mark_that_runs_ahead_of_the_log_refuses_the_shard() {
     journal.shard_health(0).unwrap();
     let refused = journal.shard_health(1).unwrap_err().to_string();
     assert!(
-        refused.contains("ends at 3, but entry 4 was synced"),
+        refused.contains("ends at 3, but entry 4 had already been synced"),
         "{refused}"
     );
     // It stays refused, even though others go on writing.

@@ -41,7 +41,7 @@ impl Identifiers {
         name.split('-').all(|part| all.contains(part))
     }
 
-    /// Whether the sources contain the last field name in `path`.
+    /// Whether the modules' source code mentions the last field name in `path`.
     pub(crate) fn has_field(&self, path: &str) -> bool {
         path.rsplit('/')
             .find(|it| *it != "*")

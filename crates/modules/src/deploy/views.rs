@@ -47,7 +47,7 @@ fn problem(manifest: &Manifest, view: &ViewManifest, revision: &Revision) -> Opt
         .find(|it| revision.types.is_erasable(&it.name))?
         .name;
     Some(format!(
-        "the view `{name}` would keep the rows of an erased `{kind}` until a purge; give it \
+        "the view `{name}` would keep the rows of an erased `{kind}` aggregate until the next purge; give the view \
          `scope: \"aggregate\"`, `onErased.{kind}` or `keepsErased: true`"
     ))
 }

@@ -61,15 +61,15 @@ impl SampledValues {
             };
             if old.unique.len() != new.unique.len() || changed(old, new).next().is_some() {
                 warnings.push(format!(
-                    "the `unique` functions of `{kind}` change, so its existing aggregates will be checked. Until that \
-                     ends, commands that set a new unique value get 503; `phalanx modules show {module}` shows the progress"
+                    "this deployment changes the `unique` functions of `{kind}`, so all existing aggregates of that \
+                     type will be reindexed. Until that finishes, commands that set a new unique value get 503; \
+                     `phalanx modules show {module}` shows the progress"
                 ));
             }
             for (function, [first, second]) in self.duplicates(kind) {
                 warnings.push(format!(
                     "{kind}/{first} and {kind}/{second} already share a value of `unique.{function}`, and both will \
-                     keep that value; once all aggregates are checked, `phalanx modules show {module}` names the \
-                     duplicates"
+                     keep that value. After reindexing, `phalanx modules show {module}` lists the duplicates"
                 ));
             }
         }

@@ -46,8 +46,8 @@ pub enum Tag {
     /// This call and later ones are not processed; earlier ones are still answered. Like HTTP/2's GOAWAY (RFC 9113,
     /// 6.8).
     GoAway = 8,
-    /// The peer sends this frame back unchanged, which proves that packets of this size get through in both
-    /// directions.
+    /// A connectivity probe, which the peer sends back unchanged. The reply proves that packets as large as the probe
+    /// get through in both directions.
     Echo = 9,
 }
 
@@ -106,7 +106,8 @@ impl Frame {
         self
     }
 
-    /// Whether the tag differs from its copy. This applies only to the frames that follow a `Welcome` from the server.
+    /// Whether `tag` differs from the redundant copy in `kind`. Valid only for frames that the server sends after its
+    /// `Welcome`.
     pub(crate) fn has_corrupt_tag(&self) -> bool {
         self.kind != 0 && self.kind != self.tag as u8
     }

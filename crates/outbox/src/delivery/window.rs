@@ -21,7 +21,7 @@ use super::policy::Attempts;
 use crate::message::{Message, Run};
 use crate::model::Place;
 
-/// Feed reads stop at this size.
+/// Once the window reaches this size, no new events are read from the log.
 const FULL: Size = Size::new(2048, 4 << 20);
 /// Below this window size, any aggregate's queue may grow.
 const HALF: Size = Size::new(1024, 2 << 20);
@@ -63,7 +63,8 @@ impl Size {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backlog {
     pub(super) from: Place,
-    /// The position and time of an event of this aggregate at or before `from`.
+    /// Lower bounds for the position and time of the backlog's first event. They come from that event, or from an
+    /// earlier one of the same aggregate.
     pub(super) position: u64,
     pub(super) time_us: i64,
     pub(super) last_sequence: u64,
@@ -75,7 +76,8 @@ impl Backlog {
         (self.last_sequence + 1).saturating_sub(self.from.0)
     }
 
-    /// The key in [`Window::unacknowledged`]. Its part number collides with no message's.
+    /// This backlog's key in [`Window::unacknowledged`]. Using `usize::MAX` keeps it distinct from every message's
+    /// key.
     fn key(&self) -> (u64, usize) {
         (self.position, usize::MAX)
     }
@@ -448,9 +450,9 @@ impl Window {
         self.stream_queues.keys()
     }
 
-    /// Drops an erased aggregate's messages before `position`. If they are in flight, they are kept until the stream is
-    /// released, so that the message announcing the erasure cannot overtake them. The backlog is kept, because the
-    /// journal now returns only stubs for it.
+    /// Drops an erased aggregate's messages before `position`. Messages in flight are dropped only after their
+    /// delivery attempt ends, so that the erasure notice cannot overtake them. The backlog can stay, because the
+    /// journal no longer returns the data of erased events.
     pub(super) fn erase(&mut self, stream: &StreamName, position: u64) {
         let Some(stream_queue) = self.stream_queues.get_mut(stream) else {
             return;

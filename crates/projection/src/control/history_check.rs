@@ -1,7 +1,8 @@
-//! Decides whether a node that does not write may serve the rows of a shared database.
+//! Decides whether this node may serve view rows that another node writes to a shared database.
 //!
-//! The writer is usually a moment ahead of this node's replicas, and a node that is cut off keeps answering. So
-//! rows are checked against this node's log before they are first served, and then only every few seconds.
+//! The rows cannot be required to match this node's log at all times: the writing node is usually slightly ahead,
+//! and an isolated node must keep answering queries.
+//! So rows are checked against this node's log before they are first served, and then only every few seconds.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,10 +31,11 @@ pub(super) struct HistoryCheck {
 }
 
 impl HistoryCheck {
-    /// Returns an unconfirmed shard, if any.
+    /// Compares the view's stored positions with this node's log. Returns a shard that is not yet known to match, if
+    /// any.
     ///
     /// # Errors
-    /// [`StoreError::Foreign`] if the rows are from another history.
+    /// [`StoreError::Foreign`] if the rows were built from a different event log.
     pub(super) async fn check(
         &mut self,
         feed: &dyn Feed,
@@ -41,7 +43,7 @@ impl HistoryCheck {
     ) -> Result<Option<ShardId>, StoreError> {
         let checked = Box::pin(self.try_check(feed, sources)).await;
         if checked.is_err() {
-            // Recheck immediately, so that the next round returns the same error if nothing has changed.
+            // Make the recheck due now, so that the next call returns the same error if nothing has changed.
             *self = Self {
                 pending: Some((sources.clone(), Instant::now())),
                 ..Self::default()
@@ -56,7 +58,8 @@ impl HistoryCheck {
         self.pending = None;
     }
 
-    /// Requires every shard to be reconfirmed before it is served.
+    /// Forgets earlier checks, so that each shard's rows are compared with this node's log again before they are
+    /// served.
     pub(super) fn distrust(&mut self) {
         self.confirmed.clear();
     }

@@ -32,7 +32,7 @@ const HEAD_BYTES: usize = 64 << 10;
 /// A differing digest must repeat this often, to rule out nondeterminism such as `HashSet` order.
 const CONFIRMATIONS: usize = 24;
 
-/// Bytes searched per shard for a first sample, if the rows predate sampling.
+/// If a view has rows but no stored sample, this many bytes of each shard's log are searched for events to sample.
 const SEED_BYTES: usize = 256 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +63,8 @@ impl Shared {
                 .is_some_and(|it| it.sample.as_deref().is_none_or(is_due))
     }
 
-    /// Resamples a build, after comparing any sample from another binary.
+    /// Takes and stores a new sample of the view's output. If another binary took the previous sample, first checks
+    /// whether this binary produces the same rows from it.
     pub(super) async fn sample(
         &self,
         build: &Build,
@@ -100,7 +101,8 @@ impl Shared {
             erasures: notes.erasures,
         }];
         if differs {
-            // Freeze only a live build: a frozen rebuild would never finish.
+            // Stop updating these tables only if they are the ones that serve queries. A rebuild in progress must keep
+            // going, or it would never finish.
             let is_live =
                 (self.entries.get(&build.name)).is_some_and(|it| it.live().id == build.id);
             changes.push(if is_live {
@@ -128,8 +130,8 @@ impl Shared {
         Ok(())
     }
 
-    /// If another binary started the running rebuild, marks it to be redone. The rebuild's own sample might not reveal
-    /// the difference that was found in `differing`.
+    /// Called when this binary produces different rows than those in `differing`. If another binary started a rebuild
+    /// of the same view, marks that rebuild to be redone. Its rows may differ too, even if its own sample matches.
     async fn distrust_rebuild(&self, differing: &Build) -> Result<(), ProjectorError> {
         let builds = self.entries.get(&differing.name).map(|it| it.builds());
         for next in builds.unwrap_or_default() {
@@ -171,7 +173,8 @@ impl Sampler<'_> {
         }
     }
 
-    /// Whether any digest reproducibly differs from `former`.
+    /// Projects `records`, and returns whether a digest of the result differs from `former`. A difference counts only
+    /// if repeated runs give the same digest.
     async fn contradicts(&self, records: &Records, former: Digests) -> Result<bool, SampleError> {
         let first = self.run(records).await?;
         let mut differing: Vec<_> = (0..first.len())
@@ -251,7 +254,7 @@ impl Sampler<'_> {
     /// Sorts the sampled records by time and removes duplicates. Returns no records for a scoped view, whose aggregates
     /// share no rows.
     fn joined(&self, mut all: Records) -> Records {
-        // The definition may have gained its scope after the build was sampled.
+        // Check the stored tables, not the view's definition, which may have become scoped since the sample was taken.
         if self.build.tables.first().is_some_and(|it| it.is_scoped()) {
             return Vec::new();
         }

@@ -1,8 +1,8 @@
-//! Whether a view's rows cover the history, or lack more than the usual lag.
+//! Tracks whether a view has caught up with the event log, apart from the usual lag.
 
 use super::build::Build;
 
-/// How much of the history the live build of a view is known to cover.
+/// How up to date the rows that a view serves are known to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Coverage {
     /// The view has not caught up on this node, and serves no queries.
@@ -15,8 +15,8 @@ pub enum Coverage {
 }
 
 impl Coverage {
-    /// The coverage at startup. Rows that cannot advance are `Stale`, since as `Partial` they would never be
-    /// served.
+    /// The coverage at startup. A paused or outdated view that has processed events starts as `Stale`. It cannot catch
+    /// up, so if it started as `Partial`, its rows would never be served.
     pub(crate) fn at_start(build: &Build, is_paused: bool) -> Self {
         let has_begun = build.shards.iter().any(|progress| progress.reached() > 0);
         if has_begun && (is_paused || build.is_outdated()) {
@@ -26,7 +26,8 @@ impl Coverage {
         }
     }
 
-    /// The coverage after `new` has replaced `old`. Offsets that went back mean that the store has lost rows.
+    /// The coverage after the view build `new` has replaced `old`. If `new` is behind `old` in any shard, the store
+    /// has lost rows, and the view must catch up again.
     pub(crate) fn after_swap(self, old: &Build, new: &Build, is_paused: bool) -> Self {
         let mut shards = new.shards.iter().zip(&old.shards);
         if old.is_unknown() {

@@ -24,17 +24,18 @@ use phalanx_actors::runtime::tasks::Tasks;
 
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
 
-/// Deadlines are rounded up to multiples of this. By default openraft ticks every 81 ms, and a 20 ms delay is within
-/// an election's jitter.
+/// Deadlines are rounded up to multiples of this. The added delay is harmless: it is smaller than openraft's tick (81
+/// ms by default) and than the random variation of election timeouts.
 const TIMER_GRANULARITY: Duration = Duration::from_millis(20);
 
 /// Shorter sleeps are not rounded up.
 const MIN_COALESCED_SLEEP: Duration = Duration::from_micros(100);
-/// Enough clock reads to spin for over a microsecond. Tokio's shortest sleep is a millisecond.
+/// How many times the clock is polled to busy-wait for an imminent deadline. That takes over a microsecond, whereas
+/// Tokio's shortest sleep is a millisecond.
 const CLOCK_READS: usize = 100;
 
-/// openraft's timeouts are multiplied by this factor. That makes its vote timeout longer than our append timeout,
-/// unless the maximum election timeout is more than three times the minimum.
+/// openraft's call timeouts are multiplied by this factor, so that our own timeouts in `network.rs` fire first. For
+/// votes, that holds as long as the maximum election timeout is at most three times the minimum.
 const TIMEOUT_FACTOR: u32 = 16;
 
 /// The instant from which rounded deadlines are measured.

@@ -1,5 +1,5 @@
-//! Keeps a replica from a copied data directory out of quorums that its lost entries and votes would
-//! make unsafe.
+//! Keeps Raft safe when a node starts from a copy of its data directory. The copy may lack entries and votes that the
+//! replica had acknowledged.
 //!
 //! Whatever the replica acknowledged and forgot was on a quorum, so another voter still has it. The replica
 //! therefore first asks the other voters for their vote and the end of their log, and takes part in nothing
@@ -23,9 +23,11 @@ use super::Group;
 use crate::network::wire;
 use crate::storage::types::{self, RaftLogId, RaftVote};
 
-/// Why a copied replica refuses votes and appends.
+/// The error for votes and appends that a replica refuses because it started from a copied data directory.
 #[derive(Debug, thiserror::Error)]
-#[error("this node's data directory is a copy, and its replica has not caught up")]
+#[error(
+    "this node started from a copied data directory, and has not yet caught up with the other voters"
+)]
 pub(crate) struct NotCaughtUp;
 
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +71,8 @@ impl VoteFloor {
         }
     }
 
-    /// Returns a vote from a later term than `leader`'s, if this replica may have granted such a vote and lost it.
+    /// Returns the highest vote that the other voters reported, if its term is later than `leader`'s. This replica may
+    /// have granted that vote after its data directory was copied.
     pub(super) fn newer_than(&self, leader: &RaftVote) -> Result<Option<RaftVote>, NotCaughtUp> {
         match self.stage() {
             Stage::Lifted => Ok(None),

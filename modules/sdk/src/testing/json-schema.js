@@ -1,4 +1,4 @@
-// Validates plain JSON Schemas, which a node does outside the engine.
+// Validates values against plain JSON Schemas in tests. A real node does this in Rust, outside the JavaScript engine.
 
 import { Ajv2020 } from "ajv/dist/2020.js";
 

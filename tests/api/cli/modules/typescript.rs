@@ -106,7 +106,7 @@ fn what_cannot_be_bundled_is_refused_with_its_file() {
     project.write("doors.js", module);
     for (text, words) in [
         (b"export default 'a' 'b';".to_vec(), "text.js:1:"),
-        (b"import 'node:fs';".to_vec(), "A module has no I/O"),
+        (b"import 'node:fs';".to_vec(), "module cannot do I/O"),
         (b"\nexport default 'Zo\xEB';".to_vec(), "text.js:2 is not"),
         (utf16("export default 'Zoë';"), "files as UTF-8"),
     ] {

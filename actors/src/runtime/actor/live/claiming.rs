@@ -14,7 +14,8 @@ use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::{Decision, Declared};
 use crate::runtime::unique::{self, Gain, Verdict};
 
-/// A command whose events are folded, but not appended.
+/// A command that waits for its unique values to be claimed. Its events are applied to the state, but not yet appended
+/// to the log.
 pub(in crate::runtime::actor) struct Held {
     pub(super) plan: Plan,
     pub(super) gains: Vec<Gain>,

@@ -70,7 +70,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 async fn answer(State(app): AppState, uri: Uri) -> Answered {
     let [health_only] = query::parse(uri.query(), ["health_only"])?;
     let health_only = health_only.map_or(Ok(false), |it| query::boolean("health_only", &it))?;
-    let missing = || Problem::new(Code::NotFound, "this server is not part of a node");
+    let missing = || {
+        Problem::new(
+            Code::NotFound,
+            "this HTTP server runs without a Phalanx node",
+        )
+    };
     let doctor = app.doctor.as_ref().ok_or_else(missing)?;
     let (findings, searching) = match health_only {
         true => (Box::pin(health::check(&app)).await, false),
@@ -101,7 +106,10 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     let damage = health::of_damage(app, doctor).into_iter();
     findings.extend(damage.map(|it| it.at(app.node_id)));
     if is_drill(app) {
-        findings.push(finding::DRILL.found("this cluster is a drill, and writes no backup"));
+        findings.push(
+            finding::DRILL
+                .found("this cluster is a test restore (--drill), so it writes no backup"),
+        );
     }
     for (what, found) in [("the subscriptions", subscriptions), ("the zones", shape)] {
         findings.extend(found.unwrap_or_else(|_| vec![unchecked(what, "timed out")]));
@@ -110,7 +118,7 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
         Ok(Some(leftovers)) => findings.extend(of_erasures(leftovers)),
         Ok(None) => findings.push(unchecked(
             "the erasures",
-            "the search for data that they left behind has not finished",
+            "the search for leftover data of erased aggregates has not finished",
         )),
         Err(failure)
             if failure.kind == FailureKind::Internal && !app.router.accepts_format(4).await =>
@@ -148,8 +156,8 @@ fn is_drill(app: &App) -> bool {
         .is_some_and(|it| it.timeline().is_drill())
 }
 
-/// False on a standby or a sealed cluster, which runs no effects, subscriptions, sources, unique-value
-/// backfills or purges to check.
+/// False on a standby or a sealed cluster. Those run no effects, subscriptions, sources, unique-value backfills or
+/// purges, so the checks for them are skipped.
 fn is_serving(app: &App) -> bool {
     app.timeline.mode() == Mode::Serving
 }
@@ -236,7 +244,8 @@ fn of_unique_type(status: &UniqueStatus) -> Vec<Finding> {
     let (kind, mut findings) = (&status.aggregate_type, Vec::new());
     if !status.takes_values {
         findings.push(finding::UNIQUE_UNFINISHED.found(format!(
-            "`{kind}` accepts no new unique values until indexing ends in the shards {:?}; aggregates checked: {}",
+            "`{kind}` accepts no new unique values until its existing aggregates are indexed. Unfinished shards: \
+             {:?}; aggregates checked: {}",
             status.unfinished_shards, status.checked
         )));
     }
@@ -249,7 +258,7 @@ fn of_unique_type(status: &UniqueStatus) -> Vec<Finding> {
     }
     if let Some(ids) = named(&status.unreadable) {
         let detail = format!(
-            "the unique values of some `{kind}` aggregates cannot be computed, including {ids}"
+            "cannot compute the unique values of some `{kind}` aggregates, including {ids}"
         );
         findings.push(finding::UNIQUE_UNREADABLE.found(detail));
     }

@@ -31,8 +31,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("promoteStandby", Tag::OPERATION, "Promote this standby to an active cluster")
             .details(
                 "Give exactly one of `seal`, `source_lost` and `dry_run`. A dry run checks that the standby is \
-                 ready, and waits until it has the source's `positions`. If the response is 503, the promotion may \
-                 still be in progress, so repeat the request.",
+                 ready, and waits until it has applied the source cluster's logs up to `positions`. If the response \
+                 is 503, the promotion may still be in progress, so repeat the request.",
             )
             .body::<PromoteRequest>()
             .reply::<SwitchStatus>(200, "The standby is promoted, or the dry run has passed.")
@@ -57,7 +57,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe(
                 "unsealCluster",
                 Tag::OPERATION,
-                "Serve again, unless a standby has taken over",
+                "Resume serving clients, unless a standby has taken over",
             )
             .reply::<SwitchStatus>(200, "No shard is sealed.")
             .problems(&[400, 409, 503, 504]),
@@ -68,7 +68,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Forget a standby that is gone for good",
             )
-            .reply::<SwitchStatus>(200, "Purges no longer wait for it.")
+            .reply::<SwitchStatus>(200, "The standby is unregistered, so purges no longer wait for it.")
             .problems(&[400, 409, 503]),
     ]
 }
@@ -136,7 +136,12 @@ fn validate(request: &PromoteRequest) -> Result<(), Problem> {
 }
 
 fn find(app: &App) -> Result<&Switch, Problem> {
-    let missing = || Problem::new(Code::NotFound, "this server is not part of a node");
+    let missing = || {
+        Problem::new(
+            Code::NotFound,
+            "this HTTP server runs without a Phalanx node",
+        )
+    };
     app.switch.as_deref().ok_or_else(missing)
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         versioned(status, description)
             .header(
                 "Idempotent-Replay",
-                "`true` on the stored reply of an earlier attempt.",
+                "`true` if the request is a retry, and this is the stored reply to an earlier attempt.",
             )
             .content(JSON, slot("reply"))
     };

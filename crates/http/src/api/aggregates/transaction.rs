@@ -103,7 +103,7 @@ fn with_replies(endpoint: Endpoint, refused: Value) -> Endpoint {
         )
         .header(
             "Idempotent-Replay",
-            "`true` on the stored reply of an earlier attempt.",
+            "`true` if the request is a retry, and this is the stored reply to an earlier attempt.",
         )
         .content(JSON, reference("TransactionReply"));
     endpoint
@@ -226,7 +226,7 @@ async fn run_list(
     Ok(reply)
 }
 
-/// Checks the permission of each item, and returns how many it has checked: none without `[auth]`.
+/// Checks the caller's permission for each item. Returns the number of items, or 0 if `[auth]` is not configured.
 fn authorize_list(app: &App, parts: &request::Parts, body: &[u8]) -> Result<usize, Box<Problem>> {
     if app.callers.authenticator.is_none() {
         return Ok(0);

@@ -16,8 +16,7 @@ pub(crate) async fn may_be_behind(app: &App, since: Instant) -> bool {
 }
 
 pub(crate) fn not_ready() -> Problem {
-    let detail =
-        "this node has yet to load the cluster's modules, or cannot confirm that they are current";
+    let detail = "this node has not loaded the deployed modules yet, or cannot confirm that they are up to date";
     Problem::new(Code::NotReady, detail)
 }
 

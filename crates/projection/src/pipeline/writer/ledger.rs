@@ -1,4 +1,4 @@
-//! The writer's in-memory state of a build: its statements, offsets, notes and digests.
+//! The writer's in-memory state for one view build: SQL statements, offsets, metadata and digests.
 //!
 //! Invariant: it equals the stored state plus the changes of the open transaction, and is discarded if that
 //! transaction fails. If nodes share the build, this applies only to this node's shards.
@@ -33,9 +33,10 @@ pub(super) struct Ledger {
     pub(super) offsets: Vec<u64>,
     pub(super) horizon: Positions,
     pub(super) notes: BuildNotes,
-    /// The delegation from the writing node under which this state was loaded, if any.
+    /// Set if this node does not hold the writer lock, but the lock holder has delegated some shards to it. Identifies
+    /// the delegation that was in force when this state was loaded.
     pub(super) borrowed: Option<Borrowed>,
-    /// When its last batch was stored.
+    /// When the last batch was committed.
     pub(super) committed: Option<Instant>,
     /// SQLite only: the digest of the stored rows.
     pub(super) tally: TableDigest,
@@ -52,7 +53,7 @@ impl Ledger {
         if !store.is_shared() && sealed.letters != parked.digest.sum {
             return Err(StoreError::Build {
                 build: build.id,
-                reason: "its dead letters do not match their digest".to_owned(),
+                reason: "the view's dead letters do not match their stored checksum".to_owned(),
             });
         }
         let dialect = store.dialect();
@@ -180,7 +181,7 @@ impl Ledger {
         Box::pin(self.write_changes(store, by_table)).await
     }
 
-    /// Writes a staged slice of rows.
+    /// Decodes a chunk of staged rows, and writes them to their table.
     pub(super) async fn apply(
         &mut self,
         store: &mut Store,

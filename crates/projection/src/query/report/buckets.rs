@@ -32,8 +32,8 @@ impl Bucket {
         ("year", Self::Year),
     ];
 
-    /// The widest SQL grouping interval, in seconds, that aligns with the zone's recent UTC offsets. Historical
-    /// offsets may need one second.
+    /// The widest interval, in seconds, that SQL can group by without crossing a bucket boundary. It assumes the
+    /// zone's recent UTC offsets. Times with a historical offset may need one-second intervals instead.
     pub(super) fn slot_s(self, zone: &TimeZone) -> i64 {
         let widest = match self {
             Self::Minute => 60,

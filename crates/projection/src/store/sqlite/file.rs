@@ -108,7 +108,7 @@ impl Store {
             Ok(Some(store)) => return Ok(store),
             Ok(None) => phalanx_base::warn!(
                 path = %path.display(),
-                "the read models belong to another journal or release; building them again"
+                "the read models were built from another journal or by another release; building them again"
             ),
             Err(error) if is_damage(&error) => {
                 phalanx_base::error!(
@@ -132,7 +132,7 @@ impl Store {
         })
     }
 
-    /// Switches to a new file. Build ids are not reused, so an old id never names a new build.
+    /// Replaces the SQLite file with an empty one. The id counter for view builds carries over, so no id is reused.
     pub(crate) async fn start_over(&mut self) -> Result<(), StoreError> {
         let Backend::File(backend) = &self.backend else {
             return Err(StoreError::Away("the store is not a file".to_owned()));
@@ -304,9 +304,10 @@ pub(super) async fn discard(path: &Path) -> Result<(), StoreError> {
     remove(path).map_err(|error| StoreError::Sql(sqlx::Error::Io(error)))
 }
 
-/// Waits until this process has closed the file. A half-opened connection closes later, and the last one to close
-/// deletes the WAL by name, after checking that the file still exists. A new file created between that check and the
-/// deletion would lose its WAL and become unreadable.
+/// Waits until this process has closed the file, so that it can be replaced safely. A connection that was still being
+/// opened may close late. When the last connection closes, SQLite checks that the file exists, and then deletes the
+/// WAL by name. If we replaced the file between those two steps, the new file would lose its WAL and become
+/// unreadable.
 async fn wait_until_closed(path: &Path) {
     let Ok(file) = std::fs::metadata(path) else {
         return;

@@ -40,7 +40,7 @@ pub(super) struct Subscriber {
     max_lag: Option<MaxLag>,
     subscription: Result<Subscription, Box<Problem>>,
     sent: Sent,
-    /// The lower bound of the last cursor sent.
+    /// The `lower` offsets of the last cursor sent to the client.
     sent_offsets: Offsets,
     sent_health: Health,
     sent_following: bool,
@@ -145,8 +145,8 @@ impl Subscriber {
         vec![head.into(), before, tail.into()]
     }
 
-    /// Returns the cursor to report for an unchanged result. It does not advance past the positions at which the
-    /// caller's claims were read, because a later grant may reveal more rows.
+    /// Returns the cursor to report for an unchanged result. The cursor stops at the positions at which the caller's
+    /// permissions were read, because later events may give the caller access to more rows.
     fn confirmed(&self, mut lower: Offsets, claims: Option<&ClaimWatch>) -> LiveCursor {
         for head in claims.into_iter().flat_map(ClaimWatch::heads) {
             lower.limit_to(*head);
@@ -157,8 +157,8 @@ impl Subscriber {
         LiveCursor { lower, upper }
     }
 
-    /// Returns a `status` message if the cursor or the view's health has changed. The client's result is valid up to
-    /// `cursor`.
+    /// Returns a `status` message if the cursor or the view's health has changed. `cursor` is the position up to which
+    /// the client's last result is known to be current.
     fn status(&mut self, cursor: Option<LiveCursor>, health: Health) -> Option<Bytes> {
         let following = !health.is_paused
             && !health.is_stale

@@ -19,7 +19,10 @@ function read(after, limit) {
   return call(`/v1/audit?cursor=${after}&limit=${limit}`);
 }
 
-/** The last entry's number. The trail reads forwards only, so this doubles its step and then bisects. @param {number} known An entry that exists, or 0. */
+/**
+ * Finds the number of the last audit entry. The API only pages forwards, so this uses exponential search.
+ * @param {number} known An entry that exists, or 0.
+ */
 async function lastNumber(known) {
   let [low, high, probe] = [known, Infinity, known];
   while (low < high) {

@@ -133,7 +133,7 @@ function planText({ states, views, modules, pending }) {
   return [
     ...states.map(stateChanges),
     ...views.map(({ name, events, estimated, stops_at: stops }) => {
-      const meanwhile = stops.length ? ` Meanwhile, its old rows stop updating at the next ${stops.join(" or ")} event.` : "";
+      const meanwhile = stops.length ? ` During the rebuild, the view stops updating as soon as an event of type ${stops.join(" or ")} is stored.` : "";
       return `The view ${name} will be rebuilt from ${estimated ? "about " : ""}${count(events, "event")}.${meanwhile}`;
     }),
     ...modules.map(({ name, detail }) => `The module ${name} ${detail}.`),
