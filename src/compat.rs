@@ -1,4 +1,4 @@
-//! Released paths and names that have since moved or been renamed.
+//! Aliases for public items of earlier releases that have since been moved or renamed.
 //!
 //! The modules here mirror the released module tree. A module that still exists re-exports its part
 //! with `#[doc(hidden)]`. Nothing else in the crate may use these names.

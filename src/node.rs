@@ -239,7 +239,9 @@ impl Node {
             .is_err()
         {
             // A group may be stuck saving its vote on a full disk. Closing the journal stops it.
-            tracing::warn!("abandoning a raft group that is blocked on the disk");
+            tracing::warn!(
+                "a Raft group did not stop in time and may be blocked on the disk; shutting down anyway"
+            );
         }
         for shard in &self.shards {
             shard.stop();

@@ -145,7 +145,7 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
         let shard = types.first().and_then(|it| layout.shard_of_type(it));
         let types: Vec<&str> = types.iter().map(String::as_str).collect();
         let line = format!(
-            "boundary {name} is in shard {}: {}",
+            "boundary {name} is in shard {}, with the aggregate types {}",
             shard.unwrap_or(0),
             types.join(", ")
         );
@@ -227,7 +227,7 @@ fn members(cluster: &ClusterView) -> String {
         let id = member.id;
         writeln!(
             text,
-            "node {id}: its disk is full; it leads a shard only if no other member has space for it"
+            "node {id}: its disk is full, so it will lead a shard only if the other candidates are also out of space"
         )
         .ok();
     }
@@ -335,7 +335,7 @@ mod tests {
              1     127.0.0.1:7081  unreachable  unknown   0      1        -\n\
              2     127.0.0.1:7082  this         draining  1      0        6f9d\n\
              node 1: connection refused (for 3 s)\n\
-             node 2: its disk is full; it leads a shard only if no other member has space for it\n\
+             node 2: its disk is full, so it will lead a shard only if the other candidates are also out of space\n\
              \n\
              SHARD  LEADER  TERM  VOTERS  LOG  APPLIED  LAG   HERE\n\
              0      2       7     1,2     41   40       1:11  serves\n"

@@ -12,7 +12,8 @@ use phalanx_journal::Journal;
 use phalanx_net::handshake::FORMAT_PROTOCOLS;
 use phalanx_net::rpc::peers::Peers;
 
-/// Raises the data format as the members are upgraded. Returns once the directory has the newest format.
+/// Upgrades the data directory's format version as the other members are upgraded. Returns once it is the newest
+/// version.
 pub(super) async fn watch(
     journal: Journal,
     peers: Arc<dyn Peers>,

@@ -274,7 +274,7 @@ fn a_copy_that_is_found_damaged_at_the_start_is_built_again() {
     let since = Instant::now();
     site.cluster.start(ILL);
     site.cluster
-        .wait_log(ILL, "the shard is not served any more");
+        .wait_log(ILL, "replica of the shard out of service");
     site.cluster.wait_log(ILL, "the replica is damaged");
     site.wait_repaired(1, since);
     site.cluster.wait_log(ILL, "the replica is repaired");
@@ -330,7 +330,7 @@ fn a_leader_that_comes_upon_damage_steps_down_and_its_copy_is_built_again() {
             }
         }
         let log = site.cluster.node(ILL).log();
-        let found = log.contains("the shard is not served any more");
+        let found = log.contains("replica of the shard out of service");
         if !found {
             // Another one may lead by now, after an election on a busy machine.
             site.cluster

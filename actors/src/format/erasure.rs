@@ -173,10 +173,11 @@ pub fn lost_effects(record: &Record) -> Result<Vec<EffectId>, CodecError> {
     Ok(lost.into_iter().map(id).collect())
 }
 
-/// Removes the data of erased streams from a record; `None` if it has none.
+/// Removes the data of erased aggregates from a record. Returns `None` if the record has no such data.
 ///
-/// Their own records and call outputs become [stubs](stub). Their receipts and the headers of their transactions
-/// lose the request; a rejection keeps only its code. Their parked effects and dead letters lose the reason.
+/// An erased aggregate's own records and call outputs are replaced by empty [stubs](stub). The request is removed from
+/// its receipts and transaction headers, and a stored rejection keeps only its code. The failure reason is removed
+/// from its parked effects and dead letters.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -246,8 +247,8 @@ fn redact_bookkeeping(
     rewrite(record, &view, &events, &content).map(Some)
 }
 
-/// Rebuilds the record with these events and effects section, drops its request, and pads it to its original length.
-/// The fingerprint field receives the original checksum.
+/// Rebuilds the record with the given events and effects section, and pads it to its original length. The command's
+/// name, metadata and trace are dropped. The fingerprint field is reused to store the original record's checksum.
 fn rewrite(
     record: &Record,
     view: &RecordView<'_>,
@@ -309,8 +310,9 @@ pub fn tombstone(
     Draft::build(&head, &events, trailer, None, Some((&section, None)))
 }
 
-/// A purge record, as event `sequence` of a stream of [`BOOKKEEPING_TYPE`]. A restore that includes it must include
-/// `outcomes`. `streams` is encoded after the effects section and an absent step id.
+/// Builds the record that orders a purge of `streams`, as event `sequence` of a [`BOOKKEEPING_TYPE`] stream. A restore
+/// that includes this record must also include the positions in `outcomes`. The list of streams is encoded after the
+/// effects section and a `None` step id.
 ///
 /// # Errors
 /// When it lists more than [`MAX_PURGE_STREAMS`].

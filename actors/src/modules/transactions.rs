@@ -250,7 +250,7 @@ impl TransactionCode {
             Some(found) if found.kind.rules.has_command(name) => return Ok(found),
             Some(_) => format!("`{kind}` has no command `{name}`"),
             None => format!(
-                "the command `{name}` is for {kind}/{id}, which `participants` does not name"
+                "the transaction sends `{name}` to {kind}/{id}, which is not one of its `participants`"
             ),
         };
         Err(self.invalid_result("decide", &reason))

@@ -26,7 +26,7 @@ use crate::format::record::Record;
 /// Records per read; the task yields between reads.
 pub(crate) const CHUNK: usize = 256;
 
-/// The reason of a [`LoadError::Fold`] at a stub or a tombstone.
+/// The `reason` of a [`LoadError::Fold`] for an erased aggregate.
 const ERASED: &str = "the aggregate is erased";
 
 /// Why a stream could not be folded.
@@ -100,7 +100,7 @@ impl LoadError {
     }
 }
 
-/// Fails at a stub or a tombstone.
+/// Fails if the record shows that its aggregate is erased.
 pub(crate) fn check_not_erased(record: &Record) -> Result<(), LoadError> {
     if !erasure::is_erased(record) {
         return Ok(());
@@ -310,7 +310,7 @@ async fn fold_from_journal(
         let records = journal
             .fetch_stream(shard, stream, folded.sequence + 1, CHUNK)
             .await?;
-        // Report an erasure even if the bound precedes the first event.
+        // Fail for an erased aggregate, even if `bound` is so early that no event would be folded.
         records.first().map_or(Ok(()), check_not_erased)?;
         let before = folded.sequence;
         let mut reached = before;

@@ -48,7 +48,7 @@ impl TransactionEnvelope {
         Some(self.request.command.as_str()).filter(|name| !name.is_empty())
     }
 
-    /// The bytes charged while it is in flight.
+    /// How many bytes this request counts towards the limit on in-flight requests.
     #[must_use]
     pub fn weight(&self) -> usize {
         model::weight(&self.request)
@@ -61,16 +61,16 @@ impl TransactionEnvelope {
 pub enum TransactionAnswer {
     /// The transaction's events, if it produced any, are all stored.
     Accepted {
-        /// The position after all of them.
+        /// The log position after the transaction's last event.
         position: Position,
         /// Whether this is the stored reply of an earlier request.
         replayed: bool,
         /// One result per command or condition, in order. All share the transaction's `position` and `replayed`.
         results: Vec<Accepted>,
     },
-    /// An item or the transaction's own code refused it. Nothing is stored.
+    /// One of the items, or the transaction's own code, aborted the transaction. Nothing is stored.
     Aborted {
-        /// The item's index and aggregate; `None` for the transaction's own code.
+        /// The index and aggregate of the item that failed; `None` if the transaction's own code refused.
         item: Option<(usize, StreamName)>,
         /// [`Answer::Rejected`], [`Answer::SequenceMismatch`] or [`Answer::Failed`].
         answer: Answer,
@@ -99,8 +99,8 @@ enum Verdict {
 
 /// The reply channel of a transaction.
 ///
-/// The sequencer holds back an ordinary [`Reply`]. The verdict uses a second channel, and can be read only with the
-/// sequencer's released answer.
+/// The sequencer delays an ordinary [`Reply`] until the records that it depends on are committed. The transaction's
+/// outcome travels through a second channel. Reading it requires that reply, so the caller cannot see it too early.
 pub(crate) struct TransactionReply {
     reply: Reply,
     verdict: oneshot::Sender<Verdict>,
@@ -121,7 +121,8 @@ impl TransactionReply {
         self.seal(Verdict::Results(results))
     }
 
-    /// Answers once everything up to `ticket` is committed, and this node is known to lead.
+    /// Sends a refusal once the records that it depends on (up to number `ticket`) are committed, and this node has
+    /// confirmed that it is still the leader.
     pub(crate) fn refuse(self, sequencer: &Sequencer, ticket: u64, answer: TransactionAnswer) {
         let reply = self.seal(Verdict::Refusal(answer));
         sequencer.read_after(ticket, Answer::NotFound, reply);
@@ -135,7 +136,8 @@ impl TransactionReply {
 }
 
 impl SealedVerdict {
-    /// Combines the verdict with the sequencer's answer; `None` if the transaction was never decided.
+    /// Builds the final answer from the transaction's outcome and `released`, the sequencer's reply. Returns `None` if
+    /// the transaction was never decided.
     pub(crate) fn open(mut self, released: Answer) -> Option<TransactionAnswer> {
         match (released, self.0.try_recv()) {
             (Answer::Failed(failure), _) => Some(TransactionAnswer::Failed(failure)),
@@ -164,7 +166,7 @@ pub(crate) fn summary(home: &StreamName, position: Position) -> Accepted {
     without_events(home, 0, position)
 }
 
-/// The result of a condition, or of a command that needed no events.
+/// The result of a transaction item that stored nothing: a condition, or a command that produced no events.
 pub(crate) fn without_events(
     stream: &StreamName,
     sequence_number: u64,

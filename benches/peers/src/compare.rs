@@ -158,7 +158,7 @@ pub(crate) fn run(args: &Args) -> ExitCode {
         Some(Ok(failures)) if failures.is_empty() => return ExitCode::SUCCESS,
         Some(Ok(_)) => {}
         Some(Err(error)) => eprintln!("compare: {error}"),
-        None => eprintln!("compare: interrupted, everything is stopped and removed"),
+        None => eprintln!("compare: interrupted; stopped all servers and removed their data"),
     }
     ExitCode::FAILURE
 }
@@ -218,7 +218,7 @@ async fn measure_all(
     {
         return (Vec::new(), failures);
     }
-    eprintln!("compare: three idle nodes");
+    eprintln!("compare: measuring the CPU usage of three idle nodes");
     let idle = idle::measure(args).await.unwrap_or_else(|error| {
         failures.push(format!("three idle nodes: {error}"));
         Vec::new()

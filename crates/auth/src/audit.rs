@@ -56,7 +56,7 @@ pub enum AuditEvent {
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum AuditRejection {
-    #[error("the segment is full")]
+    #[error("this segment of the audit trail is full")]
     SegmentFull,
 }
 

@@ -1,7 +1,7 @@
-//! Selects the timeline to restore, and lists its points.
+//! Selects the timeline to restore, and lists its named restore points.
 //!
-//! Invariant: it never chooses between timelines. A backup cannot tell a drill from the cluster that
-//! replaced the original.
+//! Invariant: if several timelines match, the operator must choose. The backup does not show which of them is a test
+//! restore and which replaced the original cluster.
 
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
@@ -24,7 +24,7 @@ pub enum Target {
     Point(String),
 }
 
-/// A timeline that has objects.
+/// A timeline found in the backup store.
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) timeline: u64,
@@ -194,7 +194,7 @@ async fn describe(store: &Store, listed: &Listed) -> Result<String, BackupError>
     ))
 }
 
-/// The bytes of a timeline's segments, packs and heads. Files that other programs leave do not count.
+/// The total size of a timeline's segments, packs and `head` objects. Unrelated files in the folder are not counted.
 async fn size(store: &Store, timeline: u64) -> Result<u64, BackupError> {
     let mut total = 0;
     let visit = |name: &str, bytes: u64| {

@@ -178,7 +178,7 @@ impl Tls {
         let name = member_name(node, cluster);
         let credentials = Credentials::new(&files, &files.read()?)?;
         if let Err(error) = credentials.check(&name, &files) {
-            phalanx_base::error!(%error, "the other members will refuse this node");
+            phalanx_base::error!(%error, "this node's TLS certificate is invalid, so the other members will refuse this node");
         }
         Ok(Arc::new(Self {
             files,

@@ -170,9 +170,10 @@ pub struct NodeOptions {
     pub rebuild_buffer_bytes: usize,
     /// The number of JavaScript engines.
     pub engines: usize,
-    /// Logs dead-letter retries and skips. If `None`, each affects only one view build.
+    /// Writes retries and skips of dead letters to the cluster's log. If `None`, a retry or skip applies only to the
+    /// current tables of the view, and a rebuild does not repeat it.
     pub recorder: Option<Arc<dyn RetryRecorder>>,
-    /// The boundaries of the cluster.
+    /// `cluster.boundaries`: the groups of aggregate types that must share a shard.
     pub boundaries: Boundaries,
 }
 
@@ -234,9 +235,10 @@ impl Projections {
         Self::start_on(NodeOptions::default(), registry, options, deps).await
     }
 
-    /// [`Self::start`] for a node.
+    /// Like [`Self::start`], with the node's own options.
     ///
-    /// The box keeps the read side's tasks in this crate, which is optimised for speed.
+    /// The future is boxed so that its code is compiled in this crate, which is optimised for speed, and not in the
+    /// caller's.
     #[inline(never)]
     #[must_use]
     pub fn start_on(
@@ -356,7 +358,7 @@ impl Projections {
         if let Some(alarm) = alarm {
             let checks = options.check_at_start && was_there;
             let recovery = corruption_recovery(shared, alarm, &options, checks, node.check_wait);
-            // `begin` withholds the views before any query can run.
+            // `begin` blocks queries immediately, so none can run before the spawned task allows it.
             store_task = Some(tasks.spawn("view-scrub", recovery.begin()));
         }
         shared.fill_all(planned);
@@ -416,7 +418,7 @@ struct Opened {
     list_slots: Option<ListSlots>,
     standing: StoreStatusCell,
     entries: Entries,
-    /// The builds to fill immediately.
+    /// The view builds whose projectors start immediately.
     planned: Vec<Planned>,
     /// How to reach a database that nodes share.
     server: Option<Connector>,

@@ -85,7 +85,7 @@ pub struct Report {
 pub struct Node {
     /// The node's URL.
     pub url: String,
-    /// Requests of the measured window that were sent to it.
+    /// The number of requests sent to this node, excluding the warm-up.
     pub sent: u64,
 }
 
@@ -276,13 +276,13 @@ fn nodes(args: &Args, stats: &Stats) -> Vec<Node> {
 fn omission_note(interval_ns: Option<u64>) -> String {
     match interval_ns {
         Some(interval) => format!(
-            "closed loop: `latency` is from send to reply and is not corrected, so requests that a stalled \
-             server kept from being sent are missing from it; `latency_corrected` fills them in at the \
-             expected interval of {:.1} us per client",
+            "closed loop: `latency` is measured from send to reply. It understates stalls, because clients send \
+             nothing while they wait. `latency_corrected` adds the requests that they would have sent, assuming one \
+             every {:.1} us per client",
             ratio(interval, 1_000)
         ),
-        None => "open loop: `latency` is corrected: it is measured from each request's intended start on the \
-                 schedule, so time spent waiting to be sent is included"
+        None => "open loop: `latency` is measured from each request's scheduled start, so it includes any time \
+                 that the request waited to be sent"
             .to_owned(),
     }
 }

@@ -175,7 +175,7 @@ impl Snapshotter {
                     .model
                     .current_types()
                     .loggable(stream.aggregate_type(), &text);
-                tracing::warn!(shard, %stream, %error, "no longer refreshing the snapshots of an aggregate");
+                tracing::warn!(shard, %stream, %error, "failed to refresh an aggregate's snapshots; skipping it in later refreshes");
                 if self.failed.len() >= MAX_FAILED {
                     self.failed.clear();
                 }
@@ -234,5 +234,5 @@ impl Snapshotter {
 fn report_difference(stream: &StreamName, sequence: u64) {
     count_state_difference();
     let error = RefreshError::Diverged { sequence };
-    tracing::warn!(%stream, %error, "this build replays an aggregate to a different state, and serves the new state");
+    tracing::warn!(%stream, %error, "an aggregate's replayed state differs from the one that earlier code recorded; serving the new state");
 }

@@ -154,7 +154,7 @@ fn it_commands_other_modules_and_rust_and_its_mistakes_store_nothing() {
     let run = |body: Value| site.answer(&post("/v1/transactions/Script", body).key("k"));
     let add = send("tally/p!t", "Add", json!({"amount": 2}));
     for (target, name, status, code, words) in [
-        ("tally/p!x", "Remind", 500, "module-failed", "does not name"),
+        ("tally/p!x", "Remind", 500, "module-failed", "is not one of"),
         (
             "tally/p!t",
             "Nope",

@@ -86,7 +86,7 @@ fn looking_at_a_single_nodes_damage_reports_it_and_takes_nothing_out_of_service(
 
         wait::until("the alert's gauge is set", SOON, || {
             assert!(
-                !node.log().contains("not served any more"),
+                !node.log().contains("replica of the shard out of service"),
                 "{}",
                 node.log()
             );

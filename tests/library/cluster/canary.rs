@@ -107,7 +107,7 @@ fn a_cancelled_order_stays_cancelled_after_a_rollback() {
     let followed = cancelled_order(&cluster, "followed");
     cluster.wait_log(
         CANARY,
-        "this build replays an aggregate to a different state",
+        "replayed state differs from the one that earlier code recorded",
     );
     cluster.transfer(0, CANARY);
     let led = cancelled_order(&cluster, "led");

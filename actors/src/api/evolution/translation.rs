@@ -51,7 +51,8 @@ impl Translation {
                 Err(problem) => {
                     let (event, version) = (layout.event(), layout.version);
                     let reason = format!(
-                        "event `{event}`, version {version}: {problem}; a newer build wrote it, and must be deployed to read it"
+                        "event `{event}`, version {version}: {problem}; a newer build wrote it, so upgrade this node \
+                         to read the event"
                     );
                     (Err(reason), Vec::new())
                 }
@@ -91,7 +92,7 @@ impl Translation {
         }
     }
 
-    /// Whether events are stored as a release without a catalog would store them.
+    /// Whether events need no translation, because their stored tags and shapes match this binary's event enum.
     pub(crate) fn is_native(&self) -> bool {
         self.sources.is_empty()
     }
@@ -108,7 +109,7 @@ impl Translation {
             .find(|s| (s.tag, s.version) == (tag, version));
         let source = found.ok_or_else(|| {
             CodecError::decoding(format_args!(
-                "this build does not know event type number {tag} in version {version}: a newer build wrote it"
+                "this binary does not know event type number {tag} in version {version}: a newer build wrote it"
             ))
         })?;
         let variant = source.variant.as_ref().map_err(CodecError::decoding)?;
@@ -172,7 +173,8 @@ pub(crate) struct TranslationSlot {
 }
 
 impl TranslationSlot {
-    /// Installs a translation and returns a token that pins it; `None` if a different one is pinned.
+    /// Installs a translation, and returns a token. The translation cannot be replaced while such a token is alive.
+    /// Returns `None` if a different translation is still in use.
     pub(crate) fn install(&self, translation: &Arc<Translation>) -> Option<Arc<()>> {
         let mut current = self.current.write();
         if let Some(token) = current.1.upgrade() {

@@ -204,7 +204,8 @@ impl Place {
                 for (index, Member { names, shape, .. }) in (0..).zip(variants) {
                     let mut place = self.child(Step::Variant(index), names);
                     if is_tagged {
-                        // Schema paths also include the enum's content field.
+                        // In the JSON Schema, a variant's fields may be nested under the enum's `content` field, so
+                        // add those paths too.
                         let variant = place.paths.clone();
                         let is_within =
                             |it: &&FieldDefault| it.parents.iter().any(|p| variant.contains(p));

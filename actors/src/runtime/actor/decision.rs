@@ -1,6 +1,7 @@
-//! Decides a transaction on the states that its participants have lent, and appends its records.
+//! Decides a transaction and appends its records. Meanwhile, it has exclusive access to its participants' states.
 //!
-//! It waits only for unique-value claims, not for the fsync, so later commands build on its uncommitted events.
+//! The transaction waits for its unique values to be reserved, but not for the fsync. Later commands may therefore
+//! build on its uncommitted events.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -33,12 +34,12 @@ use crate::runtime::unique::{self, Gain, Verdict};
 /// A transaction that is being decided.
 struct Decision<'a> {
     term: &'a ShardTerm,
-    /// The request as stored in the header.
+    /// The request, in the form stored in the transaction's header record.
     request: Request<'a>,
     /// A copy of the idempotency key that goes into the participants' records, and that the journal does not index. If
     /// an effect sent the transaction, it also carries that effect's `Cause`.
     member_key: Key,
-    /// The aggregates that are lent to the transaction, in participant order. There is at least one.
+    /// The participating aggregates, in order, which their actors have handed over to the transaction. Never empty.
     loans: &'a mut [Box<Loan>],
     /// The index of the participant that stores the idempotency key.
     key_participant: usize,
@@ -46,12 +47,13 @@ struct Decision<'a> {
     /// The first participant's sequence number before the transaction.
     home_sequence: u64,
     time_us: i64,
-    /// The newest ticket that any of the states depends on.
+    /// The sequencer's number for the newest record in any participant's state. A reply must wait until that record is
+    /// committed.
     ticket: u64,
-    /// The newest position among the states.
+    /// The highest log position of any participant's state.
     position: Position,
     results: Vec<Accepted>,
-    /// The results as stored in the header.
+    /// The results, in the form stored in the transaction's header record.
     items: Vec<Item>,
     /// The participant of each accepted command.
     command_targets: Vec<usize>,
@@ -74,8 +76,8 @@ pub(super) async fn decide(
     loans: &mut [Box<Loan>],
     reply: TransactionReply,
 ) {
-    // Mark each participant as deciding, as a single command does, from before the clock is read until the records are
-    // appended.
+    // Mark each participant as busy with a decision, which also drops the state cached for reads. As for a single
+    // command, the mark must be set before the clock is read, and kept until the records are appended.
     let occupancies: Vec<_> = loans.iter().map(|it| Arc::clone(it.occupancy())).collect();
     let _deciding: Vec<_> = occupancies.iter().map(|it| it.decide()).collect();
     let mut decision = Decision::new(term, request, loans);
@@ -171,8 +173,8 @@ impl<'a> Decision<'a> {
             };
             let mut rivals = gains.iter().filter(is_rival).peekable();
             if rivals.peek().is_some() {
-                // If a participant's unique values cannot be computed, treat it as a non-participant, so that it keeps
-                // its claims.
+                // If a participant's unique values cannot be computed, leave it out of `participants`. The values that
+                // it has reserved then cannot move to another participant.
                 let Some(values) = loan.unique_values().map_err(failed)? else {
                     continue;
                 };
@@ -211,7 +213,8 @@ impl<'a> Decision<'a> {
 
     fn abort(&self, aborted: Aborted) -> Box<TransactionAnswer> {
         let Aborted { item, mut answer } = aborted;
-        // Any command's error may quote state that another participant's `present` hides.
+        // Mask the error if any participant hides part of its state with `present`. Even another participant's error
+        // could quote that state.
         if let Answer::Failed(failure) = &mut answer
             && self.loans.iter().any(|it| it.presents())
         {
@@ -259,7 +262,7 @@ impl<'a> Decision<'a> {
         Ok(Some(header))
     }
 
-    /// For a dry run, or a transaction without events.
+    /// Replies to a dry run, or to a transaction that produced no events.
     fn answer_without_storing(mut self, reply: TransactionReply) {
         self.count_accepted();
         for result in &mut self.results {

@@ -32,8 +32,8 @@ impl SpareActors {
             let less = |room: usize| room.checked_sub(1);
             (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
         };
-        // Check while holding the lock. An ending term closes its sequencer before it stops the spares, so it cannot
-        // miss this actor.
+        // Check while holding the lock. When leadership ends, the sequencer is closed before `stop_all` runs. So
+        // either we see it closed, or `stop_all` sees this actor.
         if !sequencer.is_closed() && take_room().is_ok() {
             actors.push(actor);
         } else {

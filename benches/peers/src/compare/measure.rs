@@ -92,7 +92,7 @@ pub(super) const FORWARDED_WORKLOADS: [(Workload, Workload); 5] = [
     (
         WRITES,
         Workload {
-            name: "64 clients, writes to a wrong node",
+            name: "64 clients, writes to a non-leader",
             route: "other",
             ..WRITES
         },
@@ -108,7 +108,7 @@ pub(super) const FORWARDED_WORKLOADS: [(Workload, Workload); 5] = [
     (
         READS,
         Workload {
-            name: "64 clients, reads from a wrong node",
+            name: "64 clients, reads from a non-leader",
             route: "other",
             ..READS
         },
@@ -183,7 +183,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// The view reader that runs beside this load.
+    /// The load of view queries that runs concurrently with this load.
     fn of_reader(self) -> Self {
         Self {
             clients: 4,

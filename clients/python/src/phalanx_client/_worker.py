@@ -82,7 +82,8 @@ class AsyncWorker:
         return _Batch(reply.body["ack_token"], reply.body["events"], ends, renew_at)
 
     async def _work(self, batch: _Batch) -> None:
-        # Renew first: a slow pull may mean a delayed reply, whose lease has already run down.
+        # Renew the lease first if needed. If the pull's reply was delayed, little of the lease may
+        # be left.
         await self._extend_if_due(batch)
         cancel = self._cluster.io.spawn(self._keep_leased(batch))
         try:
@@ -110,7 +111,7 @@ class AsyncWorker:
                     pending.append(event)
                     continue
                 if batch.is_over or time.monotonic() >= batch.lease_ends:
-                    log.warning("subscription %s: a lease has ended; its batch will be delivered again", self._name)
+                    log.warning("subscription %s: a batch will be redelivered, because its lease ended", self._name)
                     return False
                 try:
                     await self._handle(batch, event)
@@ -130,8 +131,8 @@ class AsyncWorker:
                 await self._cluster.io.pause(self._cluster.backoff(max(failures.values())), lambda: batch.is_over)
         if given_up:
             log.error(
-                "subscription %s: the handler keeps failing for %s. All aggregates of this batch wait for its lease "
-                "to end; after the lease has expired twice, the node delivers their events one at a time",
+                "subscription %s: the handler keeps failing for %s. The whole batch will be redelivered when its "
+                "lease expires. If that happens twice, the node will deliver the batch's events one at a time",
                 *(self._name, ", ".join(sorted(given_up))),
             )
         return not given_up

@@ -42,8 +42,8 @@ struct Erased {
     sequence: u64,
     has_tombstone: bool,
     is_final: bool,
-    /// Whether the effects of the `erase` hook are pending or done. If so, the restore relies on those effects to
-    /// release the aggregate's claims.
+    /// Whether the effects of the `erase` hook were restored, either as pending or as completed. If so, those effects
+    /// release the aggregate's reserved values, and the restore need not.
     has_hook_effects: bool,
     /// Effects copied from the original tombstone to the new one.
     carried: Vec<StoredEffect>,
@@ -62,7 +62,7 @@ impl Erased {
     }
 }
 
-/// A claim that an erased aggregate holds.
+/// A value that an erased aggregate has reserved.
 #[derive(Debug)]
 struct Held {
     owner: StreamName,
@@ -79,7 +79,7 @@ pub(crate) struct ErasedAggregates {
     undone: HashSet<StreamName>,
     undone_until_us: Option<i64>,
     claims: BTreeMap<StreamName, Held>,
-    /// Erased aggregates' pending claim and release effects.
+    /// The pending effects by which erased aggregates would reserve or release a value.
     pending_claims: HashSet<EffectId>,
     /// Pending commands and calls from or to erased aggregates, except claims and erasures.
     pending: HashMap<EffectId, Delivery>,
@@ -190,7 +190,8 @@ impl ErasedAggregates {
             erased.has_tombstone = true;
             erased.has_hook_effects = !erasure::is_stub(record);
         }
-        // Do not report an erased schedule's command as lost, because its target is erased too.
+        // Skip internal streams. An erased schedule's command is not worth reporting as lost, because its target is
+        // erased too.
         if is_visible(&record.stream) {
             self.lost_effects.extend(erasure::lost_effects(record)?);
         }
@@ -312,8 +313,8 @@ impl ErasedAggregates {
         releases.chain(tombstones.map(|(stream, erased)| tombstone(stream, erased)))
     }
 
-    /// Returns the updates that park the `held` effects and discard pending claims. If those claims succeeded, nothing
-    /// would ever release them.
+    /// Returns the updates that park the effects listed by `held`, and that discard erased aggregates' pending
+    /// attempts to reserve a value. If such an attempt succeeded, nothing would ever release the value.
     pub(crate) fn updates(&self) -> Vec<Update> {
         let pending = self.pending_claims.iter();
         let discarded = pending.filter(|id| self.loses_claims(&id.source));
@@ -397,8 +398,8 @@ fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     items
 }
 
-/// Builds a tombstone with the original erasure time, so that a restore does not postpone the purge. A tombstone
-/// without effects becomes a stub, which release 0.3.0 also treats as final.
+/// Builds a tombstone with the original erasure time, so that a restore does not postpone the purge. If it carries no
+/// effects, it is written in already purged form, so that even release 0.3.0 will not undo the erasure.
 fn tombstone(stream: &StreamName, erased: &Erased) -> Result<Record, CodecError> {
     let effects = erased.carried.clone();
     let draft = erasure::tombstone(stream, erased.sequence + 1, erased.time_us, effects)?;

@@ -30,12 +30,13 @@ fn blocker_name(folder: &ShardFolder) -> String {
     format!("{}/blocker", notes_folder(folder))
 }
 
-/// Positions are padded with zeros, so this matches segments and packs, but not the many copies of `head`.
+/// The name prefix of segments and packs, whose names start with a zero-padded position. It excludes the `head`
+/// object, which has many old versions.
 fn data_prefix(folder: &ShardFolder) -> String {
     format!("{}/0", folder.name())
 }
 
-/// The position with which the file name of a segment, pack or note begins.
+/// Parses the log position at the start of an object's file name.
 fn leading_position(name: &str) -> Option<u64> {
     parse_position(name.rsplit('/').next()?.get(..20)?)
 }
@@ -44,7 +45,8 @@ fn fingerprint(copy: &RetainedCopy) -> u64 {
     xxh3_64(format!("{} {}", copy.object, copy.md5).as_bytes())
 }
 
-/// Records the copies that exist at the end of a scan up to position `goal`. `scanned` is the end of the previous scan.
+/// Records which old blob copies Azure retains after a purge has scanned the backup up to position `goal`. `scanned`
+/// is where the previous scan ended.
 pub(super) async fn record(
     folder: &ShardFolder,
     scanned: u64,
@@ -72,8 +74,8 @@ pub(super) async fn record(
     folder.store.replace(&name, note).await
 }
 
-/// Returns the position up to which purges had been applied to every recorded copy that still exists, or `None` if
-/// there is no such copy. `from` is a known lower bound.
+/// Returns the position up to which the purge is complete even in the old blob copies that Azure retains. Returns
+/// `None` if all recorded copies have expired. `from` is a known lower bound for the result.
 pub(super) async fn clean_through(
     folder: &ShardFolder,
     from: u64,
@@ -131,7 +133,8 @@ fn log_blocker(folder: &ShardFolder, copy: &RetainedCopy) {
     phalanx_base::info!(
         shard,
         %blob,
-        "the purge waits for a version, snapshot or soft-deleted copy of a blob to expire; see docs/backup/azure.md"
+        "the purge cannot finish until an old copy of this blob (a version, snapshot or soft-deleted blob) expires; \
+         see docs/backup/azure.md"
     );
 }
 

@@ -3,17 +3,19 @@
 //! It keeps a small entry for each effect, and does no I/O. An effect passes three queues:
 //!
 //! ```text
-//! its lane          one at a time, in order      one source and target, or all schedules of a target
-//! its target        a share of the deliveries    so one slow aggregate does not take them all
-//! its destination   each cause in turn           the target's shard and type, which fail together
+//! queue        shared by effects with the same             rule
+//! lane         source and target (schedules: same target)  deliver one at a time, in order
+//! target       target aggregate                            cap its slots, so a slow aggregate cannot take them all
+//! destination  target shard and type, which fail together  round-robin over correlation ids
 //! ```
 //!
-//! Every destination has a reserve of entries and deliveries. A destination without room remembers the first key
-//! that it skipped, and is read again from there. A [long-running](Backlog::age) delivery stops counting against
-//! the reserve, because it may be waiting for something other than its destination.
+//! Each destination is guaranteed a minimum number of entries and concurrent deliveries. If it has no room for an
+//! effect, it remembers the first index key that it skipped, and later rereads the index from there. A
+//! [long-running](Backlog::age) delivery stops counting against that minimum, because it may be waiting for something
+//! other than its destination.
 //!
-//! Calls of one name form a destination with its own window, since they wait as long as their provider is down.
-//! They do not count against the shared delivery limits.
+//! External calls with the same name form one destination, with its own concurrency limit. They do not count against
+//! the shared limits, because they wait for as long as their provider is down.
 
 #[cfg(test)]
 mod tests;
@@ -35,8 +37,8 @@ const RESERVED_DELIVERIES: usize = 4;
 const IN_FLIGHT_BYTES: usize = 8 << 20;
 /// One target may use at most `max_in_flight / TARGET_SHARE` delivery slots, rounded up.
 const TARGET_SHARE: usize = 8;
-/// Once the shared delivery limit is reached, a destination may use its `RESERVED_DELIVERIES` only while it has
-/// fewer than `max_in_flight / RESERVE_SHARE` deliveries in flight, including long-running ones.
+/// Caps a destination's deliveries after the shared limit is reached. It may then use its `RESERVED_DELIVERIES` only
+/// while it has fewer than `max_in_flight / RESERVE_SHARE` in flight. Long-running deliveries count towards this cap.
 const RESERVE_SHARE: usize = 4;
 
 /// A shard, and the hash of an aggregate type.
@@ -118,7 +120,8 @@ struct Queue {
     lanes: HashMap<u64, VecDeque<Entry>>,
     /// For each target, the number of slot requests that were granted, and the requests that are still waiting.
     targets: HashMap<u64, (usize, VecDeque<SlotRequest>)>,
-    /// The slot requests that are ready to start, keyed by the hash of their correlation id.
+    /// The requests for a delivery slot that are within their target's limit, grouped by the hash of their correlation
+    /// id.
     causes: HashMap<u64, VecDeque<SlotRequest>>,
     /// The correlation id hashes in `causes`, in the order in which they take turns to start a delivery.
     rotation: VecDeque<u64>,
@@ -248,7 +251,7 @@ impl Backlog {
         }
     }
 
-    /// The lowest index key of the skipped effects that now fit.
+    /// The index key from which to reread effects that were skipped for lack of room, if there is room for them now.
     pub(super) fn skipped_from(&self) -> Option<&[u8]> {
         let queues = self.queues.values();
         (queues.filter_map(|queue| queue.skipped_with_room(self.free()))).min()
@@ -348,7 +351,7 @@ impl Backlog {
         }
     }
 
-    /// Forgets an entry that has left its index queue.
+    /// Forgets an effect once the journal's index no longer lists it as queued.
     pub(super) fn release(&mut self, entry: &Entry) {
         self.known.remove(&entry.id);
         if let Some(queue) = self.queues.get_mut(&entry.destination) {

@@ -28,7 +28,7 @@ pub struct RatePercent {
 
 /// The text is not a rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a rate is a decimal number such as \"0.25\", with at most {MAX_DIGITS} digits")]
+#[error("a rate must be a decimal number such as \"0.25\", with at most {MAX_DIGITS} digits")]
 pub struct RateError;
 
 impl RatePercent {

@@ -99,7 +99,7 @@ pub fn refusal(answer: Answer) -> Problem {
         Answer::Failed(failure) => failure.into(),
         Answer::Accepted(_) | Answer::State(_) => Problem::new(
             Code::Internal,
-            "the command model returned a response of the wrong type",
+            "the request produced an unexpected kind of result",
         ),
     }
 }
@@ -138,8 +138,8 @@ pub fn transaction_refusal(answer: TransactionAnswer) -> Problem {
         TransactionAnswer::Invalid(invalid) => invalid.into(),
         TransactionAnswer::KeyReused => Problem::new(
             Code::IdempotencyKeyReused,
-            "the Idempotency-Key was used on the transaction's first aggregate for another request or body, or \
-             for the same items in another order",
+            "the Idempotency-Key was already used for a different request to the transaction's first aggregate. A \
+             retry must have the same body, with its items in the same order",
         ),
         TransactionAnswer::TooLarge { bytes, limit } => Problem::new(
             Code::TransactionTooLarge,

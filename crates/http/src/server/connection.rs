@@ -72,7 +72,7 @@ pub(crate) async fn serve_connection(
         let mut connection = http1::Builder::new()
             // A client may close its sending side and still wait for the answer.
             .half_close(true)
-            // The guard enforces this timeout.
+            // Disable hyper's header timeout, because `Guard` enforces ours.
             .header_read_timeout(None)
             .max_buf_size(READ_BUFFER_BYTES + app.limits.max_header_bytes)
             .serve_connection(TokioIo::new(guard), service);
@@ -148,7 +148,7 @@ where
     .await;
     if let Err(error) = &ended {
         // Debug level only: a disconnect or protocol error is the client's fault.
-        phalanx_base::debug!(%error, "a connection ended early");
+        phalanx_base::debug!(%error, "an HTTP connection ended with an error");
     }
     ended.is_ok()
 }

@@ -1,7 +1,7 @@
 //! Keeps the index rows of pending effects in step with committed records.
 //!
-//! Unlike other index rows, these are read before they are changed. Reapplying records after a crash is still
-//! safe, because the recovered table always matches its applied mark.
+//! Unlike other index rows, these are read before they are changed. Reapplying records after a crash is still safe,
+//! because the recovered table reflects exactly the entries that are recorded as applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -1,9 +1,8 @@
 //! The queue from callers to the writer: one FIFO list of work that needs an fsync, and one of work
 //! that can be deferred.
 //!
-//! Waking the writer costs a system call and a context switch, and every index write repeats each
-//! shard's applied mark. So index work waits until there is enough of it, it is old, or a reader
-//! needs it.
+//! Waking the writer costs a system call and a context switch, and every index write must also store each shard's last
+//! applied entry. So index work is batched until there is enough of it, it is old, or a reader needs it.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +35,7 @@ pub(crate) enum LogWorkKind {
     Append(Vec<PositionedEntry>),
     /// A vote and its number.
     Vote(u64, Bytes),
-    /// Raft's last purged log id; nothing is removed.
+    /// Stores the log id that Raft considers purged. No entries are actually deleted.
     Purged(Bytes),
     /// Removes the entries from `from` to before `until`; `kept` is the new end.
     Truncate {
@@ -44,14 +43,15 @@ pub(crate) enum LogWorkKind {
         until: u64,
         kept: Option<LogEnd>,
     },
-    /// Deletes a damaged shard's rows, and stores the retained state.
+    /// Deletes a damaged shard's rows, and stores the Raft state that must survive, such as the vote.
     Discard(RetainedState),
     /// Writes the rows that a purge has redacted, together with the purge's progress. Fails if the replica is
     /// no longer in service.
     Overwrite(ReplicaEpoch, Batch),
 }
 
-/// Identifies a replica between two discards, to fence off work queued for its predecessor.
+/// The generation of a shard's local replica, which increases each time the replica is discarded. Queued work carries
+/// it, so that work for a discarded replica is not applied to the new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReplicaEpoch {
     pub(crate) shard: ShardId,
@@ -62,7 +62,7 @@ pub(crate) struct ReplicaEpoch {
 /// A write that needs no fsync.
 #[derive(Debug)]
 pub(crate) enum IndexWork {
-    /// Committed records and their applied mark.
+    /// Committed records to index, and the log entry to record as the last one applied.
     Apply(ReplicaEpoch, Vec<AppliedRecord>, Applied),
     Snapshot(ReplicaEpoch, StreamName, Vec<u8>),
     /// A past snapshot at a sequence number; `None` removes it.
@@ -91,7 +91,7 @@ enum WriterStatus {
     /// The writer is working, and will check the queue before it waits again.
     #[default]
     Busy,
-    /// Waits briefly, then checks for index work without a wake-up.
+    /// The writer is sleeping briefly, and will check for index work without being woken.
     Polling,
     /// Waits until it is woken.
     Sleeping,

@@ -57,14 +57,14 @@ impl Journal {
         }
     }
 
-    /// Why a shard is out of service. Returns `None` if it is healthy or was merely
-    /// [released](Self::release).
+    /// Why a shard is out of service. Returns `None` if it is healthy, or if [`Self::release`] took it out of service
+    /// on purpose.
     pub fn fault(&self, shard: ShardId) -> Option<JournalError> {
         self.0.shared.shard(shard)?.fault()
     }
 
-    /// Takes one blocking step towards freeing the space of discarded replicas. Does nothing while a shard is
-    /// refused or a purge overwrites rows. Errors do not take any shard out of service.
+    /// Takes one blocking step towards freeing the space of discarded replicas. Does nothing while any shard is out of
+    /// service, or while a purge is overwriting rows. Errors do not take any shard out of service.
     pub fn reclaim(&self) -> Result<ReclaimStep, JournalError> {
         let shared = &self.0.shared;
         let purger = self.0.purger.lock();

@@ -28,14 +28,14 @@ use crate::format::types::{
 pub(crate) struct Shard {
     pub(crate) id: ShardId,
     pub(crate) log: Mutex<LogState>,
-    /// Position number of the last indexed event. Waiters also wake when the shard is refused or reset.
+    /// Position number of the last indexed event. Waiters also wake when the shard is taken out of service or reset.
     pub(crate) indexed: watch::Sender<u64>,
-    /// Position number of the last event known to be committed. It leads `indexed`, and never decreases, except
-    /// to 0 on release or reset.
+    /// Position number of the last event known to be committed. It may be ahead of `indexed`. It never decreases,
+    /// except that `release` and `reset` set it to 0.
     pub(crate) committed: watch::Sender<u64>,
     pub(crate) effect_summary: watch::Sender<EffectSummary>,
     pub(crate) erasures: Erasures,
-    /// The newest applied phase change. Its row in the index may lag.
+    /// The last applied record that changed the shard's phase (serving, sealed or standby). It may not be indexed yet.
     pub(crate) phase_change: Mutex<Option<Record>>,
     /// Incremented by each discard.
     discards: AtomicU64,
@@ -48,7 +48,7 @@ pub(crate) struct Shard {
     pub(crate) is_short: AtomicBool,
     /// Whether the shard can keep running while this replica is rebuilt.
     pub(crate) is_replaceable: AtomicBool,
-    /// Whether its Raft group may go on using the log and the vote after the shard is refused.
+    /// Whether the Raft group may keep using the log and the vote after the shard is taken out of service.
     pub(crate) keeps_voting: AtomicBool,
     /// See [`Shard::detached`].
     pub(crate) is_detached: bool,
@@ -99,7 +99,7 @@ impl Shard {
         }
         drop(refused);
         if first {
-            phalanx_base::error!(shard = self.id, error = %reason, "the shard is not served any more");
+            phalanx_base::error!(shard = self.id, error = %reason, "this node has taken its replica of the shard out of service");
             self.indexed.send_modify(|_| {});
         }
         reason
@@ -136,7 +136,7 @@ impl Shard {
         refused.get_or_insert_with(|| JournalError::Corrupt {
             shard: self.id,
             what: "the replica".to_owned(),
-            reason: "it moved to another node and is being discarded".to_owned(),
+            reason: "it moved to another node, and the local data is being discarded".to_owned(),
         });
         drop(refused);
         self.indexed.send_modify(|_| {});
@@ -163,7 +163,7 @@ impl Shard {
         }
     }
 
-    /// Fails if the shard is refused, or was discarded since `epoch`.
+    /// Fails if the shard is out of service, or if its replica has been discarded since `epoch`.
     pub(crate) fn check_epoch(&self, epoch: ReplicaEpoch) -> Result<(), JournalError> {
         self.health()?;
         if self.epoch() == epoch {
@@ -207,7 +207,8 @@ pub(crate) fn last_phase_change(records: &[AppliedRecord]) -> Option<&Record> {
 pub struct EffectSummary {
     /// Position of the newest record's last event.
     pub position: u64,
-    /// The earliest record time. No timer from these records is queued earlier.
+    /// The earliest timestamp of these records. It is a lower bound for the times under which their timers are
+    /// indexed.
     pub oldest_time_us: i64,
 }
 
@@ -235,7 +236,7 @@ pub(crate) struct LogState {
     pub(crate) purged: Option<Bytes>,
     /// The number of votes saved so far.
     pub(crate) votes: u64,
-    /// Counts truncations, which invalidate the completions of earlier writes.
+    /// How many times the log has been truncated. A write queued before a truncation must not advance `written_end`.
     pub(crate) truncations: u64,
     /// Entries below this index are on disk.
     pub(crate) written_end: u64,

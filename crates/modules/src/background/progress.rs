@@ -137,8 +137,8 @@ impl Progress {
             }));
     }
 
-    /// Returns a new index in which each differing view is rebuilt or marked as keeping its rows. Returns `None` if
-    /// nothing changes.
+    /// Returns the module index updated for the views whose rows differ under the new code. Each is marked either for
+    /// a rebuild or as keeping its rows. Returns `None` if nothing changes.
     pub(super) fn next_index(&self, active: &Installed) -> Option<Index> {
         let mut index = active.index.clone();
         for DifferingView {

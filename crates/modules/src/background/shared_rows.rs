@@ -1,7 +1,9 @@
-//! Compares views with shared rows over the whole log, in time order.
+//! Compares the old and new code of views in which several aggregates update the same row. It replays the whole log in
+//! time order.
 //!
-//! Single streams are not enough: a total or join reveals changed code only across aggregates. Views over an erased
-//! aggregate cannot be compared until the purge, because its events are hidden while its rows remain.
+//! Replaying streams one by one is not enough, because a change to a total or a join shows only when aggregates are
+//! combined. A view that includes an erased aggregate cannot be compared until the purge: the aggregate's events are
+//! hidden, but its rows remain.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Decides whether a candidate fits the cluster, and which views it rebuilds.
+//! Checks whether new module code can be deployed to this cluster, and which views would have to be rebuilt.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,20 +23,20 @@ use crate::service::{Argument, Request};
 
 /// The total time budget for sampling all shards.
 const SAMPLE_TIME: Duration = Duration::from_secs(4);
-/// How many shards try a candidate concurrently. Trials compete with commands for engines.
+/// How many shards test the new code at once. These tests compete with commands for JavaScript engines.
 const CONCURRENT_TRIALS: u32 = 2;
 /// The maximum reasons or warnings per response.
 pub(super) const MAX_LISTED: usize = 20;
-const PARTIAL_PLAN: &str = "the plan omits shards whose leader runs an earlier release, so it does not show whether pending commands in those \
- shards would lose fields";
+const PARTIAL_PLAN: &str = "the deployment plan is incomplete, because the leaders of some shards run an earlier \
+    release. It does not show whether pending commands in those shards would lose fields";
 
-/// The ongoing search for stored events that a candidate could not read.
+/// The ongoing search for stored events that the code being deployed could not read.
 #[derive(Debug)]
 pub(super) struct Unreadable {
     pub(super) search: Search,
     /// The refusal reason for each search query.
     reasons: Vec<Reason>,
-    /// Warnings for accepted field losses, which need no search.
+    /// Warnings about fields that the deployment drops on purpose. No search is needed for those.
     pub(super) warnings: Vec<String>,
 }
 
@@ -74,7 +74,8 @@ pub(super) fn refuse_with(
     }
 }
 
-/// Refuses view changes that break a policy claim, which would lock out callers who need it.
+/// Refuses to change a view so that the access policy can no longer read a claim from it. That would lock out the
+/// callers whose permissions depend on the claim.
 fn check_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> Vec<Reason> {
     let reasons = deployment.claims.iter().filter_map(|claim| {
         let (name, view) = (&claim.name, &claim.view);
@@ -85,7 +86,8 @@ fn check_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> 
         check(active).ok()?;
         let cause = check(next).err()?;
         Some(ReasonCode::InUse.because(format!(
-            "the claim `{name}` could not be read from the view `{view}`: {cause}; change the policy first"
+            "the access policy reads the claim `{name}` from the view `{view}`, which this deployment would break: \
+             {cause}; change the policy first"
         )))
     });
     reasons.collect()
@@ -106,14 +108,15 @@ pub(super) fn partition_warning(
     let shards = layout.shards();
     let exception = match layout.has_boundaries() {
         true => {
-            " (if a type is in `cluster.boundaries`, all types must share its boundary instead)"
+            " (if any of their types is listed in `cluster.boundaries`, they must all be in the same boundary instead)"
         }
         false => "",
     };
     (shards > 1 && !names.is_empty()).then(|| {
         format!(
-            "this cluster has {shards} shards, so the ids in a transaction ({}) need a common partition, \
-             as in `acme!a-1` and `acme!a-2`{exception}; others get 400 `cross-partition`",
+            "this cluster has {shards} shards, so all aggregate ids in a transaction need a common partition prefix, \
+             as in `acme!a-1` and `acme!a-2`{exception}. Otherwise the transaction fails with 400 `cross-partition`. \
+             This applies to {}",
             names.join(", ")
         )
     })
@@ -159,7 +162,7 @@ impl Modules {
         }
         if !is_upgraded {
             let unknown =
-                "members running an older release cannot check whether such an event is stored";
+                "such events are assumed to exist, because older members cannot search for them";
             reasons.extend(
                 if_stored
                     .drain(..)
@@ -313,7 +316,7 @@ async fn subscribers(
     all.retain(|it| removed.contains(&it.publication));
     let reasons = all.into_iter().map(|it| {
         let detail = format!(
-            "the subscription `{}` needs the publication `{}`; delete it first",
+            "the subscription `{}` needs the publication `{}`; delete the subscription first",
             it.name, it.publication
         );
         ReasonCode::InUse.because(detail)

@@ -22,7 +22,7 @@ const SCHEMA: u16 = 1;
 /// Why an incarnation check failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KnownPeersError {
-    /// The id belongs to another incarnation.
+    /// The node id is already recorded with a different data directory id (incarnation).
     #[error("known as {known}")]
     Other {
         /// The recorded incarnation.
@@ -73,7 +73,7 @@ impl KnownPeers {
     pub(crate) fn learn(&self, node: NodeId, incarnation: Uuid) {
         if let Err(error) = self.check(node, incarnation) {
             // Logging suffices: the node's handshakes fail with the same error.
-            phalanx_base::debug!(node, %error, "failed to record the incarnation (data directory id) that a member announced");
+            phalanx_base::debug!(node, %error, "failed to record the id of a member's data directory");
         }
     }
 

@@ -29,7 +29,7 @@ pub struct Location {
 /// A standby shard's copy of its source shard's subscription store.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Mirror {
-    /// The number of the stream that currently holds the store, or 0 if nothing is stored.
+    /// The generation number of the stream that holds the subscription store, or 0 if nothing is stored.
     generation: u64,
     content: Content,
 }
@@ -67,8 +67,8 @@ impl Mirror {
         }
     }
 
-    /// Clears the reasons in erased aggregates' dead letters. The promotion writes them to a new record, which a purge
-    /// that is already running would miss.
+    /// Clears the failure reasons in the dead letters of erased aggregates. Otherwise the promotion would copy those
+    /// reasons into a new record, which a purge that is already running would miss.
     pub fn redact(
         &mut self,
         is_erased: &dyn Fn(&StreamName) -> bool,
@@ -87,7 +87,8 @@ impl Mirror {
     }
 }
 
-/// Turns each shard's `Mirror` into its own subscription store at promotion.
+/// When a standby is promoted, converts each shard's copy of the source's subscription state into a working
+/// subscription store.
 #[derive(Debug)]
 pub struct Handover {
     definitions: BTreeMap<String, Definition>,

@@ -51,7 +51,7 @@ impl Views {
         }
         let _hurry = self.0.writer.hurry();
         let until = until.max(Instant::now() + CATCH_UP_TIMEOUT);
-        // The query checks the coverage next.
+        // Ignore a timeout: the query itself fails if the view still has not caught up.
         let _covered = tokio::time::timeout_at(until, entry.covered()).await;
     }
 
@@ -83,9 +83,9 @@ impl ViewError {
     pub fn stale(view: &str) -> Self {
         Self::Away {
             reason: format!(
-                "the view `{view}` has not caught up, so it cannot tell whether this row exists. Either the view is \
-                 paused, its new version is being built, it lacks an event that a newer build of the application \
-                 wrote, or its node was cut off from the cluster"
+                "the view `{view}` has not caught up, so it cannot tell whether this row exists. Possible causes: \
+                 the view is paused; a new version of it is being built; it cannot read an event from a newer \
+                 version of the application; or the node was cut off from the cluster"
             ),
         }
     }

@@ -38,23 +38,25 @@ pub enum StoreError {
     #[error(transparent)]
     Journal(#[from] JournalError),
     /// A stored offset differs from the one the writer expected.
-    #[error("the offset of shard {shard} is no longer {expected}")]
+    #[error(
+        "the view's stored offset for shard {shard} has changed; the writer expected {expected}"
+    )]
     Fenced {
         /// The shard.
         shard: ShardId,
         /// What the offset should be.
         expected: u64,
     },
-    /// A handler still requests rows that were just loaded.
-    #[error("a handler still requests rows that were just loaded: {rows}")]
+    /// A view's handler reported rows as not loaded, although they had just been loaded for it.
+    #[error("a view's handler asked again for rows that had just been loaded for it: {rows}")]
     Unread {
-        /// Tables and keys.
+        /// The tables and keys of those rows.
         rows: String,
     },
     /// A build's stored state is unreadable.
-    #[error("failed to read the stored state of build {build}: {reason}")]
+    #[error("failed to read a view's stored state (build id {build}): {reason}")]
     Build {
-        /// The build.
+        /// The id of the view build.
         build: i64,
         /// The cause.
         reason: String,
@@ -74,7 +76,7 @@ pub enum StoreError {
     #[error("the read models in the database belong to another cluster: {0}")]
     Foreign(String),
     /// The read side is being stopped.
-    #[error("the read side is stopping")]
+    #[error("the projections are shutting down")]
     Stopping,
 }
 
@@ -117,9 +119,9 @@ pub enum ViewError {
     },
     /// A dead letter keeps the requested event out of the view.
     #[error(
-        "the view does not show the event at {position}: it, or an earlier event of its \
-         aggregate or transaction, was set aside as a dead letter. \
-         /v1/projections/{view}/dead-letters shows the reason and the options"
+        "the view does not include the event at {position}, because it failed to process that event or an earlier \
+         one of the same aggregate or transaction. See /v1/projections/{view}/dead-letters for the cause and how to \
+         resolve it"
     )]
     SetAside {
         /// The view.
@@ -142,7 +144,7 @@ pub enum ViewError {
         shards: usize,
     },
     /// Another node fills the views, and only that one knows which rows change.
-    #[error("row changes are served by the node that writes the views: {writer}")]
+    #[error("row changes can only be streamed from the node that writes the views: {writer}")]
     Elsewhere {
         /// The writing node, if known.
         writer: String,

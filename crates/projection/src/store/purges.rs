@@ -1,4 +1,5 @@
-//! Stores purge progress and each build's purge horizon, and compacts away deleted rows.
+//! Stores the progress of purges, and which purges each view build already reflects (its *horizon*). Also compacts the
+//! store to remove the data of deleted rows.
 //!
 //! Nothing is stored before the first purge.
 
@@ -25,7 +26,8 @@ const PURGES: &str = "purges";
 #[derive(Debug)]
 pub(crate) struct Inventory {
     pub(crate) purges: Purges,
-    /// Every build with its purge horizon, the oldest first. Empty unless a purge is pending.
+    /// Every view build, oldest first, with the last purge of each shard that was known when the build was created.
+    /// Empty unless a purge is pending.
     pub(crate) builds: Vec<(StoredBuild, Positions)>,
     /// The SQLite file's size without free pages. 0 for PostgreSQL, or if no purge is pending.
     pub(crate) used_bytes: u64,
@@ -80,7 +82,8 @@ impl Store {
         self.set_json(PURGES, &merged).await
     }
 
-    /// Stores a build's purge horizon, in the transaction that creates the build.
+    /// Records the purges known so far as already reflected in a new view build. Call it in the transaction that
+    /// creates the build.
     pub(super) async fn set_horizon(&mut self, build: BuildId) -> Result<(), StoreError> {
         let noted = read(self.connection()?).await?.noted;
         if noted.is_empty() {
@@ -134,7 +137,8 @@ impl Store {
         self.commit().await
     }
 
-    /// Removes deleted rows' bytes. In SQLite, dropping the `Arc` behind `wanted` cancels it.
+    /// Physically removes the data of deleted rows. With SQLite, the compaction is cancelled if the `Arc` behind
+    /// `wanted` is dropped.
     pub(crate) async fn compact(&mut self, wanted: Weak<()>) -> Result<(), StoreError> {
         self.may_write()?;
         if !self.is_shared() {

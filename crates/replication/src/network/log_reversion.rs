@@ -31,8 +31,8 @@ pub(super) struct LogReversion {
 }
 
 impl LogReversion {
-    /// Hands a heartbeat's conflict to the replication task. The heartbeat succeeds instead, from which
-    /// openraft concludes only that the follower accepts this leader.
+    /// If a heartbeat's response is a log conflict, passes the conflict to the replication task and returns success
+    /// instead. That is safe: a successful heartbeat only tells openraft that the follower accepts this leader.
     pub(super) fn divert(&self, response: Response) -> Response {
         let Ok(Err(StreamAppendError::Conflict(entry))) = response else {
             return response;
@@ -42,10 +42,10 @@ impl LogReversion {
         Ok(Ok(None))
     }
 
-    /// Ends a replication stream with the conflict as soon as there is one.
+    /// Wraps a replication stream, so that it yields a conflict and ends as soon as a heartbeat detects one.
     ///
-    /// The conflict is kept for the next stream to [take](Self::take), because openraft ignores conflicts
-    /// once a stream's probe is answered.
+    /// The conflict also stays stored for the next stream to [take](Self::take). That is needed because openraft
+    /// ignores conflicts on a stream once the follower has answered its initial probe.
     pub(super) fn interrupt(
         self: Arc<Self>,
         responses: BoxStream<'_, Response>,

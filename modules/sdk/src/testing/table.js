@@ -105,7 +105,7 @@ export class Table {
   #checked(name, value) {
     const { type, isNullable } = this.column(name);
     if (value === null ? isNullable : HOLDS[type]?.(value)) return value;
-    const range = type === "time" ? `; it takes epoch milliseconds from ${MIN_TIME} to ${MAX_TIME}` : "";
+    const range = type === "time" ? `; a time must be in epoch milliseconds, from ${MIN_TIME} to ${MAX_TIME}` : "";
     const found = value === null ? "is not nullable" : `has the type ${type}, and cannot hold ${JSON.stringify(value)}${range}`;
     throw new ContractError(`the column \`${name}\` of ${this.subject} ${found}`);
   }
@@ -125,7 +125,7 @@ export function checkLinks(module, view) {
     if (isHidden || !KEY_TYPES.includes(type)) throw refusal("needs a visible column whose type is valid for a key");
     if (!module.has(link.view, "views")) continue;
     const target = module.described("views", link.view);
-    if (target.isOnDemand || (target.store ?? "default") !== store) throw refusal("must lead to a view that keeps its rows in the same store");
-    if (new Table(target, `the view ${link.view}`).key.type !== type) throw refusal("leads to a view whose key has a different type");
+    if (target.isOnDemand || (target.store ?? "default") !== store) throw refusal("must point to a view whose rows are stored in the same store");
+    if (new Table(target, `the view ${link.view}`).key.type !== type) throw refusal("points to a view whose key has a different type than the link's column");
   }
 }

@@ -188,7 +188,8 @@ impl Loan {
         self.live.note_appended(effects, position);
     }
 
-    /// Keeps the changes of an appended transaction, whose last record has `ticket`.
+    /// Keeps the transaction's changes to the state, once its records are appended. `ticket` is the sequencer's number
+    /// for the last of those records.
     pub(in crate::runtime::actor) fn keep(&mut self, term: &ShardTerm, ticket: u64) {
         self.savepoint = None;
         self.live.ticket = ticket;

@@ -40,7 +40,7 @@ pub(super) async fn compare(args: &Args, variants: &[Variant], outcome: &mut Out
     let results = interleaved("failover", kills, variants, &mut outcome.failures, one).await;
     let mut text = format!(
         "\nfailover: the slowest deposit in each of {kills} leader kills, at {RATE} deposits per second\n \
-         median ms    max ms  of the first  retried\n"
+         median ms    max ms   vs. 1st row  retried\n"
     );
     text.extend(results.iter().filter_map(|one| line(one, results.first()?)));
     let samples = json!({"rate": RATE, "variants": results});

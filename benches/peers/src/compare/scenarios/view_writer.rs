@@ -78,7 +78,7 @@ pub(super) async fn compare(args: &Args, variants: &[Variant], outcome: &mut Out
     let results = interleaved("view writer", rounds, variants, &mut outcome.failures, one).await;
     let mut text = format!(
         "\nview writer: catching up on {events} deposits; medians of {rounds} rounds\n  \
-         events/s  of the first   cpu us\n"
+         events/s   vs. 1st row   cpu us\n"
     );
     text.extend(results.iter().filter_map(|one| line(one, results.first()?)));
     let samples = json!({"events": events, "variants": results});
@@ -128,7 +128,9 @@ async fn caught_up(mut client: Client, events: u64) -> Result<Views, CompareErro
             return Ok(views);
         }
         if changed.elapsed() > STALL_TIMEOUT {
-            let why = format!("the views stopped at {folded} of {events} events, {lag} behind");
+            let why = format!(
+                "the views stalled after {folded} of {events} events, with a total lag of {lag}"
+            );
             return Err(CompareError::Measure(why));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

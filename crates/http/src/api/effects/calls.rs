@@ -29,9 +29,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::OperateOnData, NodeRole::Any)
             .describe("listCalls", Tag::OPERATION, "List the calls to other systems and their circuit breakers")
             .details(
-                "The counts are summed over all nodes that lead a shard. `breaker` is the worst state of the \
-                 circuit breaker on any of those nodes. It is also `open` while calls wait for a provider's \
-                 `Retry-After`. `complete` is false if the leader of a shard did not answer.",
+                "The counts are summed over all nodes that lead a shard. `breaker` is the worst state of the circuit \
+                 breaker on any of those nodes. It also shows `open` while calls are delayed by a `Retry-After` from \
+                 the external service. `complete` is false if the leader of a shard did not answer.",
             )
             .reply_schema(200, "The calls, by name.", object(&["calls", "complete"], reply))
             .problems(&[400]),

@@ -53,8 +53,8 @@ const MAX_EVENTS: usize = 256;
 /// The most stored event bytes per message.
 const MAX_BYTES: usize = 256 << 10;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
-/// The delay of one extra poll after the initial state. That state may miss an event that reached this node before the
-/// watch began but was not yet readable at the leader.
+/// How long after sending the initial state to poll once more. An event may have reached this node before the watch
+/// began, so that it triggers no notification, and still be missing from the state that the leader returned.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for the leader to reach a client's `Last-Event-ID`.
 const ID_AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -65,10 +65,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Read, NodeRole::Gateway)
             .describe("watchState", Tag::AGGREGATES, "Stream an aggregate's state")
             .details(
-                "An endless stream. The first message, `state`, has the state. Each `change` names the \
-                 events since the previous message and has the state after them. States are replayed \
-                 from committed events, so no justification is needed. `id` is the sequence number. A \
-                 keepalive comment is sent every 15 seconds. An erasure ends the stream with an `error`.",
+                "An endless stream. The first message, `state`, contains the current state. Each `change` message \
+                 lists the events since the previous message, and contains the resulting state. Unlike a fresh read, \
+                 this needs no justification, because states are replayed from committed events. A message's `id` is \
+                 the aggregate's sequence number. A keepalive comment is sent every 15 seconds. An erasure ends the \
+                 stream with an `error`.",
             )
             .specialized_as("watch")
             .parameters(sse::resume_parameters())
@@ -146,7 +147,7 @@ async fn is_unreadable(app: &App, shard: ShardId) -> bool {
 
 /// Reads `sequence` or `sequence.checksum`.
 fn parse_id(id: &LastEventId) -> Result<(u64, Option<Checksum>), Problem> {
-    let malformed = || id.malformed("the id of a watch must be a sequence number of the aggregate");
+    let malformed = || id.malformed("the last event id must be a sequence number of the aggregate");
     let (digits, checksum) = match id.text.split_once('.') {
         Some((digits, suffix)) => (digits, Some(Checksum::parse(suffix).ok_or_else(malformed)?)),
         None => (id.text.as_str(), None),
@@ -191,8 +192,8 @@ async fn begin(
             // Resend the state, because the type's `present` function or the caller's roles may have changed.
             sequence = known;
         } else if may_see_past || missed(MAX_EVENTS).await?.next_sequence.is_none() {
-            // A client that catches up receives the state after each page of events. Catching up on more than one
-            // page therefore requires `history:`, or a caller could read any past state.
+            // Resuming sends the state after each page of missed events, which exposes past states. So a client that
+            // has missed more than one page needs the `history:` permission.
             return Ok(resumed);
         }
     }
@@ -259,7 +260,7 @@ struct Watcher {
     app: Arc<App>,
     stream: StreamName,
     subscription: Subscription,
-    /// The last event that the client knows of.
+    /// The sequence number of the last event that the client has been told about.
     seen: u64,
     shown: ClientState,
     recipient: Recipient,

@@ -70,7 +70,7 @@ impl Discovery {
     }
 }
 
-/// Asks all at once, so that a silent broker delays nothing.
+/// Asks all brokers concurrently and returns the first success, so that an unresponsive broker causes no delay.
 async fn ask_any(
     addresses: &BTreeSet<Address>,
     settings: &SinkSettings,

@@ -1,7 +1,7 @@
 //! The parameters `page[...]`, which shape an answer but do not choose its rows.
 //!
-//! They have brackets because `offset` and `count` are legal column names. No filter has one of their operators, so a
-//! column may be named `page` too.
+//! They are written as `page[offset]` and `page[count]`, because plain `offset` and `count` could be column names. A
+//! column may still be named `page`, because none of the words in brackets is a filter operator.
 
 use phalanx_actors::projection::Table;
 

@@ -1,9 +1,9 @@
-//! Records which history the rows in a shared database come from, and compares it with this node's.
+//! Detects whether the rows in a shared database were built from the same event log as this node's.
 //!
-//! Positions alone cannot tell: a data directory that was emptied or copied back uses them again for other events. So
-//! each commit also fingerprints the newest record of each shard that it has read. Histories that share a record share
-//! all before it. Earlier releases fingerprint only a shard's first record. Their writes leave the newer fingerprint
-//! valid.
+//! Comparing positions is not enough: a data directory that was emptied or restored from a copy reuses positions for
+//! different events. So each commit also stores a fingerprint of the newest record read from each shard. Two logs that
+//! share a record also share all earlier records. Older releases fingerprint only a shard's first record, but their
+//! commits do not invalidate the fingerprint of a later one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,7 +73,8 @@ pub(crate) fn sources(
     sources
 }
 
-/// Returns the sources that this node's log cannot confirm yet.
+/// Compares each shard's stored position and fingerprint with this node's log. Returns the entries that cannot be
+/// verified yet.
 ///
 /// # Errors
 /// [`StoreError::Foreign`] if the log contradicts a stored fingerprint.

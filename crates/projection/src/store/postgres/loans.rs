@@ -1,8 +1,9 @@
-//! Stores offers, loans and reports, and fences the holders of a loan that is recalled.
+//! Lets the writing node delegate shards of a view to other nodes. A node stores an *offer* to help, receives a
+//! delegation (a *loan*), and stores a *report* of its commits.
 //!
-//! A holder's transaction takes an advisory lock in shared mode, and then reads its loan. A recall deletes the loan,
-//! and then takes that lock exclusively for a moment. Invariant: after a recall, no transaction under that loan
-//! commits.
+//! A delegate's transaction takes an advisory lock in shared mode, and then checks that its loan still exists. To
+//! revoke a loan, the writing node deletes it, and then briefly takes that lock exclusively. Invariant: once a loan is
+//! revoked, no transaction that relies on it commits.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ const COMMIT_LOCK_KEY: i64 = 0x7068_616c_616e_7802;
 
 /// If a node is silent for this long, its offer expires and the server ends its open transaction.
 const HOLDER_TIMEOUT_MS: u32 = 5000;
-/// This is long enough for the server to first end the transaction of a node that hangs while projecting a delegated
-/// shard.
+/// How long to wait for a lock. It exceeds `HOLDER_TIMEOUT_MS`, so that if a hung node holds the lock, PostgreSQL ends
+/// that node's transaction before this wait times out.
 const LOCK_TIMEOUT_MS: u32 = 3 * HOLDER_TIMEOUT_MS;
 
 /// Reports consumed per transaction.
@@ -35,12 +36,13 @@ pub(super) const TABLES: &str = "CREATE TABLE IF NOT EXISTS phalanx_offers (
     CREATE TABLE IF NOT EXISTS phalanx_reports (
         id BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, report TEXT NOT NULL)";
 
-/// The `phalanx_store` key of a build's loan.
+/// The `phalanx_store` key that records which shards of a view build are delegated to other nodes.
 pub(crate) fn loan_of(build: BuildId) -> String {
     format!("loan {build}")
 }
 
-/// SQL that waits for loan holders' transactions, and blocks new ones until the current transaction ends.
+/// SQL that waits for the open transactions of nodes with delegated shards. It also blocks their new transactions
+/// until the current one ends.
 pub(crate) fn exclude_holders() -> String {
     format!(
         "SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; SELECT pg_advisory_xact_lock({COMMIT_LOCK_KEY})"
@@ -105,7 +107,8 @@ impl Store {
         self.set_json(&loan_of(build), loan).await
     }
 
-    /// Ends one build's loan, or all if `None`. The caller must still collect their last reports.
+    /// Revokes the shard delegations of one view build, or of all builds if `None`. The caller must still collect the
+    /// affected nodes' last reports.
     pub(crate) async fn recall(&mut self, build: Option<BuildId>) -> Result<(), StoreError> {
         self.may_write()?;
         let keys = build.map_or_else(|| "loan %".to_owned(), loan_of);
@@ -144,12 +147,13 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes and returns the oldest reports, storing their metadata changes in the same transaction. Loan holders
-    /// thus lock no shared row, so a hung one blocks only its own shards.
+    /// Deletes and returns the oldest commit reports from nodes with delegated shards, and applies their metadata
+    /// changes in the same transaction. Those nodes therefore never lock a shared row, so one that hangs blocks only
+    /// its own shards.
     pub(crate) async fn take_reports(&mut self) -> Result<Vec<Report>, StoreError> {
         self.may_write()?;
-        // An asynchronous commit is safe: after a crash, the reports are reread. Force an index scan, since the
-        // table is mostly dead rows.
+        // An asynchronous commit is safe: if a crash loses it, the reports are still there and are read again. Force
+        // an index scan, since the table is mostly dead rows.
         self.run(
             "BEGIN; SET LOCAL synchronous_commit = off; SET LOCAL enable_seqscan = off",
             &[],

@@ -1,4 +1,4 @@
-// Runs a named transaction in a world.
+// Runs a named transaction in the test kit's simulated cluster, `world()`.
 
 import { ContractError } from "../../../runtime/json.js";
 import { participants, transact } from "../../../runtime/transactions.js";
@@ -55,7 +55,7 @@ export class Transactions {
     if (reply.commands.length > MAX_ITEMS) return TOO_LARGE;
     for (const sent of reply.commands) {
       if (names.includes(nameOf(sent))) continue;
-      throw new ContractError(`\`${sent.command.name}\` is for ${nameOf(sent)}, which \`participants\` of the transaction ${name} does not name`);
+      throw new ContractError(`the transaction ${name} sends \`${sent.command.name}\` to ${nameOf(sent)}, which is not one of its \`participants\``);
     }
     return this.#journal.run(reply.commands, cause);
   }

@@ -64,7 +64,7 @@ impl ClientState {
         code_revision(app, stream) > self.revision && self.check_at <= Instant::now()
     }
 
-    /// Returns when a check may be due.
+    /// Waits until the client's state may need to be checked again.
     pub(super) async fn wait(&self, app: &App, stream: &StreamName) {
         let installed = app.router.revisions().number();
         match code_revision(app, stream) > self.revision {
@@ -104,7 +104,8 @@ impl ClientState {
             message = Some(app.buffers.answer(state_message(&id, &view))?);
             self.hash = hash;
         }
-        // `marked` is 0 if the modules were imported, not deployed.
+        // Stop rechecking once the shard's leader uses the new code. `marked` is the oldest module revision that it
+        // may use, or 0 if the modules were imported rather than deployed.
         if is_verified && (marked >= revision || marked == 0) {
             self.revision = revision;
             self.backoff.reset();
