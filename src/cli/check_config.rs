@@ -21,7 +21,8 @@ use serde_json::{Value, json};
 use super::{output, settings};
 use crate::node::NodeBuilder;
 
-/// Caps the column at which origins are aligned, so one long value cannot widen every line.
+/// The maximum column for the comments that show where each setting came from. Without it, one long value would widen
+/// every line.
 const MAX_ALIGNED: usize = 60;
 
 #[derive(Debug, Args)]
@@ -86,7 +87,8 @@ fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, Settin
             settings::warn(warning);
         }
         if !warnings.is_empty() {
-            let note = "check-config cannot see the types and views of modules; `phalanx doctor` checks the policy against those";
+            let note = "check-config cannot see the types and views that deployed modules define; run `phalanx doctor` to \
+             check the policy against them";
             writeln!(io::stderr().lock(), "phalanx: {note}").ok();
         }
     }

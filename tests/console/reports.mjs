@@ -136,7 +136,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
   await open("views/sales?group[by]=shop");
   await see("The view has 1 dead letter, so these figures are missing some events.");
   await download();
-  await see("but lacks the events");
+  await see("but may be incomplete");
 
   await see("Store reports");
   await follow("Views");

@@ -64,7 +64,9 @@ pub(crate) enum EffectError {
     Id { target_type: &'static str },
     #[error("the name of a timer must have 1 to {MAX_TIMER_NAME_BYTES} bytes")]
     TimerName,
-    #[error("`erase` sets a timer, but the timers of an erased aggregate never fire; remove it")]
+    #[error(
+        "`erase` sets a timer, but the timers of an erased aggregate never fire; remove the timer"
+    )]
     TimerAfterErasure,
     #[error("the cron timer `{expression}` is invalid: {source}")]
     Cron {
@@ -147,8 +149,8 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         self.push(name.map(Action::Cancel));
     }
 
-    /// Claims `value` in `namespace` for this aggregate. The claim is done if the value is free or already
-    /// this aggregate's, and rejected with the code `value-taken` otherwise.
+    /// Claims `value` in `namespace` for this aggregate. The claim succeeds if the value is free or this aggregate
+    /// already holds it. Otherwise it is rejected with the code `value-taken`.
     ///
     /// Values are compared byte for byte, so normalise them first, for example to lower case.
     pub fn claim(&mut self, namespace: &str, value: &str) -> Replies<'_, 'a, A> {
@@ -215,7 +217,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         }
     }
 
-    /// Runs the hooks for the next event; `state` includes it.
+    /// Runs the effects hooks for the next event. The event has already been applied to `state`.
     pub(crate) fn collect(&mut self, reactors: &[Reactor<A>], state: &A::State, event: &A::Event) {
         self.reactor = None;
         A::effects(state, event, self);
@@ -358,7 +360,7 @@ fn checked<A: Aggregate>(command: JsonCommand, fill: Fill) -> Result<Reply, Effe
         let shown = |value| parse::<A>(&reply.filled(value)).map(|parsed| format!("{parsed:?}"));
         if shown("a")? == shown("b")? {
             return Err(unreadable::<A>(
-                "the reply lacks the field that should receive the outcome",
+                "the reply command does not have the field that was named to receive the effect's outcome",
             ));
         }
     }

@@ -80,7 +80,7 @@ impl Encoding {
         if self == Self::Bincode {
             return codec::append(out, value);
         }
-        let not_a_variant = || CodecError::encoding("not an enum variant with fields");
+        let not_a_variant = || CodecError::encoding("the value is not an enum variant with fields");
         let (index, name) = super::variant::identify(value).ok_or_else(not_a_variant)?;
         let (mut header, mut whole) = (vec![VARIANT_HEADER], Vec::new());
         append_message_pack(&mut header, &name)?;
@@ -127,7 +127,7 @@ pub(crate) fn decode_variant<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Cod
 pub(crate) struct StoredFields<'a> {
     pub(crate) encoding: Encoding,
     pub(crate) bytes: &'a [u8],
-    /// The writer's shape, if it differs from the reader's. MessagePack needs none.
+    /// The field layout that the event was written with, if it differs from the current one. Only bincode needs it.
     pub(crate) shape: Option<&'a Shape>,
 }
 
@@ -174,9 +174,10 @@ pub(crate) struct Unstorable {
 }
 
 impl Unstorable {
-    /// The error for an event that round-trips in this binary's shape, but in no recorded one.
+    /// The error for an event that round-trips with this binary's field layout, but not with any layout recorded for
+    /// its type.
     pub(crate) fn in_recorded_shapes<T>() -> Self {
-        let reason = "the event fits no recorded shape of its type";
+        let reason = "the event matches none of the field layouts recorded for its type";
         Self {
             type_name: type_name::<T>(),
             bincode: reason.to_owned(),
@@ -227,7 +228,7 @@ pub(crate) fn append_checked<T: Debug>(
         if is_same(value, &copy) {
             Ok(copy)
         } else {
-            Err("the decoded value differs".to_owned())
+            Err("the decoded value differs from the original".to_owned())
         }
     };
     attempt(Encoding::Bincode).or_else(|bincode| {

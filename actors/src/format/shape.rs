@@ -88,7 +88,7 @@ impl PartialEq for Member {
 }
 
 impl Member {
-    /// Whether its names include every name of `stored`.
+    /// Whether `self` has every name and alias that `stored` has.
     pub(crate) fn covers(&self, stored: &Self) -> bool {
         stored.names.iter().all(|name| self.names.contains(name))
     }
@@ -99,7 +99,7 @@ impl Member {
 }
 
 impl Shape {
-    /// Whether `wanted` holds for it or for any shape within it.
+    /// Whether `wanted` returns true for this shape or any nested one.
     pub(crate) fn contains(&self, wanted: fn(&Self) -> bool) -> bool {
         let within = |shape: &Self| shape.contains(wanted);
         wanted(self)
@@ -196,7 +196,9 @@ impl<'a> Node<'a> {
         };
         let mut above = std::iter::successors(Some(self), |node| node.parent);
         let ancestor = levels.checked_sub(1).and_then(|skipped| above.nth(skipped));
-        let ancestor = ancestor.ok_or_else(|| Error::custom("the recorded shape is invalid"))?;
+        let ancestor = ancestor.ok_or_else(|| {
+            Error::custom("the recorded field layout has an invalid recursive reference")
+        })?;
         Ok(Self { depth, ..*ancestor })
     }
 }

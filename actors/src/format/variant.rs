@@ -63,7 +63,7 @@ impl<'de> serde::Deserializer<'de> for NamesFinder<'_> {
     ) -> Result<V::Value, Self::Error> {
         *self.0 = Some(variants);
         Err(serde::de::Error::custom(
-            "stopped on purpose after reading the variant names",
+            "deserialization was stopped deliberately, because only the variant names are needed",
         ))
     }
 

@@ -51,9 +51,9 @@ pub struct TypeDescription {
     pub name: &'static str,
     /// A one-sentence description.
     pub description: &'static str,
-    /// The commands it accepts.
+    /// The commands that the type accepts.
     pub commands: Vec<VariantDescription>,
-    /// The events it records.
+    /// The events that the type records.
     pub events: Vec<VariantDescription>,
     /// Its possible rejections.
     pub rejections: Vec<VariantDescription>,
@@ -70,7 +70,7 @@ pub struct TypeDescription {
 pub struct VariantDescription {
     /// Its name.
     pub name: String,
-    /// From its doc comment.
+    /// The text of the variant's doc comment.
     pub description: String,
     /// JSON Schema of its fields: always an object.
     pub schema: Value,
@@ -134,7 +134,7 @@ impl TypeRegistry {
         Ok(())
     }
 
-    /// A registry of these types and those of modules.
+    /// Returns a copy of this registry that also has the types of the deployed modules.
     pub(crate) fn with_modules<'a>(
         &self,
         deployed: impl Iterator<Item = &'a DeployedType>,
@@ -195,8 +195,8 @@ impl TypeRegistry {
         Arc::clone(self.reactors.get(A::TYPE)?).downcast().ok()
     }
 
-    /// Checks that a command parses, and fits its schema if that is enforced. `is_effect` admits the commands
-    /// that are hidden from clients, and skips the schema.
+    /// Checks that a command parses, and that it matches its schema if validation is enabled. With `is_effect`,
+    /// commands that are hidden from clients are accepted too, and the schema is not checked.
     ///
     /// # Errors
     /// The failure that would result from sending it.
@@ -247,7 +247,8 @@ impl TypeRegistry {
             return Ok(());
         };
         let detail = format!(
-            "the command is already stored, and this build would ignore its field `{field}`; keep the field, or give the renamed field #[serde(alias = \"{field}\")]"
+            "the stored command has a field `{field}` that this binary would ignore; restore the field, or add \
+             #[serde(alias = \"{field}\")] if it was renamed"
         );
         Err(Failure::new(FailureKind::MalformedBody, detail))
     }
@@ -265,7 +266,7 @@ impl TypeRegistry {
         &mut self.inboxes
     }
 
-    /// The shapes of the types that are not hidden.
+    /// The serialization layouts of all aggregate types except internal ones.
     #[doc(hidden)]
     #[must_use]
     pub fn shapes(&self) -> &Shapes {
@@ -346,8 +347,8 @@ impl TypeRegistry {
         (self.erased(aggregate_type)).map_or(reason, |known| known.rules.loggable(reason))
     }
 
-    /// Replays a whole stream to check that this binary reaches the same states as its writer; `None` if its type is
-    /// not registered.
+    /// Replays a whole stream to check that this binary computes the same states as the binary that wrote it. Returns
+    /// `None` if the aggregate type is not registered.
     ///
     /// # Errors
     /// When the journal cannot be read.
@@ -474,7 +475,7 @@ pub enum RegistrationError {
     Upcasters {
         /// The type's name.
         name: &'static str,
-        /// What is wrong with them.
+        /// What is wrong with the upcasters.
         source: UpcasterError,
     },
 }

@@ -23,7 +23,7 @@ export interface ClientOptions {
   followLeaders?: boolean | undefined;
   /** How long a call keeps retrying. No new attempt starts after this time. Default 30,000. */
   retryForMs?: number | undefined;
-  /** How long one attempt may take, apart from the time that it asks the node to wait. Default 15,000. */
+  /** The timeout of one attempt. Any wait that the request asks the node for is added to it. Default 15,000. */
   timeoutMs?: number | undefined;
   /** The longest pause between attempts, unless `Retry-After` asks for more. Default 5,000. */
   maxBackoffMs?: number | undefined;

@@ -302,7 +302,7 @@ export class Call {
     const token = await this.#nextToken();
     this.#sentToken = token;
     if (this.#token === "refresh") this.#token = "refreshed";
-    // The error of `Headers` would quote the token.
+    // Validate the token here, because the error thrown by `Headers` would reveal it.
     if (token && !/^[ -~]+$/.test(token)) throw new PhalanxError("token-failed", "the token has a line break or is not ASCII");
     const all = {
       Accept: request.streams ?? "application/json",
@@ -337,8 +337,8 @@ export class Call {
       const failure = { error: problemError(body, status), isUncertain: body.outcome !== "not_applied" };
       if (isNotServing(body)) return { ...failure, movesOn: true };
       if (isStandby) return { ...failure, movesOn: true, retryAfterMs };
-      // A missing timeline header usually means timeline 0. But a node also omits it when it refuses a request's
-      // headers, so most errors without it say nothing about the timeline.
+      // A missing timeline header usually means timeline 0. But a node also omits the header when it rejects a
+      // request's headers. So infer timeline 0 only from a `position-unknown` error.
       if (named !== null || body.code === "position-unknown") this.#transport.session.observe(timeline, before);
       return { ...failure, movesOn: isGateway, retryAfterMs };
     }

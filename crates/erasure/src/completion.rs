@@ -18,8 +18,8 @@ use super::service::Service;
 /// The timeout for querying a member or the backup.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Lists what blocks the purges up to `position`. Runs on the shard's leader. Also makes members clean up
-/// discarded replicas, which never see a purge record.
+/// Lists what keeps the purges up to `position` from completing. Runs on the shard's leader. As a side effect, members
+/// clean up their discarded replicas, which no longer receive the log and so would miss the purge.
 pub(super) async fn obstacles(
     service: &Service,
     shard: ShardId,

@@ -126,7 +126,8 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// Adds the handler's error statuses. Admission's statuses are derived from the rules.
+    /// Declares the error statuses that the handler returns. Those returned by admission checks are added
+    /// automatically, based on `rules`.
     pub(crate) fn problems(mut self, statuses: &[u16]) -> Self {
         self.operation.problems.extend(statuses);
         self

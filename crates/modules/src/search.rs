@@ -1,7 +1,7 @@
 //! Searches the whole log for certain events, at the shards' leaders.
 //!
-//! A search without hits can be *sealed*: each leader then refuses to store matching events, and searches those stored
-//! in the meantime.
+//! A search without hits can be *sealed*: each leader then refuses to store matching events, and checks the events
+//! that were stored since the search ran.
 
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,7 @@ pub(super) enum Wanted {
     Misfit {
         name: String,
         schemas: [Value; 2],
-        /// Also matches events with a field that only the first schema has.
+        /// Whether to also match events with a field that is in the first schema but not in the second.
         counts_loss: bool,
     },
 }
@@ -89,7 +89,7 @@ impl Query {
         Ok(match &self.wanted {
             _ if record.stream.aggregate_type() != self.kind => None,
             Wanted::Any if erasure::is_erased(record) => Some(
-                ", which is erased: declare an empty type `{}` to keep such ids reserved"
+                ", which is erased: declare an empty type `{}` so that erased ids cannot be reused"
                     .to_owned(),
             ),
             Wanted::Any => Some(String::new()),
@@ -140,14 +140,14 @@ pub(super) struct Searched {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hit {
-    /// The index of its query.
+    /// The index of the query that matched.
     pub(super) query: usize,
     /// Names the aggregate and what matched.
     pub(super) detail: String,
     pub(super) record: Vec<u8>,
 }
 
-/// The deploying node's state of a search.
+/// The state of a log search, kept on the node that runs the deployment.
 #[derive(Debug)]
 pub(super) struct Search {
     router: Router,
@@ -176,7 +176,7 @@ impl Search {
         }
     }
 
-    /// Continues until the first hits, or the end of every shard.
+    /// Searches until there is a match, or until every shard has been read to its end.
     pub(super) async fn run(&mut self) -> Result<Vec<Hit>, Failure> {
         loop {
             let answers = try_join_all(self.calls()).await?;
@@ -195,7 +195,7 @@ impl Search {
         self.run().await
     }
 
-    /// Lets the leaders store matching events again. If a leader misses this request, its block expires by itself.
+    /// Lets the leaders store matching events again. A leader that misses this request resumes after a timeout.
     pub(super) async fn unseal(&mut self) {
         self.step.queries.clear();
         join_all(self.calls()).await;

@@ -177,7 +177,7 @@ fn hex(text: &str) -> Option<Vec<u8>> {
 
 fn text_key(text: &str) -> Result<hmac::Key, Expected> {
     if text.contains(['\r', '\n']) {
-        return Err(Expected("one secret, on one line".to_owned()));
+        return Err(Expected("a single secret without line breaks".to_owned()));
     }
     Ok(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()))
 }
@@ -199,7 +199,7 @@ fn key(text: &str) -> Result<hmac::Key, Expected> {
             Ok(hmac::Key::new(hmac::HMAC_SHA256, &secret))
         }
         _ => Err(Expected(format!(
-            "`whsec_` and then at least {MIN_SECRET_BYTES} bytes in base64"
+            "`whsec_` followed by at least {MIN_SECRET_BYTES} bytes in base64"
         ))),
     }
 }

@@ -203,8 +203,8 @@ impl Operations {
             .map(drop)
     }
 
-    /// Stores all checkpoints, so a restore to this moment redelivers nothing. Failures only cause
-    /// duplicates.
+    /// Persists every subscription's checkpoints, so that a restore to this moment redelivers nothing. Errors are
+    /// ignored, because they only cause duplicate deliveries.
     pub async fn store_checkpoints(&self) {
         join_all(self.context.call_all(Request::Save, SHARD_TIMEOUT)).await;
     }
@@ -312,7 +312,7 @@ impl Operations {
     /// Leases a batch of one shard. `None` if there was none in time. Safe to cancel.
     pub async fn pull(&self, name: &str, pull: Pull) -> Result<Option<Pulled>, OutboxError> {
         let Ok(_permit) = self.pulls.try_acquire() else {
-            let detail = "too many pulls are waiting on this node";
+            let detail = "too many subscription pulls are waiting on this node";
             return Err(Failure::new(FailureKind::Overloaded, detail).into());
         };
         let deadline = Instant::now() + pull.wait;
@@ -398,7 +398,7 @@ impl Operations {
                 match answers.next().await {
                     Some(Some(shard)) => return shard,
                     Some(None) => {}
-                    // Shards that fail at once must not make the caller spin.
+                    // Wait for the timeout. Otherwise the caller would spin if all shards fail immediately.
                     None => std::future::pending().await,
                 }
             }

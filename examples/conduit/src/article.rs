@@ -18,7 +18,7 @@ pub struct State {
     comment_authors: BTreeMap<u64, String>,
 }
 
-/// A new article has all of these; an edit has those that change.
+/// A new article sets every field. An edit sets only the fields that change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Content {
     pub title: Option<String>,

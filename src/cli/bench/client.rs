@@ -95,7 +95,7 @@ impl Client {
         }
     }
 
-    /// Sends one request, measuring latency from `intended`. Returns when it finished.
+    /// Sends one request, measuring latency from `intended`. Returns the time at which the request finished.
     async fn request(&mut self, intended: Instant, begun: Instant) -> Instant {
         let recorder = Recorder {
             live: &self.live,

@@ -82,7 +82,7 @@ impl Template {
         }
     }
 
-    /// A fresh read with its justification.
+    /// A request for an aggregate's current state, with a `Phalanx-Justification` header.
     pub(super) fn read(shape: Shape<'_>, justification: &str) -> Self {
         let line = format!("GET /v1/aggregates/{}/", shape.aggregate_type);
         let why = format!("Phalanx-Justification: {justification}\r\n");

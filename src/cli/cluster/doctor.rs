@@ -67,7 +67,9 @@ impl Arguments {
             refusal::show(&error, refusal::Subject::Node(url), self.json)
         })?;
         serde_json::from_slice(&body).map_err(|error| {
-            output::failed(&format_args!("failed to read the answer of {url}: {error}"))
+            output::failed(&format_args!(
+                "failed to parse the response from {url}: {error}"
+            ))
         })
     }
 }

@@ -17,7 +17,7 @@ use crate::cli::{output, refusal};
 const PATH: &str = "/v1/erasures/release-claims";
 const EXIT_BLOCKED: u8 = 3;
 const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 some claims were not \
-                          released because their holders have pending effects.";
+    released because the aggregates that hold them have pending effects.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Claims {
@@ -73,7 +73,9 @@ impl Claims {
         if let Some(code) = failure {
             if !dry_run && !total.released.is_empty() {
                 let summary = total.summary(dry_run);
-                output::failed(&format_args!("{summary} before the error; run this again"));
+                output::failed(&format_args!(
+                    "{summary} before the error; run the command again to release the rest"
+                ));
             }
             return code;
         }
@@ -94,12 +96,16 @@ impl Claims {
         let target = format!("{PATH}?dry_run={dry_run}{cursor}");
         let body = client::post(url, &target, "{}", REQUEST_TIMEOUT).map_err(|error| {
             if !self.json && refusal::problem(&error).is_some_and(|it| it["code"] == "not-found") {
-                return output::failed(&format_args!("{url} has no {PATH}; upgrade the cluster"));
+                return output::failed(&format_args!(
+                    "{url} does not support {PATH}; upgrade the cluster"
+                ));
             }
             refusal::show(&error, refusal::Subject::Node(url), self.json)
         })?;
         serde_json::from_slice(&body).map_err(|error| {
-            output::failed(&format_args!("failed to read the answer of {url}: {error}"))
+            output::failed(&format_args!(
+                "failed to parse the response from {url}: {error}"
+            ))
         })
     }
 }
@@ -125,7 +131,8 @@ impl Batch {
         lines.extend(holders(&self.released));
         if !self.blocked.is_empty() {
             lines.push(
-                "these claims are blocked by their holders' effects (parked or paused? See `phalanx effects list`):"
+                "these claims are blocked, because the aggregates that hold them have pending effects (check \
+                 `phalanx effects list` for parked or paused ones):"
                     .to_owned(),
             );
             lines.extend(holders(&self.blocked));

@@ -62,7 +62,7 @@ impl Connection {
             Ok(answer) => render(answer),
             Err(error) => {
                 return output::failed(&format_args!(
-                    "failed to read the answer of {url}: {error}"
+                    "failed to parse the response from {url}: {error}"
                 ));
             }
         };
@@ -83,7 +83,7 @@ impl Connection {
 /// Formats `waiting_for`, adding advice for entries that may need an operator.
 fn obstacles(waiting_for: &[String]) -> String {
     let explain = |name: &String| match name.as_str() {
-        "effects" => "effects (parked or paused? See `phalanx effects list`)".to_owned(),
+        "effects" => "effects (check `phalanx effects list` for parked or paused ones)".to_owned(),
         _ if name.starts_with("timeline-") => format!(
             "{name} (another cluster's backup: delete that folder only if that cluster is gone for good)"
         ),

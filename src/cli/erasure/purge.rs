@@ -223,8 +223,8 @@ mod tests {
         };
         assert_eq!(
             progress.describe(""),
-            "3 of 8 shards are purged and confirmed; waiting for effects (parked or paused? See \
-             `phalanx effects list`), node-2, \
+            "3 of 8 shards are purged and confirmed; waiting for effects (check `phalanx effects list` for \
+             parked or paused ones), node-2, \
              timeline-0 (another cluster's backup: delete that folder only if that cluster is gone for good)\n\
              more shards may already be purged, but they cannot be confirmed while a member or the backup is unreachable\n\
              left for the next purge: 1 aggregate"

@@ -169,7 +169,7 @@ expires = 2030-01-01T00:00:00
         said.contains("policy.toml:3: this node has no column `ownr`"),
         "{said}"
     );
-    assert!(said.contains("types and views of modules"), "{said}");
+    assert!(said.contains("that deployed modules define"), "{said}");
 
     let issuer = |keys: &str| format!("{auth}[[auth.issuers]]\n{keys}");
     let complete = "url = \"https://id.invalid\"\naudience = \"a\"\n";

@@ -326,7 +326,7 @@ fn a_file_that_holds_no_signing_secret_is_refused() {
             .ok()
             .contains("inboxes.hook.signature")
     );
-    check("github", "old\nnew\n").fails(2, "one line");
+    check("github", "old\nnew\n").fails(2, "without line breaks");
     check("stripe", "SECRET=whsec_abc").fails(2, "signing secret");
     check("stripe", "sk_test_abc").fails(2, "signing secret");
     check("paypal", "abc").fails(2, "shopify");

@@ -158,7 +158,7 @@ fn a_live_query_refuses_a_link_that_a_rebuild_has_yet_to_redirect() {
         wait::until("the link is refused", SOON, || {
             let seen = Live::open(site.node.address, &queries).expect(name, "/problem/status", 503);
             let detail = seen["problem"]["detail"].as_str()?;
-            detail.contains("this link to `first`").then_some(())
+            detail.contains("link to the view `first`").then_some(())
         });
     }
 }

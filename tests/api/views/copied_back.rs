@@ -18,7 +18,7 @@ fn open(node: &Node, id: &str) -> Vec<String> {
 
 #[test]
 fn views_that_are_ahead_of_the_log_are_built_again_and_those_of_a_whole_copy_stay() {
-    const DISCARDED: &str = "hold events that this data directory lacks";
+    const DISCARDED: &str = "are ahead of this node's log";
     let directory = temp_dir();
     let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
     let [earlier, whole] = ["earlier", "whole"].map(|name| directory.path().join(name));

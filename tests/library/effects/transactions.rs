@@ -183,7 +183,7 @@ fn a_pending_transaction_whose_optional_field_is_renamed_waits_for_an_alias() {
     post(&mut http, "/v1/effects/resume");
     rest(&mut http, |parked| parked == 2);
     let parked = get(&mut http, "/v1/effects?state=parked").to_string();
-    assert!(parked.contains("its field `fee`"), "{parked}");
+    assert!(parked.contains("a field `fee`"), "{parked}");
     drop(node);
 
     let (_node, mut http) = start(directory.path(), build::<Aliased>());

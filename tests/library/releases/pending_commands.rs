@@ -215,7 +215,7 @@ fn a_pending_command_whose_optional_field_is_renamed_waits_for_an_alias() {
     let parked = wait::until("it is parked", Duration::from_mins(1), || {
         first(&node, "parked")
     });
-    assert!(parked.to_string().contains("its field `times`"), "{parked}");
+    assert!(parked.to_string().contains("a field `times`"), "{parked}");
     node.stop();
 
     let node = Running::start(

@@ -43,7 +43,7 @@ struct FieldsFinder<'a>(&'a str, &'a mut Option<&'static [&'static str]>);
 
 fn stop<T>() -> Result<T, Error> {
     Err(Error::custom(
-        "stopped on purpose after looking for the field names",
+        "deserialization was stopped deliberately, because only the field names are needed",
     ))
 }
 

@@ -237,8 +237,9 @@ impl ViewHandler {
             return Ok(());
         }
         let events = code.events(types, shard, record);
-        // Check that the previous and the current code upcast the record alike. Only module events up to the previous
-        // revision can differ: newer ones are not upcast, and both revisions use the same Rust upcasters.
+        // Check that the previous and the current code upcast the record to the same events. They can differ only if a
+        // module wrote the record, at the previous revision or earlier. Newer records are not upcast, and both
+        // revisions use the same Rust upcasters.
         if let Some((former, check)) = &cross_check
             && written_by.is_some_and(|it| it <= former.number)
             && contents(&check.view.events(&former.types, shard, record))? != contents(&events)?
@@ -342,7 +343,7 @@ impl Handler for ViewHandler {
     }
 }
 
-/// An erasure for a view whose code is gone.
+/// Stands in for the erasure handler of a view that a deployment has replaced. Always fails.
 #[derive(Debug)]
 struct Replaced;
 

@@ -1,7 +1,7 @@
 //! Stores a [refusal](crate::format::lasting::Refusal::command) for an aggregate that has no usable state.
 //!
-//! The refusal passes through the aggregate's mailbox, which serializes it with the command under the same idempotency
-//! key: whichever comes second gets the first one's outcome.
+//! The refusal passes through the aggregate's mailbox, so it cannot race with a command that has the same idempotency
+//! key. Whichever arrives second gets the outcome of the first.
 
 use super::keys::{Keys, PendingKey, principal_hash};
 use super::message::{CommandMessage, Instruction};
@@ -13,7 +13,8 @@ use crate::format::lasting::Receipt;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::ShardTerm;
 
-/// Answers a new command for a quarantined aggregate. `ticket` identifies the aggregate's newest record.
+/// Answers a new command for a quarantined aggregate. `ticket` is the number that the sequencer gave the aggregate's
+/// newest record.
 pub(super) fn store_or_fail(
     stream: &StreamName,
     term: &ShardTerm,
@@ -45,7 +46,8 @@ pub(super) fn store_or_fail(
     store_receipt(term, (keys, ticket), &request, receipt, message.reply);
 }
 
-/// Appends a receipt, remembers its idempotency key, and advances `ticket`.
+/// Appends a receipt (a record of an outcome without events), and remembers its idempotency key. Sets `ticket` to the
+/// number that the sequencer gave the record.
 pub(super) fn store_receipt(
     term: &ShardTerm,
     (keys, ticket): (&mut Keys, &mut u64),

@@ -1,4 +1,4 @@
-//! Checks the commands of clients against their JSON Schemas. It is the only user of boon.
+//! Validates client commands against their JSON Schemas. No other module uses the `boon` crate.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -150,8 +150,8 @@ impl CommandSchemas {
     }
 }
 
-/// Removes `multipleOf` violations caused by rounding. boon requires an integer quotient, which 19.99 / 0.01 is not in
-/// binary, and its keywords cannot be overridden.
+/// Removes `multipleOf` violations caused by floating-point rounding. The `boon` validator requires an integer
+/// quotient, but 19.99 / 0.01 is not exactly 1999. Its check cannot be overridden, so its errors are filtered instead.
 fn without_rounding<'s, 'v>(mut error: ValidationError<'s, 'v>) -> Option<ValidationError<'s, 'v>> {
     let count = error.causes.len();
     error.causes = error
@@ -176,7 +176,8 @@ fn without_rounding<'s, 'v>(mut error: ValidationError<'s, 'v>) -> Option<Valida
     (!is_valid).then_some(error)
 }
 
-/// Tolerates half an epsilon of rounding each in `value`, `step` and their quotient. Integer steps get no tolerance.
+/// Whether `value` is a multiple of `step`, allowing for rounding. `value`, `step` and their quotient may each be off
+/// by half an epsilon. An integer `step` gets no tolerance.
 fn is_rounded_multiple(value: f64, step: f64) -> bool {
     let quotient = (value / step).abs();
     step.fract() > 0.0 && (quotient - quotient.round()).abs() <= 2.0 * f64::EPSILON * quotient

@@ -248,7 +248,7 @@ fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(
     let mut text = format!(
         "medians of {rounds} rounds of {seconds} s; the servers' processor time for each request, \
          and their peak memory\nclients{unit:>12}{:>24}   p50 us   p99 us   cpu us      MB\n",
-        "of the first (range)"
+        "vs first row (range)"
     );
     for &clients in &options.clients {
         let line = |one: &Results<'_>| one.line(results.first()?, clients);

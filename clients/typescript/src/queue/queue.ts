@@ -66,7 +66,7 @@ export class Queue<Api = unknown> extends Handle {
   /** @internal */
   constructor(transport: Transport, options: QueueOptions<Api>) {
     super();
-    if (typeof options?.principal !== "string") throw new TypeError("a queue needs the principal whose commands it holds");
+    if (typeof options?.principal !== "string") throw new TypeError("options.principal must be a string that names the user whose commands are queued");
     this.#transport = transport;
     this.#options = options;
     this.#store = options.store ?? indexedDbStore();
@@ -147,9 +147,10 @@ export class Queue<Api = unknown> extends Handle {
     };
     const { principal } = this.#options;
     const parts = { transport: this.#transport, store: this.#store, ledger: this.#ledger, principal, onOutcomes };
-    // A store may hand the task to a lock library, which passes an argument of its own.
+    // Check the argument's type: a store may pass `task` to a lock library, which calls it with something other than a
+    // signal.
     const task = (held?: unknown) => flush({ ...parts, signal: held instanceof AbortSignal ? held : signal });
-    // A queue whose cluster is down must not hold up the others.
+    // Lock per principal and cluster, so that a queue whose cluster is down does not block other queues.
     const scope = JSON.stringify([principal, this.#ledger.cluster.reduce((a, b) => (a < b ? a : b))]);
     const flushed = Promise.all([this.#flushed, this.#changed]).then(() => {
       signal.throwIfAborted();

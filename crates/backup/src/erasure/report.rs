@@ -13,14 +13,15 @@ pub struct ErasureReport {
     pub withheld: Vec<Withheld>,
     pub undone: u64,
     pub released_claims: u64,
-    /// Commands and calls pending at the restore target whose bodies are purged.
+    /// The number of commands and calls that were pending at the restore target, but whose bodies have been purged.
     pub lost_effects: u64,
     pub lost_effect_ids: Vec<String>,
     /// Effects from or to an aggregate that was erased later.
     pub held_effects: Vec<HeldEffect>,
     /// Aggregates still to be erased by cascades from later erasures.
     pub cascades: Vec<String>,
-    /// Aggregates that were erased later, and whose tombstones cannot be read.
+    /// Aggregates that were erased after the restore target and whose tombstones are unreadable. It is unknown which
+    /// other aggregates their erasure cascades to.
     pub unknown_cascades: Vec<String>,
     /// The tombstone index objects that could not be read.
     pub damaged_notes: Vec<String>,

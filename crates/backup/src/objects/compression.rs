@@ -1,8 +1,8 @@
 //! The compressed form of segments and packs. It wraps the plain object, so the chain of checksums is the same in
 //! both forms.
 //!
-//! Invariant: an object expands to at most [`MAX_RATIO`] times its size; padding ensures this. So listed sizes bound
-//! the memory of merges and restores, and no object can make a reader allocate more.
+//! Invariant: an object expands to at most [`MAX_RATIO`] times its size; padding ensures this. So merges and restores
+//! can bound their memory use from the sizes in the store's listing. No object can make a reader allocate more.
 
 use bytes::{Buf as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
@@ -51,9 +51,11 @@ pub(super) fn expand(mut bytes: Bytes) -> Result<Bytes, &'static str> {
     let lengths = [bytes.get_u64_le(), bytes.get_u64_le()];
     let [plain_len, frame_len] = lengths.map(|n| usize::try_from(n).unwrap_or(usize::MAX));
     let frame = bytes.get(..frame_len).filter(|_| plain_len <= limit);
-    let frame = frame.ok_or("its lengths do not match its size")?;
+    let frame = frame.ok_or("the lengths in the object's header do not match its size")?;
     let plain = zstd::bulk::decompress(frame, plain_len);
-    plain.map(Bytes::from).or(Err("it cannot be decompressed"))
+    plain
+        .map(Bytes::from)
+        .or(Err("the object cannot be decompressed"))
 }
 
 #[cfg(test)]
@@ -72,7 +74,10 @@ mod tests {
             expand(bytes.into())
         };
         assert_eq!(claiming(80_000).unwrap(), plain);
-        assert_eq!(claiming(80_001), Err("its lengths do not match its size"));
-        assert_eq!(claiming(79_999), Err("it cannot be decompressed"));
+        assert_eq!(
+            claiming(80_001),
+            Err("the lengths in the object's header do not match its size")
+        );
+        assert_eq!(claiming(79_999), Err("the object cannot be decompressed"));
     }
 }

@@ -20,7 +20,7 @@ use super::{
 /// them would be a breaking change. Newer keys are fields of this type instead, named as in the file. Get a
 /// value from [`LoadedSettings::load`](super::LoadedSettings::load), or change the default, and pass it to
 /// `NodeBuilder::extra_settings`.
-// No `deny_unknown_fields`, here or in a section: it is read from values that hold the keys of `Settings` too.
+// No `deny_unknown_fields`, here or in a section: the input also contains the keys of `Settings`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

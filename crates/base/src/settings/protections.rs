@@ -35,7 +35,8 @@ const PROTECTIONS: [(&str, &str); 7] = [
 /// Maximum edit distance of a misspelt variable name.
 const MAX_TYPOS: usize = 2;
 
-/// Adds each problem to the layer that caused it.
+/// Finds settings that would accidentally disable a protection. Records each error in its source, `file` or
+/// `environment`.
 pub(super) fn check(variables: &[(OsString, OsString)], file: &mut Layer, environment: &mut Layer) {
     for (key, consequence) in PROTECTIONS {
         let (in_file, in_environment) = (is_set(file, key), is_set(environment, key));

@@ -1,8 +1,8 @@
 //! Follows a command's effects from record to record, and summarizes their outcomes.
 //!
 //! The node that serves the client walks the saga. The leader of each record's shard waits until that record's
-//! commands have outcomes, and returns where those are stored. Nothing is stored, so a replay gives the same
-//! summary.
+//! commands have outcomes, and returns where those are stored. The summary is derived from the records and is not
+//! stored itself, so an idempotent retry gets the same one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,13 +73,13 @@ pub(super) struct Sent {
 /// The state of a step.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Report {
-    /// One of its commands is parked, or the wait timed out.
+    /// A command sent by the record's effects is parked, or the wait timed out.
     Unsettled,
     /// There is no such record.
     Missing,
     /// An outcome without events, with the rejection code if any.
     Receipt(Option<String>),
-    /// The step stored events, and every command that they sent has an outcome.
+    /// The record holds events, and every command sent by their effects has an outcome.
     Events {
         last_position: u64,
         last_sequence: u64,
@@ -94,7 +94,7 @@ pub(super) enum Report {
 /// The form of [`Report`] that release 0.2.0 uses.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Course {
-    /// Every command that the step sent has an outcome. Lists the records that hold them.
+    /// Every command sent by this record's effects has an outcome. Lists the records that store those outcomes.
     Settled(Vec<Step>),
     Unsettled,
 }
@@ -157,7 +157,7 @@ pub struct SagaOutcome {
     pub events: BTreeMap<u64, Vec<String>>,
     /// The distinct rejection codes, in step order.
     pub rejections: Vec<String>,
-    /// The last position of each shard in which a step has stored events.
+    /// For each shard, the position of the last event that the saga stored there.
     pub positions: BTreeMap<ShardId, u64>,
 }
 
@@ -171,7 +171,8 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// Starts at the command that left `addressed` at this sequence number and position.
+    /// Starts at the client's command. `addressed` is its aggregate, and `sequence_number` and `position` come from
+    /// its reply.
     fn new(
         addressed: &'a StreamName,
         sequence_number: u64,
@@ -290,7 +291,8 @@ pub async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settl
     Settlement::Settled(walk.is_complete.then_some(walk.outcome))
 }
 
-/// Requests a step's report from its leader, falling back to release 0.2.0's call.
+/// Asks the shard's leader for the state of `step`. If `Call::Inspect` fails with an internal error, falls back to
+/// `Call::Follow`, which release 0.2.0 understands.
 async fn ask(
     client: EffectsClient<'_>,
     step: &Step,
@@ -313,8 +315,8 @@ async fn ask(
 
 /// Waits on a record's leader until every command that the record sent has finished.
 ///
-/// Records and finished effects are final, so a stale index suffices for them. Only `Missing` and `Unsettled` need
-/// a read barrier, which costs a commit and an index write under load.
+/// Records and finished effects never change, so they can safely be read from a stale index. Only `Missing` and
+/// `Unsettled` need a read barrier, which costs a commit and an index write under load.
 pub(super) async fn inspect(
     service: &Effects,
     leadership: &Leadership,
@@ -336,8 +338,8 @@ pub(super) async fn inspect(
     report(service, shard, step, deadline, names_events).await
 }
 
-/// Reads a step's state from the index, waiting until `deadline` for its commands to finish. A record and its
-/// effect rows are indexed atomically.
+/// Reads the state of `step` from the index, waiting until `deadline` for the commands that it sent to finish. A
+/// record is indexed atomically with its effects, so none of them can be missed.
 async fn report(
     service: &Effects,
     shard: ShardId,

@@ -1,9 +1,9 @@
 //! The retry loop of one forwarded request.
 //!
 //! It calls the known leader, waits if there is none, retries on "not here" or a missing response,
-//! and gives up at the deadline. After an attempt with an unknown outcome it reports "not applied"
-//! only if a later attempt has looked up the key and says so, and the earlier attempt can no longer
-//! arrive after it ([`Unresolved`]).
+//! and gives up at the deadline. Once an attempt has had an unknown outcome, "not applied" is reported only if two
+//! conditions hold. A later attempt must have looked up the idempotency key and found nothing applied. And the
+//! earlier attempt must no longer be able to arrive ([`Unresolved`]).
 
 use std::time::Duration;
 
@@ -34,8 +34,8 @@ const MIN_ATTEMPT_DURATION: Duration = Duration::from_millis(10);
 /// How long a request waits for an elected leader to start serving before it retries.
 pub(crate) const TERM_START_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a command waits for all members to accept its data format. A new cluster learns that just after
-/// becoming ready.
+/// How long a command waits for confirmation that all members support the data format it needs. In a new cluster, that
+/// confirmation arrives shortly after the node becomes ready.
 pub(super) const FORMAT_GATE_WAIT: Duration = Duration::from_secs(2);
 
 /// A request's start and deadline.
@@ -80,7 +80,7 @@ pub(crate) struct ForwardingAttempts<'a> {
 #[derive(Debug, Clone, Copy, Default)]
 struct Sent {
     term: u64,
-    /// Whether it was relayed.
+    /// Whether the attempt was relayed through another node.
     indirect: bool,
 }
 
@@ -165,7 +165,7 @@ impl<'a> ForwardingAttempts<'a> {
         self
     }
 
-    /// Retries until there is a result or it gives up. Also returns the responding node.
+    /// Retries the request until it has a result or fails for good. Also returns the node that responded.
     pub(super) async fn run(mut self) -> (OperationResult, NodeId) {
         let me = self.router.node_id();
         let Some(mut leader_changes) = self.cluster.leaders.watch(self.shard) else {
@@ -362,8 +362,8 @@ impl<'a> ForwardingAttempts<'a> {
         let (lane, kind) = (self.operation.lane(), self.operation.kind());
         let started = Instant::now();
         let left = self.span.deadline.saturating_duration_since(started);
-        // Keep waiting for a relayed command even if the relay stops responding. An abandoned attempt could still
-        // reach the leader, so a retry's rejection in this term could not be trusted as final.
+        // Keep waiting for a relayed command even if the relay stops responding. If we retried in the same term, the
+        // leader could reject the retry and then still accept the delayed first attempt.
         let is_patient = self.sent.indirect && self.operation.stores();
         let should_abandon = |known: &LeaderInfo| {
             known.is_after(term) || !is_patient && self.cluster.leaders.is_silent(to)
@@ -374,7 +374,7 @@ impl<'a> ForwardingAttempts<'a> {
             // A retry at the current leader can resolve the outcome.
             () = until(leader_changes, should_abandon) => Err(CallError::Unknown {
                 to,
-                reason: "that node is unresponsive, or the shard has a new leader".to_owned(),
+                reason: "the called node is unresponsive, or the shard has a new leader".to_owned(),
             }),
         };
         let metrics = &self.cluster.metrics;
@@ -486,7 +486,7 @@ impl<'a> ForwardingAttempts<'a> {
             .cluster
             .reaches_majority(self.router.node_id(), self.shard)
         {
-            // Count from the request's start: detecting the isolation already took time.
+            // Treat the node as isolated since the request began, because isolation is detected with a delay.
             self.isolated_since = Some(self.span.began);
         } else if leaders.is_cut_off(self.shard) && self.is_voter(self.router.node_id()) {
             self.isolated_since.get_or_insert(now);
@@ -568,8 +568,8 @@ impl<'a> ForwardingAttempts<'a> {
     }
 }
 
-/// Keeps an overloaded or leaderless relay from failing the request or resetting its wait for a leader. Used when
-/// the leader is also directly reachable.
+/// Turns a relay's `NoLeader` or `Overloaded` error into `Step::NoLeader`, so that the request neither fails nor
+/// restarts its timeout for finding a leader. Used when the leader is also directly reachable.
 fn ignore_relay_failure(step: Step) -> Step {
     match step {
         Step::Answered(Err(error), _)

@@ -34,8 +34,8 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers calls on a shard's leader.
 pub trait LeaderService: Debug + Send + Sync + 'static {
-    /// Answers one call. It is dropped if the term ends, and [`FailureKind::NoLeader`] makes the caller
-    /// try again.
+    /// Answers one call. The future is dropped if the Raft term ends. Returning [`FailureKind::NoLeader`] makes the
+    /// caller retry.
     fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_>;
 
     /// Answers a call about a shard to this member, whether or not it leads the shard.
@@ -265,7 +265,7 @@ impl Cluster {
         }
         let message = leader_calls::call(call).map_err(internal)?;
         let left = deadline.saturating_duration_since(Instant::now());
-        // Calls may wait for long, and must not take the slots of forwarded commands.
+        // Use `Lane::Bulk`, so that long-running calls do not use up the capacity for forwarded commands.
         let sent = (self.peers).call(leader.node, Lane::Bulk, CallKind::Query, message, left);
         let answered = tokio::select! {
             biased;

@@ -1,20 +1,20 @@
-//! Readiness: whether each shard of this node has a known leader that can still be alive.
+//! Readiness: whether each shard of this node has a known leader that is presumably still leading.
 //!
 //! Transient states do not make a node unready: an election or a member's restart is no reason to
 //! send traffic elsewhere, since the other nodes see the same. Invariant: a shard that was healthy
 //! within the last `lapse` is ready, and one that never was healthy is not.
 //!
-//! Shards without a local replica do not count, or losing one would take every node out of service
-//! for the other shards too. All shards count for a node with no replica at all, and for one in a
-//! minority of the members. For the same reason a shard that has lost its quorum stops counting while
-//! another shard works, and for a `lapse` after the quorum returns, so that it can elect a leader.
+//! Shards without a local replica are ignored. Otherwise one failed shard would make every node unready. For the same
+//! reason, a shard that has lost its quorum is ignored as long as another shard works. It stays ignored for one
+//! `lapse` after its quorum returns, so that it can elect a leader. There are two exceptions. A node with no replicas
+//! at all also checks the shards that it lacks. A node that reaches only a minority of the members ignores no shard.
 //!
 //! After a start, a node is not ready until its replicas have nearly caught up. A rolling restart
-//! waits for that, because these replicas must stand in for the next node's.
+//! waits for that, because these replicas are needed for quorum once the next node stops.
 //!
 //! The leader cache names the last known leader even if this node has since been cut off. So the
-//! node must also reach a majority of the voters, since only then can one of them lead. A
-//! connected voter may be unable to vote, so the members' status must not show the shard unserved either.
+//! node must also reach a majority of the voters, since only then can one of them lead. Even a connected voter may be
+//! unable to vote, so the check also fails if the members report that nobody serves the shard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,8 +33,8 @@ use super::{Cluster, Router};
 const POLL_INTERVAL: Duration = GRANULARITY;
 
 impl Router {
-    /// The readiness checks by name, each with its reason for failing. A local shard is ready when it is served
-    /// here, or its leader is known and can be alive.
+    /// The readiness checks by name, each with its reason for failing. A local shard is ready if this node serves it,
+    /// or if its leader is known and nothing indicates that the leader is gone.
     #[must_use]
     pub fn readiness(&self) -> Vec<(String, Result<(), String>)> {
         let mut checks = self.liveness();
@@ -71,8 +71,8 @@ impl Router {
         checks
     }
 
-    /// Whether the local replicas have caught up since the start. Traffic may wait for this, and a rolling restart
-    /// must: these replicas stand in for the next node's.
+    /// Whether the local replicas have caught up since startup. A load balancer may wait for this. A rolling restart
+    /// must wait, because these replicas are needed for quorum once the next node stops.
     ///
     /// # Errors
     /// Names the lagging shards.
@@ -89,7 +89,7 @@ impl Router {
         cluster.map_or(Duration::ZERO, |at| at.readiness.isolated_for())
     }
 
-    /// How long [`Self::isolated_for`] may stay zero after a partition.
+    /// How long it may take to detect a network partition. Until then, [`Self::isolated_for`] returns zero.
     #[doc(hidden)]
     #[must_use]
     pub fn isolation_delay(&self) -> Duration {
@@ -97,8 +97,8 @@ impl Router {
         cluster.map_or(Duration::ZERO, |at| at.limits.lapse)
     }
 
-    /// Whether this node reaches neither a majority of the members nor some shard's quorum. It would then miss
-    /// commits that another node may see.
+    /// Whether this node has lost contact both with a majority of the members and with the quorum of at least one
+    /// shard. Other nodes may then see commits that this one misses.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         let is_in_minority = |cluster| !Reachability::now(&self.0.model, cluster).reaches_most();
@@ -138,7 +138,7 @@ struct LastSeen {
 enum Fault {
     /// May clear by itself.
     Transient(String),
-    /// Known to persist.
+    /// A fault that will not clear by itself.
     Persistent(String),
 }
 
@@ -201,8 +201,8 @@ impl Readiness {
         judged
     }
 
-    /// See [`Router::isolated_for`]. Adds `lapse` to account for the time it takes to detect a partition. With the
-    /// default settings, this is an overestimate.
+    /// See [`Router::isolated_for`]. Adds `lapse`, because a network partition is detected with a delay. With the
+    /// default settings, the real delay is shorter than `lapse`.
     fn isolated_for(&self) -> Duration {
         let since = *self.isolated_since.lock();
         since.map_or(Duration::ZERO, |since| since.elapsed() + self.lapse)
@@ -218,8 +218,7 @@ impl Readiness {
             return Ok(());
         }
         Err(format!(
-            "the replicas of shards {} are still catching up on what was stored while this node \
-             was away",
+            "the replicas of shards {} are still catching up on entries committed while this node was offline",
             behind.join(", ")
         ))
     }
@@ -265,12 +264,13 @@ impl<'a> Reachability<'a> {
                 );
             }
         }
-        // Unknown voters count as reachable, because the leader was then reported by a connected member.
+        // If the shard's voters are unknown, assume that a quorum is reachable: this node must have learned of the
+        // leader from a connected member.
         if self.reaches_quorum(shard) != Some(false) {
             if leaders.is_unserved(shard) {
                 return transient(format!(
-                    "node {leader} led the shard, but no member serves it now: too few of its voters can vote in \
-                     an election"
+                    "node {leader} was the shard's last known leader, but no member serves the shard now: too few \
+                     replicas are able to vote for a new leader"
                 ));
             }
             return Ok(());
@@ -278,8 +278,8 @@ impl<'a> Reachability<'a> {
         let voters = leaders.voters(shard);
         let reached = voters.iter().filter(|v| self.reached.contains(v)).count();
         transient(format!(
-            "node {leader} led the shard, but this node reaches only {reached} of its {} voters, so the shard may \
-             have another leader by now, or none",
+            "node {leader} was the shard's last known leader, but may no longer be: this node reaches only \
+             {reached} of the shard's {} voters",
             voters.len()
         ))
     }

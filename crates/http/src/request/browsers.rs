@@ -37,11 +37,11 @@ const EXPOSED: HeaderValue = HeaderValue::from_static(
 /// How long a browser may cache a preflight response, in seconds.
 const PREFLIGHT_MAX_AGE_S: HeaderValue = HeaderValue::from_static("600");
 
-const CROSS_ORIGIN: &str = "a page of another origin may not change anything here; \
-     to trust it, add its origin to http.allowed_origins";
-const UNKNOWN_NAME: &str = "the page was loaded over plain HTTP from a host name that this node does \
-     not know, as in DNS rebinding; to trust it, add the name to http.allowed_hosts or its origin to \
-     http.allowed_origins";
+const CROSS_ORIGIN: &str = "cross-origin write requests are not allowed; to trust the calling page, \
+    add its origin to http.allowed_origins";
+const UNKNOWN_NAME: &str = "the page was loaded over plain HTTP from an unknown host name, which could be \
+    a DNS rebinding attack; to trust the page, add its host name to http.allowed_hosts \
+    or its origin to http.allowed_origins";
 
 /// Which pages and host names the node trusts.
 #[derive(Debug, Clone, Default)]
@@ -110,8 +110,9 @@ impl BrowserPolicy {
         if self.allowed_origins.contains(&origin) || self.public_origin.as_ref() == Some(&origin) {
             return None;
         }
-        // Browsers send `Sec-Fetch-Site` to every HTTPS URL. If it is missing, an HTTPS page may be posting
-        // over plain HTTP to its own host and port. That needs an explicit port, or `Host` would differ.
+        // Browsers always send `Sec-Fetch-Site` over HTTPS. So a request without it may be plain HTTP, even if its
+        // origin is HTTPS. Such a request can match its origin only with an explicit port, because the two schemes
+        // have different default ports.
         let is_proxied = parts
             .headers
             .get(X_FORWARDED_PROTO)
@@ -168,8 +169,8 @@ pub(crate) enum Cors {
     NotAllowed,
     /// The page may read the response.
     Allowed { origin: HeaderValue },
-    /// The page may use the route's methods, and the headers that it asks for: tracing and
-    /// EventSource libraries add their own.
+    /// A preflight response. It allows the route's methods and every requested header, because tracing and EventSource
+    /// libraries add headers of their own.
     Preflight {
         origin: HeaderValue,
         requested: Option<HeaderValue>,

@@ -115,7 +115,7 @@ fn mark(db: &DB, name: &str, reason: &str) {
     report(db, name);
     let corrupt = checksum(db, name).ok().filter(|_| is_corruption(reason));
     if let Err(error) = fs::write(marker(db, name), corrupt.unwrap_or_default()) {
-        phalanx_base::warn!(%error, "failed to record the damage for the next start");
+        phalanx_base::warn!(%error, "failed to write the marker file that reports the damage at the next startup");
     }
 }
 

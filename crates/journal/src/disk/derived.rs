@@ -58,7 +58,7 @@ pub(super) fn note_damage(database: &Path, table: Table, reason: &str) {
         "a derived table is damaged and will be rebuilt from the log"
     );
     if let Err(error) = request_drop(database, table) {
-        phalanx_base::warn!(%error, "failed to record the damage for the next start");
+        phalanx_base::warn!(%error, "failed to write the marker file that reports the damage at the next startup");
     }
 }
 

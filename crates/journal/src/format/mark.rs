@@ -32,8 +32,8 @@ pub(crate) struct ShardMark {
 }
 
 impl ShardMark {
-    /// The `end` of a shard being discarded. No log reaches it, so the shard stays refused across crashes until
-    /// the discard completes.
+    /// The `end` of a shard that is being discarded. Any log looks truncated against this value, so even after a crash
+    /// the shard stays out of service until the discard completes.
     const ABANDONED: u64 = u64::MAX;
 
     /// Records that the replica is being discarded, so that it stays out of service after a crash. The vote counter is
@@ -160,7 +160,7 @@ pub(crate) fn split(file: &[u8], shards: u32) -> [&[u8]; SLOTS] {
 pub(crate) fn load(slots: [&[u8]; SLOTS], shards: u32) -> Result<Marks, CodecError> {
     let shards = usize::try_from(shards).unwrap_or(0);
     let damaged = |error: CodecError| {
-        phalanx_base::warn!(%error, "one slot of the high-water mark is damaged; using the other");
+        phalanx_base::warn!(%error, "one of the two copies of the log's high-water mark is damaged; using the other");
     };
     let (mut marks, slot) = match slots.map(|slot| Marks::open(slot, shards)) {
         [Ok(a), Ok(b)] if a.generation > b.generation => (a, 0),

@@ -1,12 +1,12 @@
-//! Moves a database that is corrupt as a whole to `data_dir/damaged`, so that the node can start
-//! and rebuild its replicas from peers.
+//! Moves a database that is too corrupt to use to `data_dir/damaged`, so that the node can start and rebuild its
+//! replicas from peers.
 //!
 //! A quarantined database is deleted only when the caller asks, and is never replaced by a second
 //! one.
 //!
 //! Invariant: every shard is marked as abandoned before its rows are moved away. After a crash at
-//! any step it therefore counts as corrupt, never as blank, and the replica does not vote until it
-//! has been removed from its group.
+//! any step each replica therefore counts as corrupt, never as new and empty. It does not vote until it has been
+//! removed from its group.
 //!
 //! ```text
 //! mark copied to damaged/mark -> mark: all abandoned -> db moved to damaged/db
@@ -47,7 +47,8 @@ impl Quarantine {
         self.path().join(DATABASE).exists()
     }
 
-    /// Marks every shard as abandoned, and quarantines the database.
+    /// Records in the high-water mark file that every shard is being discarded. Then moves the database into the
+    /// quarantine directory.
     pub(crate) fn admit(&self, marks: &mut Marks) -> io::Result<()> {
         let (place, mark) = (self.path(), self.data_dir.join(mark::FILE_NAME));
         let kept = place.join(mark::FILE_NAME);
@@ -74,7 +75,7 @@ impl Quarantine {
 /// Writes a marker file that tells the next startup that the database is damaged.
 pub(crate) fn mark_damaged(database: &Path, reason: &str) {
     if let Err(error) = replace_synced(&database.join(DAMAGE_MARKER), reason.as_bytes()) {
-        phalanx_base::warn!(%error, "failed to record the damage for the next start");
+        phalanx_base::warn!(%error, "failed to write the marker file that reports the damage at the next startup");
     }
 }
 

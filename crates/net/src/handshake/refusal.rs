@@ -152,8 +152,8 @@ pub enum Refusal {
     },
     /// This node has been told that its own disk was emptied.
     #[error(
-        "the data directory of node {me} was emptied or replaced, according to a member that knew it, so node {me} \
-         will not bootstrap a cluster with node {node}: its former cluster may still be running. Give it a new \
+        "node {me} will not bootstrap a cluster with node {node}. Another member reports that the data directory of \
+         node {me} was emptied or replaced, so its former cluster may still be running. Give it a new \
          node.id and let it join as a new member, or put its old data directory back. To start a new cluster, empty \
          the directories of all nodes"
     )]
@@ -165,9 +165,10 @@ pub enum Refusal {
     },
     /// Another process of the peer is connected.
     #[error(
-        "another process of node {node} is connected to node {me}. A restarted node is accepted once the connections \
-         of its previous process have closed; otherwise two processes run on copies of one data directory, and only \
-         the one that has been running all along may continue: stop the other, and do not start it again"
+        "another process of node {node} is connected to node {me} already. If node {node} has just restarted, it \
+         will be accepted once its old connections have closed. Otherwise, two processes are running on copies of \
+         one data directory. Keep the one that has been running all along; stop the other, and do not start it \
+         again"
     )]
     Twin {
         /// The other node.
@@ -180,7 +181,7 @@ pub enum Refusal {
     Pin {
         /// The other node.
         node: NodeId,
-        /// Why.
+        /// The error message.
         reason: String,
     },
 }
@@ -196,13 +197,13 @@ fn timeline_hint(theirs: &str, ours: &str) -> &'static str {
     if !theirs.contains('@') && !ours.contains('@') {
         return "";
     }
-    ". The number after `@` is the timeline of a restored cluster: a new node with an empty data \
-     directory adopts it when a member first connects, and a node with data from another timeline \
-     cannot join"
+    ". The number after `@` is the timeline id that a cluster gets when it is restored. A new node with an empty \
+     data directory adopts the timeline when a member first connects. A node with data from another timeline cannot \
+     join"
 }
 
 impl Refusal {
-    /// The refusal frame's `id`: 0, unless the receiver must distinguish this refusal.
+    /// The code to send in the refusal frame's `id` field. It is 0 unless the receiver handles this refusal specially.
     pub(crate) fn code(&self) -> u64 {
         match self {
             Self::Removed { .. } => REMOVED,

@@ -23,7 +23,8 @@ pub(crate) struct Sender {
     pub(crate) client: HttpClient<Full<Bytes>>,
     pub(crate) url: Uri,
     headers: Option<Arc<SecretFile<Headers>>>,
-    /// Whether a proxy reads the requests. Tunnelled requests must not carry proxy credentials.
+    /// Whether requests go through a proxy without a tunnel. Tunnelled requests must not carry the proxy's
+    /// credentials, which would reach the destination.
     is_read_by_proxy: bool,
 }
 

@@ -16,8 +16,8 @@ pub(super) struct Traced {
 }
 
 impl Traced {
-    /// Adds the `traceparent` header. An unsampled trace keeps the stored value, so the receiver does not sample
-    /// either.
+    /// Adds the `traceparent` header. If the trace is not sampled, the event's stored trace context is passed on
+    /// unchanged, so that the receiver does not sample it either.
     fn start(&self, message: &Arc<Message>) -> (Arc<Message>, Option<Span>) {
         let Some(stored) = message.trace else {
             return (Arc::clone(message), None);

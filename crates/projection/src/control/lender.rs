@@ -1,12 +1,14 @@
-//! Spreads the shards of scoped builds over the nodes of a shared database, while this node is its writer.
+//! Distributes the projection of scoped views, shard by shard, among the nodes that share a database. Runs while this
+//! node is the database's writer.
 //!
 //! ```text
 //! standby --offer--> writer --loan--> standby, now a holder --rows, offsets and a report--> database --report--> writer
 //! ```
 //!
-//! A *standby* here is any non-writer node. Holders only project events. Before anything else happens to a build, the
-//! supervisor recalls its loan, so swaps, purges, retries and deployments work as they do with one node. This module
-//! then lends it again.
+//! A *standby* here is any non-writer node. A *loan* delegates shards of a view build to standbys, which become its
+//! holders. They only project events. The supervisor takes the shards back before any other operation on the
+//! build, so swaps, purges, retries and deployments work as they do with one node. This module then delegates the
+//! shards again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -26,11 +28,12 @@ use crate::state::store_status::StoreRole;
 
 /// How often the writer reconsiders which nodes should project which shards.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the writer polls for other nodes' commits while a shard delegated to them is behind and no query waits.
+/// How often the writer polls for other nodes' commits while a delegated shard lags. A different interval applies
+/// while a query is waiting.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(25);
 
-/// If a borrowed shard stalls for this many rounds, its node is temporarily barred from projecting the view. If all
-/// nodes fail alike, the shard ends up with the writer, whose status then shows the failure.
+/// If a delegated shard makes no progress for this many checks, its node is temporarily barred from projecting the
+/// view. If the shard stalls on every node, it returns to the writer, whose status then shows the failure.
 const STALL_ROUNDS: u32 = 20;
 const EXCLUSION_TIME: Duration = Duration::from_secs(300);
 
@@ -42,12 +45,12 @@ pub(super) struct Lender {
     excluded: HashMap<(&'static str, String), Instant>,
 }
 
-/// Counts the rounds in which a lent shard was behind and made no progress. Keyed by build, shard and offset, and then
-/// by the node that holds the shard.
+/// Counts how many checks found a delegated shard lagging at the same offset. Keyed by view build, shard and offset,
+/// and then by the node that projects the shard.
 type Stalls = HashMap<(BuildId, ShardId, u64), HashMap<String, u32>>;
 
 impl Lender {
-    /// Runs until dropped. While a query waits, reports are collected every `interval`.
+    /// Runs until dropped. While a query is waiting, polls for other nodes' commits every `interval`.
     pub(super) async fn run(shared: Arc<Shared>, node: String, interval: Duration) {
         let mut lender = Self {
             shared: Arc::clone(&shared),
@@ -70,8 +73,8 @@ impl Lender {
         if !shared.standing.is(StoreRole::Writing) || shared.offer(&self.node).views.is_empty() {
             return;
         }
-        // Poll for other nodes' commits here too. `collect` looks for shards that are behind, so it would miss a
-        // dead-letter retry that commits without moving an offset.
+        // Poll for other nodes' commits here too. `collect` polls only when a shard lags, so it would miss a
+        // dead-letter retry, which changes rows without advancing an offset.
         shared
             .writer
             .loans(|reply| LoanWork::Collect { reply })
@@ -83,7 +86,8 @@ impl Lender {
         else {
             return;
         };
-        // A duplicate node name may belong to a clone of this cluster, whose events must stay out of the rows.
+        // If two nodes have the same name, one may belong to a clone of this cluster. Delegate nothing then, so that
+        // the clone's events cannot end up in the views.
         let mut names = BTreeSet::from([&self.node]);
         if !offers.values().all(|offer| names.insert(&offer.node)) {
             offers.clear();
@@ -127,7 +131,8 @@ impl Lender {
                     projection = entry.name,
                     shard,
                     holder = holder.node,
-                    "a node is making no progress on its shard of a view; moving its shards to other nodes"
+                    "a node is making no progress projecting a shard into this view; reassigning its share of the \
+                     work to other nodes"
                 );
                 self.excluded.insert(
                     (entry.name, holder.node.clone()),
@@ -149,7 +154,8 @@ impl Lender {
         if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
             return None;
         }
-        // Keep the build on this node if it needs a bulk load or is suspended. Only the writing node supports those.
+        // Do not delegate a suspended build, or a rebuild that needs a bulk load. Only the node that is the database's
+        // writer supports those.
         if (build.is_rebuild() && self.shared.is_far_behind(build, 0))
             || build.is_suspended.load(Ordering::Relaxed)
         {
@@ -190,8 +196,8 @@ impl Lender {
     }
 }
 
-/// Divides the shards evenly. Nodes pick in turn, preferring shards that they replicate and few others do. The first
-/// node is the writer: it gets shard 0, whose projector stores `BuildNotes`.
+/// Divides the shards evenly, round-robin. Each node prefers the shards that it has a replica of, starting with the
+/// least replicated. The first node is the writer. It gets shard 0, whose projector stores `BuildNotes`.
 fn assign(shards: u32, replicas: &[&BTreeSet<ShardId>]) -> Vec<BTreeSet<ShardId>> {
     let mut shares = vec![BTreeSet::new(); replicas.len()];
     shares[0].insert(0);
@@ -259,8 +265,9 @@ impl Shared {
         }
     }
 
-    /// Takes back the shards of `build` that other nodes project. Then delegates the shards in `loan`, unless this node
-    /// needs their projectors. The caller must hold the `planning` lock.
+    /// Takes back the shards of `build` that other nodes project, and then delegates those in `loan`. Nothing is
+    /// delegated while an operation needs the build's projectors to run on this node. The caller must hold the
+    /// `planning` lock.
     pub(super) async fn lend(&self, build: BuildId, loan: Option<Loan>) {
         let (reply, done) = tokio::sync::oneshot::channel();
         // If the supervisor has stopped, the reply channel is dropped.

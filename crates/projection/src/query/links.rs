@@ -50,8 +50,8 @@ impl LinkGrants {
         };
         let filter = views.get(view).ok_or_else(|| ViewError::Away {
             reason: format!(
-                "the node that received the request does not know this link to `{view}`; \
-                 a deployment, a rebuild or an upgrade may be under way"
+                "the link to the view `{view}` is unknown to the node that first received the request; a \
+                 deployment, a rebuild or an upgrade may be under way"
             ),
         })?;
         Ok(filter.as_ref())

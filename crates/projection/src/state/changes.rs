@@ -1,17 +1,16 @@
-//! A bounded in-memory window of the keys and positions of a build's recently changed rows.
+//! The *window*: a bounded in-memory list of the keys and positions of a view's recently changed rows.
 //!
 //! The writer appends what it has committed, and subscribers read from their own cursors; nothing
-//! is retained for a subscriber. One whose cursor is older than the window is told to reread the
-//! rows. Invariant: for a subscriber that has seen every shard up to the window's floor, all later
-//! changes are in the window.
+//! is retained for a subscriber. A subscriber whose cursor is older than the window is told to reread the rows.
+//! Invariant: the window has every change after the positions in `floor`.
 //!
 //! A `ChangeCursor` is a position in each shard, so it means the same across restarts and wherever the same build is
 //! filled from the same events. Retrying a dead letter changes rows without advancing a shard, so retries are counted
 //! and the count is stored with their changes. An *era* combines that count with the number of window resets in this
 //! process.
 //!
-//! For live queries and row filters, it also holds each row's old and new value in the columns that they
-//! filter by. A column is *tracked* from its first such subscriber on, so other views do not pay for it.
+//! For live queries and row filters, the window also holds each row's old and new value in the columns that they
+//! filter by. A column is *tracked* only once a subscriber filters by it, so other views have no overhead.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -30,9 +29,9 @@ const MAX_ROWS: usize = 8192;
 /// The limit on text bytes in the window's keys and tracked values.
 const MAX_KEY_BYTES: usize = 1 << 20;
 
-/// How much a cursor's `era` counter grows with each dead-letter retry. The values in between are used when an offset
-/// moves unexpectedly, which adds one. Those small steps need not be stored, because after a restart a cursor from
-/// before the move is too old anyway.
+/// The amount added to `era` per dead-letter retry. An unexpected offset change adds only 1, so `era / ERAS` is the
+/// retry count. Only that count is persisted: after a restart, a cursor from before an offset change is rejected as
+/// too old anyway.
 const ERAS: u64 = 1 << 20;
 
 /// The last change of a row in a transaction.
@@ -46,7 +45,7 @@ pub(crate) struct Noted {
     transitions: Box<[Transition]>,
 }
 
-/// A column's value before and after a transaction; `Null` without a row.
+/// A column's value before and after a transaction. The value is `Null` if the row did not exist at that point.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Transition {
     column: usize,
@@ -134,7 +133,8 @@ pub(crate) struct ChangeCursor {
 /// The newest changes in a window.
 #[derive(Debug)]
 pub(crate) struct Recent {
-    /// Identifies this window and era across nodes. Change numbers are comparable only within an epoch.
+    /// Identifies this window and its current `era`, uniquely across nodes. Two change numbers can be compared only if
+    /// their epochs are equal.
     pub(crate) epoch: u64,
     /// The number of the next change.
     pub(crate) next: u64,
@@ -158,7 +158,7 @@ struct Window {
     /// The change number of `rows[0]`.
     first: u64,
     key_bytes: usize,
-    /// By shard, the last position no longer in the window.
+    /// For each shard, the position after which the window has every change.
     floor: Vec<u64>,
     /// The build's offsets, by shard.
     reached: Vec<u64>,
@@ -213,7 +213,7 @@ impl Changes {
         self.append(build, self.describe(changes), moves);
     }
 
-    /// Converts changes to window entries.
+    /// Converts row changes into the entries that `append` takes.
     pub(crate) fn describe<'a>(&self, changes: impl Iterator<Item = Change<'a>>) -> Vec<Noted> {
         let tracked = self.tracked();
         changes
@@ -241,7 +241,8 @@ impl Changes {
             window.advance(moved.shard, moved.from, moved.to);
         }
         window.start_over();
-        // Restore the era, so that cursors stay valid across a restart.
+        // Undo the increments of `era` above. They are not persisted, so a restart would invalidate the cursors issued
+        // after them.
         window.era = era;
     }
 
@@ -250,7 +251,7 @@ impl Changes {
         self.window.lock().era / ERAS
     }
 
-    /// Records a retry that changed rows out of order, so subscribers must reread them.
+    /// Records that a dead-letter retry has changed rows out of log order. Subscribers must then reread the rows.
     pub(crate) fn attempted(&self) {
         let mut window = self.window.lock();
         let attempts = window.era / ERAS + 1;
@@ -435,7 +436,7 @@ fn text_bytes(value: &Value) -> usize {
 }
 
 impl ChangeCursor {
-    /// Advances the cursor to `position` in that position's shard.
+    /// Advances the cursor's entry for `position.shard` to `position`.
     pub(crate) fn see(&mut self, position: Position) {
         let slot = usize::try_from(position.shard).ok();
         if let Some(seen) = slot.and_then(|slot| self.seen.get_mut(slot)) {
@@ -466,8 +467,8 @@ impl ChangeCursor {
         Some((era.parse().ok()?, seen))
     }
 
-    /// Formats the positions for `after`. Avoids a single position, because a query treats that as the client's own
-    /// write and fails if it is a dead letter.
+    /// Formats the cursor as a value for the `after` parameter. Lists at least two positions where possible: a query
+    /// takes a single position to be the client's own write, and fails if that event is a dead letter.
     pub(crate) fn positions(&self) -> String {
         let text = self.render();
         let list = text.split_once('/').map_or("", |(_, list)| list);

@@ -23,7 +23,7 @@ pub(crate) struct Rebuild {
     pub(crate) since: Instant,
     /// The offsets at `since`, by shard.
     pub(crate) from: Vec<u64>,
-    /// The task that promotes it, if on this node.
+    /// The task that makes `build` live once it has caught up. `None` unless that task runs on this node.
     pub(crate) task: Option<AbortHandle>,
 }
 
@@ -94,17 +94,17 @@ impl Entries {
 pub(crate) struct Entry {
     pub(crate) name: &'static str,
     definition: RwLock<Arc<ProjectionDefinition>>,
-    /// A deployment has stopped its projectors, and has yet to plan its builds.
+    /// Whether a deployment has stopped this view's projectors, and has not installed the new definition yet.
     pub(crate) is_withdrawn: AtomicBool,
     pub(crate) is_removed: AtomicBool,
-    /// See [`crate::control::upkeep`].
+    /// Whether an automatic repair task is running for this view; see [`crate::control::upkeep`].
     pub(crate) is_in_upkeep: AtomicBool,
     /// The view's reserved permit for list queries; see [`crate::store::sqlite::list_slots`].
     pub(crate) list_slot: Semaphore,
     live: watch::Sender<Arc<Build>>,
     withheld: watch::Sender<Option<Withheld>>,
-    /// The live build's coverage, or `None` if coverage is not tracked. `live` is replaced only while this channel's
-    /// lock is held.
+    /// Whether the live build has caught up with the log; `None` if that is not tracked. `live` must be replaced only
+    /// while holding this channel's lock.
     coverage: watch::Sender<Option<Coverage>>,
     pub(crate) rebuild: Mutex<Option<Rebuild>>,
     pub(crate) paused: watch::Sender<bool>,
@@ -182,7 +182,7 @@ impl Entry {
         let stands_still = || live.is_frozen() && self.rebuild.lock().is_some();
         match coverage {
             Some(_) if live.has_stopped() => Coverage::Stale,
-            // The build stopped updating after startup, so it will never catch up.
+            // The rows have stopped being updated since startup, so the view will never catch up.
             Some(Coverage::Partial) if live.definition.is_some() && live.is_frozen() => {
                 Coverage::Stale
             }
@@ -193,7 +193,7 @@ impl Entry {
         }
     }
 
-    /// From now on, coverage becomes `Whole` only through `mark_whole`.
+    /// Starts tracking whether the view has caught up. From now on, only `mark_whole` marks it as caught up.
     pub(crate) fn track_coverage(&self) {
         self.coverage.send_modify(|coverage| {
             *coverage = Some(Coverage::at_start(&self.live(), *self.paused.borrow()));
@@ -273,8 +273,9 @@ impl Entry {
         });
     }
 
-    /// Like [`Self::show`], but for a deployment. If the build id is unchanged, the coverage is kept. This holds even
-    /// if `live` has lower offsets, which happens when loading the former code takes time.
+    /// Like [`Self::show`], but for a deployment. If the build id is unchanged, a view that had caught up still counts
+    /// as caught up. That applies even if `live` has lower offsets than the build it replaces, as can happen when the
+    /// previous revision's code is slow to load.
     pub(crate) fn show_redefined(&self, live: Arc<Build>) {
         if live.id != self.live().id {
             return self.show(live);

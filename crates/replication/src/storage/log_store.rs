@@ -85,8 +85,8 @@ impl ShardLog {
             .collect()
     }
 
-    /// Reads one entry for a follower. If the entry is committed but damaged, returns nothing, because an error
-    /// would stop the group while its vote may be needed. The follower gets the entry from the next leader instead.
+    /// Reads one entry for a follower. Returns no entries if it is committed but damaged. An error would stop this
+    /// node's Raft instance, whose vote may still be needed. The follower gets the entry from the next leader instead.
     ///
     /// A leadership transfer needs a fully caught-up follower, which the damage may prevent. So the read eventually
     /// fails and stops the group, and the others elect a leader.

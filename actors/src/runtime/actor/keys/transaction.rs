@@ -114,7 +114,8 @@ fn is_retry(
         && fingerprint.matches(&request.fingerprint)
 }
 
-/// Whether the request is a reordering of the same sender's earlier command list, which targeted `streams`.
+/// Whether the request has the same sender and commands as an earlier one, but in a different order. `streams` are the
+/// targets of the earlier request.
 fn reorders(
     term: &ShardTerm,
     request: &TransactionRequest,
@@ -152,12 +153,12 @@ async fn stored_reply(
     request: &TransactionRequest,
     header: &RecordView<'_>,
 ) -> Result<Option<StoredReply>, Failure> {
-    // A participant was erased, and a purge has removed the header's fingerprint. A retry normally names that
-    // participant, and so fails before this point. But a retry that is identified by a request digest may name other
-    // participants.
+    // An empty command name means that a participant was erased and the header's fingerprint was purged. Most retries
+    // include the erased participant, so they fail earlier. A retry identified by a request digest can get here,
+    // because it may have different participants.
     if header.head.command.is_empty() && request.key.request_digest.is_some() {
         return Err(Failure {
-            detail: "this idempotency key belongs to a transaction with an erased participant"
+            detail: "this idempotency key was used by a transaction in which an aggregate has since been erased"
                 .to_owned(),
             ..Failure::erased(home)
         });
@@ -195,7 +196,8 @@ async fn stored_reply(
     Ok(Some((summary, results.into())))
 }
 
-/// The record with event `sequence`. Transactions are indexed atomically, so it is visible once the header is.
+/// Fetches the participant's record that contains event `sequence`. A transaction is indexed atomically, so this
+/// record is visible whenever the transaction's header is.
 async fn fetch_member(
     term: &ShardTerm,
     stream: &StreamName,

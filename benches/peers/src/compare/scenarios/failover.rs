@@ -1,6 +1,7 @@
-//! The slowest command across `kill -9` of a leader, under a light open loop through a surviving node.
+//! Measures the slowest command while a leader is killed with `kill -9`. A light open-loop load is sent to a
+//! surviving node.
 //!
-//! A command counts from when it was due until it has succeeded, so its retries are included.
+//! Latency runs from a command's scheduled send time until it succeeds, including retries.
 
 use std::time::Duration;
 

@@ -120,7 +120,7 @@ impl IssuerSettings {
         ]
     }
 
-    /// An issuer with every list non-empty, used to derive the known keys.
+    /// An example issuer, from which the valid setting keys are derived. Every list has an element.
     pub(crate) fn example() -> Self {
         Self {
             allowed_roles: Some(vec![String::new()]),

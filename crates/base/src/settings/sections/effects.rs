@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 pub struct EffectSettings {
     /// Maximum number of effects that a shard's leader delivers at once; timers have a separate limit of the
-    /// same size. One aggregate gets at most an eighth, and each target shard and type has a reserve beyond it.
+    /// same size. One aggregate may use at most an eighth of the limit. Each target shard and type also has reserved
+    /// deliveries on top of the limit.
     ///
     /// Default 256, range 1 to 65536. Larger clears a backlog sooner; smaller leaves more of
     /// `actors.max_in_flight` for clients.
@@ -21,8 +22,9 @@ pub struct EffectSettings {
     ///
     /// Default 100, range 1 to 1000000. Larger allows longer sagas; smaller stops a loop sooner.
     pub max_depth: u32,
-    /// Maximum number of copies of one command that a loop may have waiting in a shard; beyond it they are parked.
-    /// A loop is a correlation id that sends the same command at three depths or more.
+    /// Maximum number of copies of one command that a loop of effects may have pending in a shard. Further copies are
+    /// parked. Effects count as a loop if they share a correlation id and send the same command at three or more
+    /// depths of the effect chain.
     ///
     /// Default 2000, range 1 to 40000. Larger allows wider recursion; smaller stops a multiplying loop sooner.
     pub max_loop_width: usize,

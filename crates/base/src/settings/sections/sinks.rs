@@ -137,7 +137,7 @@ impl SinkSettings {
         secrets.chain(single.filter_map(|(key, file)| Some((key, file.as_mut()?))))
     }
 
-    /// A sink with every key set, used to derive the known keys.
+    /// An example sink with every field set, from which the valid setting keys are derived.
     pub(crate) fn example() -> Self {
         let (text, file) = (|| "x".to_owned(), || PathBuf::from("x"));
         Self {

@@ -3,8 +3,8 @@
 //! Records with a gap between them are rejected. Invariant: a read after a position starts at the
 //! very next position.
 //!
-//! A cached page may hold an aggregate erased since the fetch. So a page is kept only while all later records are
-//! fetched too, which reveals any tombstone.
+//! A cached page may hold an aggregate erased since the fetch. So a page is kept only as long as this node also
+//! fetches every later record, and would therefore see the tombstone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,8 +67,9 @@ impl Pages {
         before.map(|(_, page)| page).find(|page| page.last > after)
     }
 
-    /// Caches records that satisfy [`continues_from`], and evicts the oldest pages beyond `most_bytes`. `committed`
-    /// is their source's commit position. If they include a tombstone, call [`Self::retain_current`] first.
+    /// Caches `records`, which must satisfy [`continues_from`]. Evicts the oldest pages while the cache exceeds
+    /// `most_bytes`. `committed` is the commit position of the node that sent the records. If they include a
+    /// tombstone, call [`Self::retain_current`] first.
     pub(super) fn insert(
         &mut self,
         after: u64,
@@ -110,7 +111,8 @@ impl Pages {
         }
     }
 
-    /// Evicts the pages that may have missed a tombstone. `known` is the newest committed position.
+    /// Evicts the pages that may contain an aggregate that has since been erased. `known` is the newest committed
+    /// position.
     pub(super) fn expire(&mut self, known: u64) {
         if let Some((at, position)) = self.checked {
             if at.elapsed() < CHECK_INTERVAL {

@@ -32,7 +32,10 @@ async fn a_leader_that_was_known_is_none_for_a_node_that_is_cut_off() {
     assert_eq!(fault(&cell, 2), None, "it may pass");
     pass(&cell, LONG).await;
     let told = fault(&cell, 2).unwrap();
-    assert!(told.contains("reaches only 1 of its 3 voters"), "{told}");
+    assert!(
+        told.contains("reaches only 1 of the shard's 3 voters"),
+        "{told}"
+    );
     assert_eq!((fault(&cell, 1), fault(&cell, 3)), (None, None));
     // Reaching one of the two peers is enough.
     cell.net(2).cut.lock().retain(|node| *node == 1);

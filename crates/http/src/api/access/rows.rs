@@ -69,8 +69,8 @@ pub(super) fn restrict(
         parts.extensions.insert(Arc::new(filter));
         return Ok(());
     };
-    // For a change stream, the filter can go in the query string only if it is on the key column. It must not share
-    // its name with an `EventSource` polyfill's parameter either, since those may be dropped.
+    // A change stream accepts a query-string filter only on the key column. The column also must not be named like a
+    // parameter that `EventSource` polyfills add, because such parameters may be dropped.
     let is_key = app
         .served()
         .view_keys
@@ -103,8 +103,8 @@ pub(super) fn restrict(
     Ok(())
 }
 
-/// Attaches the caller's row filters for the views that the query links to. No other link is followed, even on
-/// a member whose links differ.
+/// Attaches the caller's row filters for the views that the query links to. The member that runs the query follows
+/// links only into those views, even if it has a different definition of the links.
 ///
 /// # Errors
 /// 403 when the caller may read no rows of such a view.

@@ -72,7 +72,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters(parameters())
             .body_schema(slot("command"))
             .response(accepted(200, "The events are stored, or none were needed."))
-            .response(accepted(201, "The aggregate is new.").header("Location", "The aggregate."))
+            .response(
+                accepted(201, "The command created the aggregate.")
+                    .header("Location", "The aggregate."),
+            )
             .response(scheduled.header("Location", "The schedule."))
             .response(
                 Response::new(422, "command-rejected, idempotency-key-reused")
@@ -93,13 +96,14 @@ pub(super) fn parameters() -> Vec<Value> {
         ),
         header(
             "Idempotency-Key",
-            "Makes a retry safe: the same key, command and JSON value return the stored reply. 1 to \
-             255 visible ASCII characters; a value in double quotes is the same key as its content.",
+            "Makes a retry safe: a request with the same key, command and JSON body gets the stored reply. The key \
+             has 1 to 255 visible ASCII characters. Surrounding double quotes are ignored.",
             json!({"type": "string", "pattern": "^([!-~]{1,255}|\"([!-~]|\\\\[\"\\\\]){1,255}\")$"}),
         ),
         header(
             "If-Match",
-            "Run only at this sequence number, as in `\"7\"`; `*`: only if the aggregate exists.",
+            "Run only if the aggregate is at this sequence number, such as `\"7\"`. With `*`, run only if the \
+             aggregate exists.",
             entity_tags(),
         ),
         header(
@@ -143,7 +147,7 @@ pub(super) fn parameters() -> Vec<Value> {
         ),
         query(
             "delay",
-            "Schedule it after a delay, such as `10s` or `30d`.",
+            "Schedule the command to run after a delay, such as `10s` or `30d`.",
             string(),
         ),
     ]
@@ -184,7 +188,7 @@ impl Command {
     /// Schedules the command, and answers 202.
     pub(super) async fn schedule(self, app: &App, parts: &request::Parts, when: When) -> Answered {
         if !self.others.is_empty() {
-            let detail = "If-Match takes one entity tag on a scheduled command";
+            let detail = "If-Match must have only one entity tag for a scheduled command";
             return Err(Problem::header("If-Match", detail).into());
         }
         let shard = self.stream.shard_in(app.router.layout());
@@ -203,7 +207,7 @@ impl Command {
             others,
         } = self;
         let mut answer = app.router.submit(stream, envelope, within).await?;
-        // Sequence numbers only grow, so each is tried at most once.
+        // The aggregate's sequence number only grows, so each `If-Match` value needs at most one attempt.
         for _ in others {
             match answer {
                 Answer::SequenceMismatch {

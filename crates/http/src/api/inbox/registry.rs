@@ -14,8 +14,8 @@ use crate::metrics;
 #[derive(Debug, thiserror::Error)]
 pub enum InboxSetupError {
     #[error(
-        "`inboxes.{name}`: this program has no such inbox; it has {known:?}. For the inbox of a module, \
-         also set `signature` to \"standard\", \"stripe\", \"github\" or \"shopify\""
+        "`inboxes.{name}`: this binary has no such inbox; its inboxes are {known:?}. If a module defines the \
+         inbox, also set `signature` to \"standard\", \"stripe\", \"github\" or \"shopify\""
     )]
     Unknown {
         name: String,

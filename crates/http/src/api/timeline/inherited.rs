@@ -95,8 +95,8 @@ fn require_decided(role: &ClusterRole, start: u64, after: &[Position]) -> Result
     Ok(())
 }
 
-/// Whether the position predates the timeline that begins at `start`. `start - 1` does not count, because it is the
-/// head position of the timeline's log while that has no new events.
+/// Whether the position belongs to a timeline before the one that begins at `start`. False for `start - 1`, which the
+/// new timeline reports as its own last position until it stores an event.
 fn is_before(start: u64, position: Position) -> bool {
     (1..start.saturating_sub(1)).contains(&position.number)
 }

@@ -5,7 +5,8 @@
 //!                                                      one per view             one per query  one per client
 //! ```
 //!
-//! Nothing is queued for a client: a message is made from the newest answer when the previous one has been taken.
+//! Nothing is queued for a client: once it has consumed a message, the next one is built from the newest query
+//! result.
 
 mod answer;
 mod request;
@@ -115,7 +116,7 @@ async fn require_servable(app: &App, targets: &[&Target]) -> Result<(), Problem>
     if is_local || app.queries.is_none() || app.router.accepts_format(4).await {
         return Ok(());
     }
-    let detail = "live queries of another member's views need release 0.4.0 on every member";
+    let detail = "live queries of a view hosted on another member require release 0.4.0 or later on every member";
     Err(Problem::new(Code::NotFound, detail))
 }
 
@@ -144,8 +145,8 @@ impl Reader {
         }
     }
 
-    /// Waits for an update. While the caller's claims are expired nothing may be sent, so this waits for their
-    /// renewal instead.
+    /// Waits for an update. If the caller's claims have expired, waits for their renewal instead, because nothing may
+    /// be sent until then.
     async fn wait(&mut self, has_current_claims: bool) {
         let mut changed = None;
         let renewed = OptionFuture::from(self.claims.as_mut().map(ClaimWatch::renew));

@@ -1,4 +1,4 @@
-//! One bulk load: the batches of a rebuild that are collected in memory, and their flush.
+//! A bulk load, which buffers a view rebuild's rows in memory and then flushes them to the database.
 //!
 //! ```text
 //! buffer -> stage the rows as slices -> seal those and move the offsets -> apply and delete each slice
@@ -34,7 +34,7 @@ const NOTE_BYTES: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Buffering,
-    /// The number of staged slices.
+    /// The rows are being written to the staging table in slices. Holds the number of slices written so far.
     Staging(usize),
     Applying,
     Done,
@@ -45,10 +45,10 @@ pub(super) struct BulkLoad {
     /// The last committed phase.
     pub(super) phase: Phase,
     pub(super) rows: RowBuffer,
-    /// For each shard, the move from the stored offset to the buffered one. Empty if an earlier writer began the bulk
-    /// load.
+    /// Each shard's stored offset, and the offset that the buffered rows have reached. Empty if a previous writer
+    /// began the bulk load.
     pub(super) moves: Vec<OffsetMove>,
-    /// The build's requests that wait for the end of the flush.
+    /// Requests for this view build that are deferred until the flush ends.
     pub(super) held: Vec<Work>,
     /// Whether a request has forced the flush.
     pub(super) is_cut_short: bool,
@@ -86,7 +86,7 @@ impl BulkLoad {
         }
     }
 
-    /// Continues the flush of an earlier writer.
+    /// Resumes a flush that a previous writer left unfinished.
     pub(super) fn recover(build: &Arc<Build>, dialect: Dialect) -> Self {
         Self {
             build: Arc::clone(build),

@@ -1,6 +1,6 @@
 //! Follows the rows of a view as the edges of a graph, breadth first.
 //!
-//! Each hop is a page of the same selection, so filters and permissions hold for every edge.
+//! Each hop runs as an ordinary page query with the request's filters and permissions, so those apply to every edge.
 
 use std::collections::BTreeSet;
 

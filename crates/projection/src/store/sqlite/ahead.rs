@@ -21,7 +21,7 @@ pub async fn discard_if_ahead(
     if let Some((shard, _)) = offsets.into_iter().find(is_ahead) {
         phalanx_base::warn!(
             path = %path.display(), shard,
-            "the read models hold events that this data directory lacks; building them again"
+            "the read models are ahead of this node's log; building them again"
         );
         file::discard(path)
             .await

@@ -1,10 +1,10 @@
-// Keeps the values of `unique` functions unique in a world.
+// Enforces `unique` constraints in the simulated test world.
 
 /** @typedef {{type: string, id: string}} Target */
 
 export class UniqueValues {
   /**
-   * The holder's id, by type, function and value.
+   * The id of the aggregate that holds each unique value. Keyed by aggregate type, `unique` function and value.
    * @type {Map<string, string>}
    */
   #holders = new Map();

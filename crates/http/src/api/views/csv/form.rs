@@ -10,7 +10,7 @@ const TAB_OR_LINE_BREAK: [char; 3] = ['\t', '\r', '\n'];
 /// The parameter `form` of `text/csv`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
-    /// Formulas are escaped, with minimal changes, since programs read this form too.
+    /// Escapes formulas, but changes as little as possible, because programs read this format too.
     Default,
     /// Formulas are escaped, and a byte order mark tells Excel the encoding.
     Spreadsheet,

@@ -34,5 +34,5 @@ export function doctorView({ signal }) {
   }, REFRESH_MS);
   const again = h("button", { type: "button" }, "Check again");
   again.addEventListener("click", refresh);
-  return [heading("Doctor", "What keeps this cluster from being fit for production.", again), element];
+  return [heading("Doctor", "Problems to fix before running this cluster in production.", again), element];
 }

@@ -130,7 +130,7 @@ async fn a_live_grouping_reads_only_the_links_that_its_sender_watches(world: Wor
         let views = site.projections.views();
         match Box::pin(views.run_live(&query, Duration::from_secs(60))).await {
             Ok(Some(_)) if is_served => {}
-            Err(ViewError::Away { reason }) if !is_served && reason.contains("this link") => {}
+            Err(ViewError::Away { reason }) if !is_served && reason.contains("the link") => {}
             other => panic!("{query:?}: {other:?}"),
         }
     }
