@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use phalanx::node::Node;
 
-/// Commands allocate many small, short-lived objects on several threads.
+/// Uses mimalloc, because commands allocate many small, short-lived objects on several threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

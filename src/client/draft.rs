@@ -30,7 +30,7 @@ impl Draft {
 
     pub(super) fn set_principal(&mut self, principal: Option<&str>) -> Result<(), Error> {
         if principal.is_some_and(|name| !is_valid_principal(name)) {
-            let cause = "it is empty, too long, or has a control character";
+            let cause = "the name is empty, too long, or has a control character";
             return Err(Error::internal("the principal is invalid", &cause));
         }
         self.request.origin = Origin::said(principal.map(str::to_owned), None);

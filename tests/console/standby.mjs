@@ -26,7 +26,7 @@ await inBrowser(async ({ page, open, see, card, tolerating, look }) => {
     await see("This cluster is sealed.");
     await standby.ask("POST", "/v1/standby/promote", { seal });
     await page.reload();
-    await see(`Timeline ${timeline} has taken over.`, card("Standby"));
+    await see(`A standby (timeline ${timeline}) has taken over from this cluster.`, card("Standby"));
     await look("sealed");
 
     await page.goto(`${standbyUrl}/#/backup`);

@@ -201,11 +201,13 @@ impl<E> Upcasters<E> {
         self
     }
 
-    /// Replaces one recorded shape of the event type `name` with this binary's, unchecked. The startup error gives the
-    /// `fingerprint`. Use this only if no event of that shape is stored, or this binary reads them correctly, and first
-    /// stop the binaries that write it. Once applied, it has no further effect.
+    /// Replaces one recorded shape (field layout) of the event type `name` with this binary's, without checking
+    /// compatibility. Copy `fingerprint` from the startup error. Use this only if no event with the old shape is
+    /// stored, or if this binary reads such events correctly. First stop every binary that writes the old shape. Once
+    /// the shape is replaced, this call has no further effect.
     ///
-    /// The fingerprint of a changed default replaces only that default: events without the field get the new one.
+    /// If `fingerprint` identifies a changed field default, only that default is replaced. Stored events without the
+    /// field then get the new default.
     #[must_use]
     pub fn accept(mut self, name: &'static str, fingerprint: &'static str) -> Self {
         self.accepted.push((name, fingerprint));
@@ -213,9 +215,9 @@ impl<E> Upcasters<E> {
     }
 }
 
-/// The payload of a variant that is no longer produced: `NoteAdded(Retired)`. It keeps the name under which
-/// its stored events find their upcaster. It has no values, so `evolve` needs only `Event::NoteAdded(never) =>
-/// match *never {}`.
+/// The payload of an event variant that is no longer produced, as in `NoteAdded(Retired)`. The variant must stay,
+/// because stored events find their upcaster by its name. This type has no values, so `evolve` needs only
+/// `Event::NoteAdded(never) => match *never {}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, JsonSchema)]
 pub enum Retired {}
 
@@ -446,8 +448,8 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         let decoded = self.decode_by(self.translation.for_events().as_deref(), stored);
         decoded.map_err(|error| match (&error, self.identify(stored)) {
             (CodecError::Decode(cause), Some((event, version))) => CodecError::decoding(format_args!(
-                "`{event}`, version {version}, does not fit this build's type ({}). If a field's type or \
-                 validation was edited, undo that edit, or read the earlier type in an upcaster",
+                "`{event}`, version {version}, does not fit the event's type in this binary ({}). If a field's \
+                 type or validation was edited, undo that edit, or add an upcaster from the earlier type",
                 mask_newer_build(&codec::describe(cause))
             )),
             _ => error,
@@ -459,7 +461,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         self.decode(stored).map_err(|error| {
             let is_too_new = match &error {
                 CodecError::SchemaVersion { .. } | CodecError::EventType { .. } => true,
-                // If the translation does not know the event's tag or version, a newer binary wrote it.
+                // If this binary does not know the event's tag or version, a newer binary wrote the event.
                 CodecError::Decode(DecodeError::OtherString(_)) => self.identify(stored).is_none(),
                 _ => false,
             };
@@ -592,7 +594,8 @@ pub fn needs_newer_build(reason: &str) -> bool {
     reason.contains(NEWER_BUILD)
 }
 
-/// Prevents text from domain code, which may quote a client, from matching [`needs_newer_build`].
+/// Alters `text` so that [`needs_newer_build`] cannot match it. Used for errors from domain code, which may quote
+/// client input.
 pub(crate) fn mask_newer_build(text: &str) -> String {
     text.replace(NEWER_BUILD, "a-newer-build-wrote-it")
 }

@@ -23,8 +23,8 @@ pub(crate) const PARTITION_END: u8 = b'!';
 
 /// A stream's name in the form in which it is hashed, looked up and stored: `type NUL id`.
 ///
-/// Neither part can hold a NUL, so the order of bytes groups a type's streams together and no two
-/// streams share a prefix up to and including the second separator.
+/// Neither part can contain a NUL. So sorting by bytes groups a type's streams together, and a name followed by a NUL
+/// is never a prefix of another name.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StreamName(Arc<str>);
 
@@ -213,8 +213,8 @@ fn is_valid_name(aggregate_type: &str, id: &str) -> bool {
 /// The id does not have the allowed form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "an id is 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and neither `.` nor `..`; one `!` \
-     with text on both sides may name its partition"
+    "an id must have 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and must not be `.` or `..`; it may \
+     contain one `!` with text on both sides, as in `partition!name`"
 )]
 pub struct InvalidId;
 

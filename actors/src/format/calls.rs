@@ -123,7 +123,8 @@ pub(super) fn source(target: &StreamName, cause: &Cause) -> Option<StreamName> {
     StreamName::new(aggregate_type, id).ok()
 }
 
-/// The idempotency key (a UUID) passed to a call's handler. Providers store it: never change it.
+/// The idempotency key (a UUID) passed to a call's handler. External services store the key, so its derivation must
+/// never change.
 ///
 /// It omits position, time and correlation id, which differ when a restored cluster repeats the call. It includes the
 /// input, because a restored cluster may reuse the sequence number for another call.

@@ -96,8 +96,8 @@ pub enum CodecError {
     },
     /// An event is of a version that this code does not know.
     #[error(
-        "`{event}` is stored in version {found}, and this build knows versions 1 to {known}: \
-         a newer build wrote it"
+        "`{event}` is stored in version {found}, but this binary knows only versions 1 to {known}: a newer build \
+         wrote it"
     )]
     SchemaVersion {
         /// The event type.
@@ -109,8 +109,8 @@ pub enum CodecError {
     },
     /// An event is of a type that this code does not know.
     #[error(
-        "it is of event type number {tag}, and this build knows the {known} types numbered from 0: \
-         a newer build wrote it"
+        "the event has type number {tag}, but this binary knows only {known} event types, numbered from 0: a newer \
+         build wrote it"
     )]
     EventType {
         /// The stored tag, from 0.

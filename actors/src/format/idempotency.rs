@@ -16,7 +16,7 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// A placeholder for records whose fingerprint is never compared.
+    /// A dummy value, for records that are never compared with a retry.
     pub(crate) const NONE: Self = Self {
         exact: [0; 16],
         canonical: None,

@@ -4,9 +4,9 @@
 //! a lasting key, a duplicate must never be decided again, so an outcome without events is stored as a *receipt*. A
 //! rejection that the command names as *retryable* is not stored.
 //!
-//! The released functions and the wire take a lasting key inside `CommandRequest::idempotency_key`; within
-//! a node it is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`, and the request to
-//! store a refusal travels as a command. This file alone knows these encodings.
+//! The public API and the node protocol encode a lasting key in `CommandRequest::idempotency_key`; within a node it
+//! is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`, and the request to store a refusal
+//! travels as a command. This file alone knows these encodings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -100,16 +100,16 @@ pub struct Receipt {
 /// Why a command was not accepted. Stored in bincode: never reorder its variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The domain rejected it.
+    /// The aggregate's rules rejected the command.
     Rejected {
         /// The rejection's code.
         code: String,
         /// The rejection's message.
         detail: String,
-        /// Its fields: a JSON object.
+        /// The rejection's fields, as a JSON object.
         fields: String,
     },
-    /// Its precondition did not hold.
+    /// The command's precondition did not hold.
     SequenceMismatch,
 }
 
@@ -227,9 +227,9 @@ impl Receipt {
 /// The permanent outcome of a command whose idempotency key never expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The aggregate that decided it.
+    /// The aggregate that decided the command.
     pub target: StreamName,
-    /// Its sequence number afterwards.
+    /// The aggregate's sequence number after the command.
     pub sequence_number: u64,
     /// Where the outcome is stored.
     pub position: Position,
@@ -237,7 +237,7 @@ pub struct Outcome {
     pub created: bool,
     /// The types of its events, in order.
     pub events: Vec<String>,
-    /// `None` if it was accepted.
+    /// `None` if the command was accepted.
     pub refusal: Option<Refusal>,
 }
 
@@ -271,7 +271,7 @@ impl Outcome {
         })
     }
 
-    /// The answer that a command with an ordinary key would have got.
+    /// Converts this to the answer that the command would have received with an ordinary, expiring idempotency key.
     #[must_use]
     pub fn into_answer(self, replayed: bool) -> Answer {
         match self.refusal {

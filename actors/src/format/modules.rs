@@ -1,12 +1,12 @@
-//! The stored forms of modules: their events, and the hidden streams that hold their code. All are format 3,
-//! except a manifest or an index that names a later one.
+//! The stored forms of modules: their events, and the hidden streams that hold their code. All need data format 3,
+//! unless a manifest or an index declares a later format.
 //!
 //! ```text
 //! event    0xFE | revision, name (bincode) | data (JSON)
 //! ```
 //!
-//! An event names the *revision* that activated the code which decided it. A reader that lacks that revision must
-//! wait. No event of a Rust type begins with `0xFE`.
+//! Each event records the module *revision* in which the code that produced it became active. A reader that lacks
+//! that revision must wait. No event of a Rust type begins with `0xFE`.
 //!
 //! | stream of `_modules` | holds |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! Earlier revisions whose code built view rows that a node may still serve.
 //!
-//! That code keeps updating a replaced version's rows. Rows of the current version are *cross-checked* until the
-//! background check has ended: an event is applied only if both versions agree on it.
+//! If a deployment changed a view's version, the earlier code keeps updating the old version's rows. If the version
+//! is unchanged, the rows are *cross-checked* until the deployment's background check ends: an event is applied only
+//! if the earlier and the current code produce the same result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

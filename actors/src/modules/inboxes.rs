@@ -114,7 +114,9 @@ impl InboxCode {
         for sent in mapped.commands {
             // NUL separates type and id in a stream name.
             if sent.r#type.contains('\0') {
-                return Err(self.mistake("the `send` field of a command is not the name of a type"));
+                return Err(self.mistake(
+                    "the `send` field of a command is not the name of an aggregate type",
+                ));
             }
             let target = StreamName::new(&sent.r#type, &sent.id);
             let target = target.map_err(|_| MappingError::Id(brief(sent.r#type)))?;

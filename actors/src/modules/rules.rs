@@ -45,7 +45,9 @@ pub(super) struct ScriptedType {
 /// Why a stored event cannot be given to the module.
 #[derive(Debug, thiserror::Error)]
 enum Unreadable {
-    #[error("revision {0} of the modules is not active on this node yet: a newer build wrote it")]
+    #[error(
+        "the event needs module revision {0}, which is not active on this node yet: a newer build wrote it"
+    )]
     Newer(u64),
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -217,7 +219,9 @@ impl Scripted {
         let events: Vec<_> = events.into_iter().map(|it| self.event(it)).collect();
         Ok(match <[DynEvent; 1]>::try_from(events) {
             Ok([event]) => Upcast::One(event),
-            Err(none) if none.is_empty() => Upcast::Dropped("its `replace` returns no event"),
+            Err(none) if none.is_empty() => {
+                Upcast::Dropped("the event's `replace` function returns no event")
+            }
             Err(parts) => Upcast::Parts(parts),
         })
     }

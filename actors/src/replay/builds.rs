@@ -1,8 +1,8 @@
 //! Tracks which build (compiled binary) wrote a snapshot, and so whether to trust it.
 //!
 //! A build with a faulty `evolve` writes wrong snapshots, which must not outlive it. So a saved snapshot ends in
-//! its build's id. That build trusts it. A later build uses it at most until it has replayed the stream (see
-//! `snapshots`), and snapshots of a rolled-back build are never used.
+//! its build's id. A build trusts its own snapshots. It uses an earlier build's snapshot at most until it has
+//! replayed the stream itself (see `snapshots`), and snapshots of a rolled-back build are never used.
 //!
 //! Invariant: a snapshot carries a build's id only if that build folded all of its events.
 
@@ -36,7 +36,8 @@ impl Builds {
         earlier: Vec::new(),
     };
 
-    /// Appends `running` to a stored [`Self::history`]. If it is already listed, the later binaries were rolled back.
+    /// Appends the id `running` to a stored [`Self::history`]. If the id is already listed, this is a rollback, and
+    /// the ids after it are dropped.
     #[must_use]
     pub fn after(history: &[u64], running: u64) -> Self {
         let earlier = history.split(|build| *build == running).next();

@@ -2,8 +2,9 @@
 //!
 //! A value's claim may be in any shard, so it is acquired through [`Claims`].
 //!
-//! Invariant: an aggregate counts as deciding from before it claims a value until its events are appended or dropped. A
-//! contender that reads the claim and then waits for that decision therefore finds its outcome in the log.
+//! Invariant: an aggregate is marked as deciding before it claims a value, and stays marked until its events are
+//! appended or dropped. So another aggregate that finds the claim can wait for the mark to clear, and then learn from
+//! the log whether the value was really taken.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -52,7 +53,7 @@ impl UniqueCode {
     }
 }
 
-/// A unique value, identified by its claim.
+/// A unique value, identified by the stream of the claim that reserves it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UniqueValue {
     /// The name of the `unique` function that computed the value.
@@ -72,7 +73,7 @@ pub(crate) fn claims_of(aggregate_type: &str, values: &Values) -> BTreeSet<Uniqu
 /// A unique value that a decision adds to an aggregate.
 #[derive(Debug, Clone)]
 pub struct Gain {
-    /// The code that decided.
+    /// Identifies the code that decided the command and computed the value.
     pub code: UniqueCode,
     /// The aggregate.
     pub holder: StreamName,
@@ -91,8 +92,8 @@ pub enum Verdict {
 
 /// Claims unique values in any shard.
 pub trait Claims: Debug + Send + Sync + 'static {
-    /// Claims one decision's new values, within a bounded time. Does not query `participants` for their values. A dry
-    /// run claims nothing.
+    /// Claims the unique values that one command or transaction adds, within a bounded time. The aggregates in
+    /// `participants` are never asked which values they hold. A dry run claims nothing.
     fn take<'a>(
         &'a self,
         gains: &'a [Gain],
@@ -195,7 +196,7 @@ pub struct StoredValues {
     pub values: Option<BTreeSet<UniqueValue>>,
 }
 
-/// Reads the unique values of a shard in one term, without loading actors.
+/// Reads the unique values of a shard's aggregates without loading their actors. Valid for one Raft term.
 #[derive(Debug)]
 pub struct ShardValues(pub(super) Arc<ShardTerm>);
 

@@ -212,12 +212,12 @@ async fn an_event_of_a_newer_build_stops_its_aggregate_and_says_why() {
     for (id, words) in [
         (
             "version",
-            "`Opened` is stored in version 4, and this build knows versions 1 to 3",
+            "`Opened` is stored in version 4, but this binary knows only versions 1 to 3",
         ),
         ("zero", "`Opened` is stored in version 0"),
         (
             "type",
-            "event type number 7, and this build knows the 7 types",
+            "type number 7, but this binary knows only 7 event types",
         ),
     ] {
         match world

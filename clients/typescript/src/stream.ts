@@ -12,7 +12,10 @@ import { onAbort, onWake, sleep, startTimer } from "./time.js";
 import { Call, type Reply, type Transport } from "./transport.js";
 import { type Query, withQuery } from "./url.js";
 
-/** How long a stream stays disconnected to let a request and its preflight through. */
+/**
+ * How long a stream stays disconnected when the browser has run out of connections, so that a waiting request and its
+ * CORS preflight can be sent.
+ */
 const GIVE_WAY_MS = 500;
 
 export interface StreamOptions extends CallOptions {
@@ -144,8 +147,9 @@ export class ResumingStream<T> extends Handle implements Stream<T> {
 }
 
 /**
- * The messages of one connection, until the signal aborts or the tab wakes. If it ends or falls silent, the client fails
- * over, unless the end is routine: the token has expired, or a request needs the connection.
+ * Yields the messages of one connection, until the signal aborts or the tab wakes from sleep. If the connection ends
+ * or falls silent, the client fails over to another node. It does not fail over if the token has merely expired, or
+ * if the connection was closed to make room for a request.
  */
 export async function* messagesOf(
   transport: Transport,

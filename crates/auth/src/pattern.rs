@@ -54,7 +54,7 @@ enum Symbol<'a> {
 pub(super) enum PatternError {
     #[error("a placeholder must be {{subject}} or {{claim:NAME}}")]
     Placeholder,
-    #[error("`*` may only appear at the end of a part")]
+    #[error("`*` may only appear at the end of a permission's part, as in `acme-*`")]
     Star,
     #[error(
         "a placeholder needs a separator before `*` or another placeholder, as in {{claim:tenant}}:*; otherwise \
@@ -87,7 +87,8 @@ pub struct TooManyValues {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BindError {
     #[error(
-        "the token has no claim `{0}` that is a string of 1 to 255 bytes, an integer, a boolean or a list of those"
+        "the token's claim `{0}` is missing or invalid: it must be a string of 1 to 255 bytes, an integer, a \
+         boolean or a list of those"
     )]
     MissingClaim(String),
     #[error(

@@ -178,8 +178,8 @@ fn check_capacity(
             .filter_map(|job| Some((job, job.occupied()?)))
             .filter(|(_, occupied)| occupied.overlaps(slot))
     };
-    // Intervals that overlap pairwise share an instant. So jobs that all overlap `slot` and are concurrent at some
-    // instant are also concurrent within `slot`.
+    // There is no need to clip the jobs to `slot`. Intervals that overlap pairwise have an instant in common, so jobs
+    // that overlap each other and `slot` also run concurrently within `slot`.
     if slot::max_concurrent(others().map(|(_, occupied)| occupied)) >= WORKSTATIONS {
         return Err(WorkshopDayRejection::WorkstationsOccupied);
     }

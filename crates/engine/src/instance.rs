@@ -52,7 +52,8 @@ const MAX_STACK_BYTES: usize = 1 << 20;
 const CACHE_SHARE: usize = 4;
 /// A view call starts no new event after this time, to avoid delaying commands.
 const BATCH_TIME: Duration = Duration::from_millis(10);
-/// The heap limit multiplier for folds, which also hold their starting state and remaining events.
+/// Replaying events may use this multiple of the heap limit, because the starting state and the remaining events are
+/// on the heap too.
 const LONG_CALL_HEAPS: usize = 3;
 
 pub(crate) fn cpu_time(clock: ClockId) -> Duration {
@@ -81,12 +82,13 @@ impl Budget {
         self.is_exceeded.set(false);
     }
 
-    /// Starts the CPU budget of a call. Parsing the input gets the higher limit of long calls, because the input may
-    /// hold a state that grew large while it was cached.
+    /// Starts the CPU budget of a call. Parsing the input always gets the higher limit that applies with `is_long`,
+    /// because the input may hold a state that grew large in the engine's cache.
     fn begin_call(&self, limits: Limits, is_long: bool) {
         self.begin(limits.cpu_of(true));
         self.event_limit.set(limits.cpu_of(is_long));
-        // The time slice plus the time for one more event is well below the watchdog's limit and the socket timeout.
+        // A call can overrun `slice` by one event. Even then it ends well before the watchdog's limit and the socket
+        // timeout.
         self.slice
             .set(if is_long { limits.cpu } else { BATCH_TIME });
         self.began.set(None);
@@ -195,7 +197,8 @@ impl Instance {
         Ok((instance, loaded))
     }
 
-    /// Takes the last call's output. Not timed with the call, because it may decode the source map.
+    /// Takes the last call's console output. This may decode the source map, so it does not count towards the call's
+    /// time limit.
     pub(crate) fn take_printed(&self) -> Vec<Printed> {
         self.reporter.console.take(&self.reporter.file)
     }
@@ -379,7 +382,8 @@ fn message_of(error: &CaughtError<'_>) -> String {
             match error.get::<_, String>("name").as_deref() {
                 Ok("ContractError") | Err(_) => message,
                 Ok(_) if message.starts_with("could not load module") => format!(
-                    "{message}: a module is one file without imports; `phalanx deploy` bundles them"
+                    "{message}: a module must be one file without imports; use `phalanx deploy`, which bundles \
+                     imported files"
                 ),
                 Ok(name) if message.contains("read-only") || message.contains("not extensible") => {
                     format!(
@@ -396,7 +400,7 @@ fn message_of(error: &CaughtError<'_>) -> String {
             format!("it threw {}", text.unwrap_or_default())
         }
         CaughtError::Error(rquickjs::Error::WouldBlock) => {
-            "it awaits a promise that never settles".to_owned()
+            "the module awaits a promise that never settles".to_owned()
         }
         CaughtError::Error(error) => error.to_string(),
     }

@@ -121,7 +121,7 @@ struct Module {
 }
 
 struct Server {
-    /// The most recently used one last.
+    /// The loaded modules, from least to most recently used.
     modules: Vec<Module>,
     watchdog: Option<Watchdog>,
 }
@@ -226,8 +226,8 @@ impl Server {
             if second.ok().as_ref() != Some(first) {
                 module.instance.needs_reload = true;
                 output = Err(ScriptFailure::new(format!(
-                    "{}.js: the command has a different result in a freshly loaded module, so it depends on a \
-                     variable that an earlier call has changed; keep such values in the state",
+                    "{}.js: the command has a different result in a freshly loaded module. It must be reading a \
+                     variable that an earlier call has changed; keep such values in the aggregate's state",
                     module.name
                 )));
             }
@@ -245,8 +245,8 @@ impl Server {
 
 type Attempt = Result<(Instance, Loaded), LoadFailure>;
 
-/// Tries `api` 1, then 2: the declaration is known only after the top level has run, which may need that
-/// version's globals.
+/// Tries to load the module with `api` 1, then with 2. The declared version is known only after the module's top-level
+/// code has run, and that code may already need the version's globals.
 fn load_detecting_api(mut load: impl FnMut(u8) -> Attempt) -> Attempt {
     let first = match load(1) {
         Err(first) if !first.is_over_limit && first.declared != Some(1) => first,

@@ -124,7 +124,7 @@ fn only_development_exposes_a_module_variable() {
     assert_eq!(twice(engines(false)), [Ok(json!(1)), Ok(json!(2))]);
     let [first, second] = twice(engines(true));
     assert_eq!(first, Ok(json!(1)));
-    assert!(second.unwrap_err().contains("depends on a variable"));
+    assert!(second.unwrap_err().contains("reading a variable"));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn random_values_differ_between_calls_and_hide_no_module_variable() {
     let (engines, impure) = (engines(true), module("calls ||= context.uuid()"));
     decide(&engines, &impure).unwrap();
     let failure = decide(&engines, &impure).unwrap_err();
-    assert!(failure.contains("depends on a variable"), "{failure}");
+    assert!(failure.contains("reading a variable"), "{failure}");
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Deploys JavaScript modules to a running cluster, and keeps this node at the newest revision.
 //!
-//! The log is the only authority (`log`). A deployment checks a candidate (`compatibility`, `search`, `sample`), stores a
-//! new `index` by compare-and-set, and has each shard's leader write a marker (`deploy`). Each node follows the
-//! head by itself (`follow`), and keeps a copy of what is active (`directory`). What the sample left out is
-//! compared afterwards (`background`).
+//! The replicated log is the source of truth (`log`). A deployment first checks the new code (`compatibility`,
+//! `search`, `sample`). It then stores a new `index` of the active modules by compare-and-set. Finally, each shard's
+//! leader writes a *marker* that names the new revision (`deploy`). Every node installs the newest revision on its
+//! own (`follow`), and keeps a local copy of the active code (`directory`). Aggregates outside the sample are checked
+//! after the deployment (`background`).
 //!
 //! Invariant: a leader handles module commands only after installing the revision in its shard's marker.
 
@@ -61,7 +62,7 @@ pub trait ViewRunner: Debug + Send + Sync {
     /// Stops the running views that `next` changes or lacks.
     fn withdraw<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()>;
 
-    /// Starts any of `views` that are not running. Costs nothing unless a view was withdrawn.
+    /// Starts any of `views` that are not running. Costs nothing unless `withdraw` has stopped a view.
     fn start<'a>(&'a self, views: &'a ProjectionRegistry) -> BoxFuture<'a, Result<(), StartError>>;
 }
 
@@ -74,7 +75,7 @@ pub struct Modules {
     peers: Arc<dyn Peers>,
     directory: Directory,
     loader: Loader,
-    /// What this node serves, its views included.
+    /// The module revision that this node serves, with its views.
     installed: watch::Sender<Arc<Installed>>,
     installed_at: watch::Sender<std::time::Instant>,
     /// Triggers an immediate check for a new revision.
@@ -93,7 +94,7 @@ pub struct Modules {
 
 /// An invalid module name.
 #[derive(Debug, thiserror::Error)]
-#[error("a module's name must be 1 to 64 of a-z, 0-9 and _, not starting with _")]
+#[error("a module's name must be 1 to 64 characters from a-z, 0-9 and _, not starting with _")]
 pub struct InvalidName;
 
 pub fn check_name(name: &str) -> Result<(), InvalidName> {

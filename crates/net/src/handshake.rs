@@ -194,10 +194,10 @@ pub(crate) struct Identity {
     has_history: AtomicBool,
     /// See [`FOUNDERS`].
     founders: AtomicUsize,
-    /// The protocol version from the latest handshake with each peer. One version serves both directions and all lanes:
-    /// it depends only on the two processes, and a replaced process has lost its connections.
+    /// The protocol version from the latest handshake with each peer. All connections with a peer use the same
+    /// version: it can change only when a process restarts, which closes those connections.
     pub(crate) peer_protocols: RwLock<BTreeMap<NodeId, u32>>,
-    /// The format of this node's data, which older peers must not receive.
+    /// The format version of this node's data. Peers that are too old to read that format must not receive the data.
     pub(crate) format_version: Arc<AtomicU32>,
     announced: AnnouncedSettings,
     /// Each peer's settings, from its latest handshake.
@@ -305,8 +305,9 @@ impl Identity {
 
     /// Checks that `node` is still a member whose calls may be answered.
     ///
-    /// If this node is reported as wiped, it admits nobody, since wiped nodes could bootstrap a second cluster. Once it
-    /// knows of a bootstrapped cluster it ignores such reports, so a stale peer cannot disable it.
+    /// If a peer reports that this node's data directory was wiped, this node admits no peers, because wiped nodes
+    /// could bootstrap a second cluster together. Such reports are ignored once this node knows that its cluster is
+    /// bootstrapped, so that a stale peer cannot disable it.
     pub(crate) fn admits(&self, node: NodeId) -> Result<(), Refusal> {
         if !self.founded.load(Ordering::Acquire) && self.is_emptied(self.me.node) {
             let me = self.me.node;
@@ -408,8 +409,8 @@ impl Identity {
     ) -> Result<Caller, Refusal> {
         let hello: Hello =
             codec::from_stranger(bytes).map_err(|error| Refusal::Unreadable(error.to_string()))?;
-        // The checks that all releases share come first: in an unknown version the other fields may mean
-        // anything.
+        // First run the checks that are the same in every release. If the peer's protocol version is unknown, the
+        // other fields cannot be interpreted.
         let protocol = self.check(&hello.from)?;
         self.check_certificate(hello.from.node, proof)?;
         if hello.to != self.me.node {

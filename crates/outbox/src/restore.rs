@@ -1,9 +1,9 @@
-//! Carries subscriptions and sources into a restored cluster: paused, because the original may still be
-//! running, and with checkpoints that fit the restored shards.
+//! Carries subscriptions and sources into a restored cluster. They start paused, because the original cluster may
+//! still be running. Their checkpoints are adjusted to the restored shards.
 //!
 //! Invariant: a restored subscription delivers exactly the restored events after its old checkpoints and dead letters,
-//! except those covered by an [`Ahead`]. Duplicates are possible if an `Ahead` is omitted, or a backup with boundaries
-//! is resharded.
+//! except those that an [`Ahead`] records as already acknowledged. Duplicates are possible if an `Ahead` is omitted,
+//! or a backup with boundaries is resharded.
 
 mod cursors;
 mod moves;
@@ -52,7 +52,7 @@ pub enum CarryoverError {
     Io(#[from] io::Error),
 }
 
-/// Collects the subscriptions of a backup, and makes the records that continue them.
+/// Collects the subscriptions in a backup, and builds the records that recreate them in the restored cluster.
 #[derive(Debug)]
 pub struct Carryover {
     old: BTreeMap<ShardId, OldShard>,
@@ -98,12 +98,14 @@ impl OldShard {
             cursor.checkpoint = checkpoint.unwrap_or(cursor.checkpoint);
             cursor.delivered = Delivered::of(wanted, content.get(&key(DELIVERED, name))?);
             let parked: Option<Vec<Parked>> = content.get(&key(PARKED, name))?;
-            // A lost event's dead letter would block the event that reuses its sequence number.
+            // Drop the dead letters of events that the restore lost. They would block new events that reuse those
+            // sequence numbers.
             let parked = parked.into_iter().flatten();
             let parked = parked.filter(|letter| self.has(letter.position));
             cursor.parked = parked.map(|letter| (letter.position, letter)).collect();
             for (rest, ahead) in content.all::<Ahead>(&ahead_prefix(name))? {
-                // A lost event's acknowledgement would hide the event that reuses its sequence number.
+                // Drop the acknowledgements of events that the restore lost. New events that reuse those sequence
+                // numbers would otherwise never be delivered.
                 let applies = ahead.start_id == wanted.start_id() && self.has(ahead.position);
                 if let Some(stream) = Ahead::stream(&rest).filter(|_| applies) {
                     cursor.ahead.insert(ahead.position, (stream, ahead));
@@ -208,8 +210,8 @@ impl Carryover {
         let mut records = Vec::new();
         for (shard, changes) in (0..).zip(stores(definitions, cursors, sources, new_shards)) {
             let old = self.old.remove(&shard).unwrap_or_default();
-            // Also write the store generations that the restore omitted. A leader finds the newest generation by binary
-            // search, which requires all earlier ones to exist.
+            // Also write the subscription store's earlier generations (streams) that the restore omitted. A leader
+            // finds the newest generation by binary search, so there must be no gaps.
             let generations = old.missing_generations.into_iter();
             for generation in generations.chain([old.generation + 1]) {
                 let stream = stream_of(generation, shard, new_shards);

@@ -179,7 +179,9 @@ impl Check {
         fields.extend(self.views.iter().map(|it| {
             (
                 "",
-                format!("the view {it} differs, or could not be compared"),
+                format!(
+                    "the view {it} has different rows with the new code, or could not be compared"
+                ),
             )
         }));
         fields

@@ -38,7 +38,7 @@ pub(crate) async fn run(journal: Journal) {
                 sleep(NO_ROOM_BACKOFF).await;
             }
             Err(error) if throttle.should_log("failed") => {
-                tracing::warn!(%error, "failed to reclaim some space of discarded replicas");
+                tracing::warn!(%error, "failed to reclaim some of the disk space used by discarded replicas");
             }
             Ok(_) | Err(_) => {}
         }

@@ -121,7 +121,8 @@ impl Scrubber {
         if !self.journal.is_damaged(shard) {
             tracing::error!(
                 shard,
-                "the replica cannot be replaced now and stays in service; reading the damaged entry will fail"
+                "the damaged replica cannot be replaced now, so it stays in service; reading the damaged entry \
+                 will fail"
             );
             self.deferred.insert(shard, *next);
         }

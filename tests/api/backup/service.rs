@@ -159,7 +159,11 @@ fn a_point_waits_until_a_lost_tail_is_copied_again() {
         fs::remove_file(file).unwrap();
     }
     assert_whole(&site, &node, 7);
-    assert!(node.log().contains("copying it again"), "{}", node.log());
+    assert!(
+        node.log().contains("uploading them again"),
+        "{}",
+        node.log()
+    );
 }
 
 #[test]

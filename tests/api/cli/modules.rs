@@ -140,7 +140,7 @@ fn a_refusal_says_why_and_leaves_the_active_version() {
         ("deploy large.js", 1, "max_source_bytes"),
         ("deploy typed.ts", 1, "npm install --save-dev esbuild"),
         ("deploy absent.js", 2, "failed to read absent.js"),
-        ("deploy doors.js --name Doors", 2, "1 to 64 of a-z"),
+        ("deploy doors.js --name Doors", 2, "characters from a-z"),
         ("modules show windows", 1, "`phalanx modules list"),
         ("modules activate doors 2", 1, "unknown-module"),
     ] {

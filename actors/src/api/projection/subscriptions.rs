@@ -61,9 +61,10 @@ impl Subscriptions {
         self.add_state::<A>(Some(Arc::new(TypedRow::<A>(row))))
     }
 
-    /// Declares that every row belongs to one aggregate of one type. Handlers may then use only the keys `ID` and
-    /// `ID/...` of their event's aggregate, in all tables. Such rows are the same in any order of events, are
-    /// filled shard by shard, and are deleted when their aggregate is erased.
+    /// Declares that every row belongs to one aggregate of one type. In every table, a handler may then use only the
+    /// keys `ID` and `ID/...`, where `ID` is the id of the event's aggregate. The rows do not depend on how different
+    /// aggregates' events interleave, so each shard is projected independently. They are deleted when their aggregate
+    /// is erased.
     #[must_use]
     pub fn per_aggregate(mut self) -> Self {
         self.is_scoped = true;
@@ -209,7 +210,7 @@ impl<A: Aggregate> Debug for Typed<A> {
 }
 
 impl<A: Aggregate> Typed<A> {
-    /// Calls `each`, with the sequence number, for every stored event that has a subscribed part.
+    /// Calls `each`, with the sequence number, for every stored event that upcasts to at least one subscribed event.
     fn bodies(
         &self,
         record: &Record,

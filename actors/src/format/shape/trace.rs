@@ -173,7 +173,8 @@ impl Tracer {
     /// Groups the names by field or variant. serde lists aliases consecutively.
     fn group(&self, names: &'static [&'static str]) -> Vec<&'static [&'static str]> {
         let identities: Vec<_> = names.iter().map(|name| self.identify(name)).collect();
-        // Aliases can be detected only if the identifier type is an enum. Otherwise, each name gets its own group.
+        // Aliases can be detected only if `Deserialize` parses names into an enum, as derived code does. Otherwise,
+        // each name gets its own group.
         let unknown = self.identify(NO_NAME);
         if identities.iter().all(|identity| *identity == unknown) {
             return names.chunks(1).collect();

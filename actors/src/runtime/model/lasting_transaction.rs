@@ -1,9 +1,10 @@
 //! Runs a transaction from an effect, timer or inbox. Its [home](crate::format::effects::transactions) is the aggregate
 //! that stores its idempotency key.
 //!
-//! The home takes part in the decision, and declines if the key is used or the timer must not fire. Events are stored
-//! together with their receipt. Any other result goes through the home's mailbox like a command's answer: an earlier
-//! outcome wins, a replaced timer is dropped, and a new outcome gets its receipt.
+//! The home aggregate is a participant. It aborts the transaction if the key is already used, or if the timer must
+//! not fire. On success, the events are stored together with a receipt for the key. Any other result is sent to the
+//! home's mailbox, and handled like a command's answer. If the key already has an outcome, that outcome is returned.
+//! If the timer was replaced, the result is dropped. Otherwise it is stored as a receipt.
 
 use std::sync::Arc;
 

@@ -59,7 +59,7 @@ _ATTRIBUTE = "_phalanx_unknown_outcome"
 
 
 def mark_unknown(interruption: BaseException, unknown: UnknownOutcomeError) -> None:
-    """Attaches an unknown outcome to a cancellation. Wrapping it would break `asyncio.timeout`."""
+    """Attaches an unknown outcome to a cancellation. A new exception would break `asyncio.timeout`."""
     setattr(interruption, _ATTRIBUTE, unknown)
     if add_note := getattr(interruption, "add_note", None):
         add_note(str(unknown))

@@ -17,9 +17,9 @@ const PURGED_MAGIC: &[u8] = b"PHXSEG2\n";
 const PACK_MAGIC: &[u8] = b"PHXPAK1\n";
 const SEGMENT_HEADER_LEN: usize = SEGMENT_MAGIC.len() + 8 + 4 + 8;
 const PACK_HEADER_LEN: usize = SEGMENT_HEADER_LEN + 8;
-const NO_SEGMENT: &str = "it is not a segment";
+const NO_SEGMENT: &str = "the object is not a segment";
 const UNREADABLE: &str = "a record cannot be read";
-const MISPLACED: &str = "its positions do not match its name";
+const MISPLACED: &str = "the log positions in the object do not match its name";
 
 /// A decoded segment or pack: one or more consecutive records of a shard.
 #[derive(Debug)]
@@ -87,7 +87,10 @@ impl ShardFolder {
         self.raise_format(encoding).await?;
         self.store.create(&self.object_name(pack), bytes).await?;
         if self.raw_segment(pack).await? != *raw_segment {
-            return Err(self.damaged(pack, "it differs from the objects that it replaces"));
+            return Err(self.damaged(
+                pack,
+                "the pack's content differs from the objects that were merged into it",
+            ));
         }
         Ok(pack)
     }
@@ -118,7 +121,9 @@ impl ShardFolder {
         let bytes = encoding.apply(plain);
         let read = self.open(object, Bytes::copy_from_slice(&bytes))?;
         if decode(read.span.first, read.records)? != content.records {
-            return Err("its redacted records failed verification after encoding");
+            return Err(
+                "the object did not read back correctly after erased data was removed from it",
+            );
         }
         Ok(bytes)
     }
@@ -148,7 +153,10 @@ impl ShardFolder {
 
     /// The error for a broken checksum chain.
     pub(crate) fn out_of_chain(&self, object: Object) -> BackupError {
-        self.damaged(object, "it does not continue the segment before it")
+        self.damaged(
+            object,
+            "the object does not continue the previous segment's checksum chain",
+        )
     }
 
     fn damaged(&self, object: Object, reason: &str) -> BackupError {
@@ -181,7 +189,7 @@ impl ShardFolder {
     fn open(&self, object: Object, stored: Bytes) -> Result<RawSegment, &'static str> {
         let mut bytes = compression::expand(stored)?;
         let (magic, header_len, other) = match object.last {
-            Some(_) => (PACK_MAGIC, PACK_HEADER_LEN, "it is not a pack"),
+            Some(_) => (PACK_MAGIC, PACK_HEADER_LEN, "the object is not a pack"),
             None if bytes.starts_with(PURGED_MAGIC) => (PURGED_MAGIC, PACK_HEADER_LEN, NO_SEGMENT),
             None => (SEGMENT_MAGIC, SEGMENT_HEADER_LEN, NO_SEGMENT),
         };
@@ -194,7 +202,7 @@ impl ShardFolder {
         }
         bytes.advance(magic.len());
         if (bytes.get_u64_le(), bytes.get_u32_le()) != (self.timeline, self.shard) {
-            return Err("it belongs to another timeline or shard");
+            return Err("the object belongs to another timeline or shard");
         }
         let previous = bytes.get_u64_le();
         let checksum = if magic == SEGMENT_MAGIC {

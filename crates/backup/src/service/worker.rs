@@ -200,7 +200,7 @@ impl Worker {
             count_error();
             phalanx_base::warn!(
                 shard = slot.shard,
-                "the store has lost the backup from position {} on; copying it again",
+                "the backup store has lost the records from position {} on; uploading them again",
                 position + 1
             );
         }
@@ -215,8 +215,8 @@ impl Worker {
         Ok(shipper)
     }
 
-    /// Reports a stalled step without cancelling it: a slow upload would never finish, and file system calls cannot be
-    /// cancelled.
+    /// Awaits `step`, and reports it if it stalls. The step is not cancelled, because a slow upload could then never
+    /// finish, and file system calls cannot be cancelled anyway.
     async fn watch_for_stall<T>(&self, slot: &Slot, step: impl Future<Output = T>) -> T {
         let limit = (self.interval * 2).clamp(MIN_STALL_TIME, MAX_STALL_TIME);
         let mut step = pin!(step);
@@ -234,8 +234,8 @@ impl Worker {
         step.await
     }
 
-    /// Checks that the backup is this cluster's, by comparing another shard's first record. This shard's empty folder
-    /// could belong to an earlier cluster with the same name.
+    /// Checks that the backup belongs to this cluster, and not to an earlier one with the same name. This shard's
+    /// folder is empty, so another shard's first record in the backup is compared with its log.
     async fn check_other_shards(&self, slot: &Slot) -> Result<(), BackupError> {
         for shard in 0..self.leaders.router.shards() {
             let oldest = match self.folder(shard).oldest().await {
@@ -245,7 +245,8 @@ impl Worker {
                 Ok(Some(oldest)) => oldest,
                 Err(error) => return Err(error),
             };
-            // The local replica is readable even after other members stop.
+            // Try the local replica before asking the leader, because that works even after the other members have
+            // stopped.
             let own = timeline::record_at(&*slot.feed, shard, 1).await;
             let stored = oldest.records.first();
             let checksum = stored.map(original_checksum);
@@ -311,7 +312,8 @@ impl Worker {
         slot.wait_for(|progress| progress.stored.is_some()).await;
         let mut upkeep = Upkeep::new(self.folder(slot.shard));
         let mut due = Instant::now();
-        // A periodic check may reuse another shard's probe.
+        // The maximum age of a reusable test that all members share the store. A periodic check may reuse the result
+        // from another shard's check.
         let mut probe_age = Duration::ZERO;
         loop {
             let began = Instant::now();
@@ -319,7 +321,8 @@ impl Worker {
             let checked = self.check(slot, &mut upkeep, since.unwrap_or(began)).await;
             let is_whole = checked.is_ok();
             if is_loss(&checked) {
-                // Make the shipper start over, which rewrites a missing manifest, `head` object or newest segments.
+                // Restart the upload from what the store holds. That rewrites the manifest, the `head` object or the
+                // newest segments if they are missing.
                 must_resume.store(true, Ordering::Relaxed);
                 slot.ship.notify_one();
             }
@@ -368,9 +371,11 @@ impl Worker {
         let check_error = checked.err().map(|error| self.explain(shard, &error));
         match (&check_error, slot.progress().check_error) {
             (Some(error), None) => {
-                phalanx_base::error!(shard, %error, "the backup failed its check")
+                phalanx_base::error!(shard, %error, "the backup failed its integrity check")
             }
-            (None, Some(_)) => phalanx_base::info!(shard, "the backup passes its check again"),
+            (None, Some(_)) => {
+                phalanx_base::info!(shard, "the backup passes its integrity check again")
+            }
             _ => {}
         }
         if check_error.is_some() {
@@ -383,8 +388,8 @@ impl Worker {
         });
     }
 
-    /// Compacts, and scrubs one old object. Returns whether a check is due now, because a point is waiting or damage
-    /// was found.
+    /// Compacts the backup, and verifies one old object. Returns whether the backup should be checked at once, because
+    /// a restore point is waiting for a check or damage was found.
     async fn maintain(&self, slot: &Slot, upkeep: &mut Upkeep, merging: &Mutex<()>) -> bool {
         let work = async {
             while self.has_format_3()
@@ -425,8 +430,8 @@ impl Worker {
         } else {
             let folder = self.store.locate(&folder.name());
             format!(
-                "if you have an intact copy of that object, put it back; otherwise move {folder} away so that \
-                the leader copies the shard again"
+                "if you have an intact copy of the object, put it back; otherwise move {folder} away so that the \
+                 leader backs up the whole shard again"
             )
         };
         format!("{error}. The backup cannot be restored: {remedy}")

@@ -1,4 +1,4 @@
-//! Calls between a cluster's members during a switch. Requires protocol 10.
+//! Calls between a cluster's members during a switch to a standby cluster. Requires protocol 10.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const PUSH_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     Summary {
-        /// Whether the leader confirms its term first.
+        /// Whether the leader must confirm that it still leads before it answers.
         is_fresh: bool,
         #[serde(skip)]
         reply: Reply<Summary, Json>,
@@ -91,7 +91,7 @@ impl Summary {
     }
 }
 
-pub(super) const FIRST_COPY: &str = "it is still copying the backup";
+pub(super) const FIRST_COPY: &str = "the initial copy of the backup is still running";
 
 pub(super) fn source_of(phase: &Phase) -> Option<u64> {
     match phase {

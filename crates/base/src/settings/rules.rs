@@ -372,7 +372,8 @@ fn messages(settings: &Settings, found: &mut Vec<Violation>) {
             .saturating_mul(2)
             .saturating_add(MESSAGE_OVERHEAD_BYTES);
         if message.1 < least {
-            let relation = format!("must be at least {least}, which is 2 MiB plus twice");
+            let relation =
+                format!("must be at least {least}, which is 2 MiB plus twice the value of");
             found.push(pair(message, &relation, part));
         }
     }

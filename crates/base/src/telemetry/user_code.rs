@@ -72,7 +72,8 @@ impl Monitor {
             let started = Instant::now();
             let polled = catch_unwind(AssertUnwindSafe(|| Pin::new(&mut future).poll(context)));
             if started.elapsed() > MAX_POLL_TIME {
-                let detail = "it blocked a runtime thread; use tokio::task::spawn_blocking";
+                let detail =
+                    "the route or task blocked a runtime thread; use tokio::task::spawn_blocking";
                 self.report(Failure::Blocked, place, &detail);
             }
             polled.map_or_else(

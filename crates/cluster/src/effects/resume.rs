@@ -1,7 +1,7 @@
 //! Unparks effects that waited for a deployment, once their target's leader runs the new code.
 //!
-//! A dry run checks this, so an effect that would still fail stays parked and nothing is stored. After a module
-//! failure, an effect is retried once under each later revision.
+//! Each effect is first tried as a dry run. If it would still fail, it stays parked and nothing is stored. An effect
+//! that was parked because module code failed is retried once for each new module revision.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -71,8 +71,8 @@ async fn round(
         } else if let Some(failed) = Undeliverable::failed_revision(reason) {
             has_newer_code(&effects.deliverer, &effect, failed, &mut marked).await
         } else if Undeliverable::is_behind(reason) {
-            // The effect that blocked this one may no longer be parked, if a leader was deposed halfway through
-            // unparking them.
+            // This effect was parked behind an earlier one. Check whether that one is still parked: a previous leader
+            // may have unparked it and then lost leadership.
             let is_behind = parked::is_behind(journal, shard, &effect).await;
             !is_behind.map_err(unreadable)?
         } else {
@@ -83,8 +83,8 @@ async fn round(
     if !ready.is_empty() {
         let _stopped = effects.interrupt(leadership).await?;
         let unparked = parked::unpark(effects, leadership, &ready).await;
-        // Do not restart `give_up_after_s`: the provider may have forgotten an attempted call's idempotency key.
-        // Only an operator may take that risk.
+        // Do not reset a call's `give_up_after_s` deadline. The external service may have forgotten the call's
+        // idempotency key by now, so a late retry could run twice. Only an operator may take that risk.
         for effect in &ready {
             if !effect
                 .parked

@@ -2,8 +2,8 @@
 //!
 //! Local state is not trusted, since it may be the corrupt part. Invariant: discarding is allowed
 //! only when the shard's leader has committed a membership without this node, and a majority of
-//! that membership knows no later term. So no later leader can have added this node again, and
-//! nothing that it acknowledged is still relied on.
+//! that membership knows no later term. This proves that no later leader has added this node back, and that the group
+//! no longer relies on any entry that this node acknowledged.
 
 use std::sync::Arc;
 
@@ -58,8 +58,8 @@ impl DiscardCheck {
 
     /// See [`super::ClusterManager::is_whole`].
     pub(super) async fn is_whole(&self) -> bool {
-        // Check the local replicas before asking the leaders. A leader that answers just before a local replica is
-        // discarded may still count that replica.
+        // Check the local replicas before asking the leaders. In the opposite order, a replica could be discarded in
+        // between, and the leader's answer would still count it.
         if self
             .node
             .groups
@@ -101,8 +101,8 @@ fn has_all_voters(views: &[NodeView], shard: ShardId) -> bool {
     leader_view(views, shard).is_some_and(all_follow) && damaged(views, shard).is_empty()
 }
 
-/// Counts the leader's voters that report its term. A node that does not list itself as a voter has only
-/// second-hand information.
+/// Counts the voters that report the same term as the leader. A node counts only if it lists itself as a voter;
+/// otherwise it merely repeats a term that it heard from others.
 fn followers(views: &[NodeView], leads: &ShardView) -> usize {
     let follows = |voter: &&NodeId| {
         let view = views.iter().find(|view| view.node == **voter);

@@ -1,9 +1,9 @@
 //! Reads one aggregate's records on any node: from the local replica of the shard if there is one,
 //! otherwise from a member that has one.
 //!
-//! Records from other nodes are never served onward. Invariant: a record is accepted only if it
-//! belongs to the requested stream and continues from the previous one; and the source's index
-//! covers the requested range, so none is missing at the end.
+//! Records from other nodes are never passed on to a third node. Invariant: a record is accepted only if it belongs
+//! to the requested stream and continues from the previous one. The serving replica's index covers the requested
+//! range, so the newest records cannot be missing.
 
 use std::fmt::Debug;
 use std::sync::Arc;

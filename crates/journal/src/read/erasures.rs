@@ -121,7 +121,7 @@ impl Journal {
 }
 
 impl Shared {
-    /// Runs `read`, and replaces the records of hidden streams with stubs.
+    /// Runs `read`, and replaces the records of erased but not yet purged streams with stubs.
     pub(super) fn hiding(
         &self,
         shard: ShardId,

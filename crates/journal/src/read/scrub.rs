@@ -1,7 +1,7 @@
 //! Reads stored rows back only to verify their checksums.
 //!
-//! Invariant: a scrub refuses a damaged shard only while other replicas can stand in
-//! for it. Otherwise it would turn one unreadable row into an outage that nothing can repair.
+//! Invariant: a scrub takes a damaged replica out of service only if other replicas can take over. Otherwise it would
+//! turn one unreadable row into an outage that nothing can repair.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ pub struct DerivedCursor {
 }
 
 impl ReadError {
-    /// Reports the error, but refuses the shard only if this replica is replaceable.
+    /// Reports the error. Takes the replica out of service only if it can be replaced from other replicas.
     pub(crate) fn report_if_replaceable(self, shard: &Shard) -> JournalError {
         if shard.is_replaceable.load(Ordering::Relaxed) {
             return self.report(shard);
@@ -59,7 +59,7 @@ impl ReadError {
 }
 
 impl Journal {
-    /// Refuses a shard that has a damaged table file. Call only for a replaceable replica.
+    /// Takes the shard out of service if it has a damaged table file. Call this only if the replica can be replaced.
     #[doc(hidden)]
     pub fn refuse_if_file_is_damaged(&self, shard: ShardId) {
         if let Some(file) = self.0.shared.disk.damaged_file(shard) {
@@ -67,7 +67,7 @@ impl Journal {
         }
     }
 
-    /// Reads entries that are on disk, without refusing the shard if they are damaged.
+    /// Reads entries that are on disk. The shard stays in service even if they are damaged.
     pub fn peek_log(
         &self,
         shard: ShardId,
@@ -97,7 +97,7 @@ impl Journal {
         let epoch = state.epoch();
         let range = {
             let log = state.log.lock();
-            // Later entries may be truncated while they are read.
+            // Stop at `settled_end`, because Raft could truncate later entries during the read.
             log.first_index.unwrap_or(0).max(*next)..log.settled_end()
         };
         if range.is_empty() {
@@ -115,7 +115,7 @@ impl Journal {
         }
     }
 
-    /// Like `scrub_log`, but for the index and snapshot tables. Any damage is recorded by the disk, and the
+    /// Like `scrub_log`, but for the index and snapshot tables. The `Disk` implementation records any damage, and the
     /// shard stays in service. After an error, the cursor moves on to the next table.
     pub fn scrub_derived(
         &self,

@@ -1,4 +1,4 @@
-//! Derives index rows from committed records. A gap in positions stops the shard.
+//! Derives index rows from committed records. A gap in positions takes the shard out of service.
 //!
 //! Invariant: a shard's rows and its applied mark are written in one batch to one table, and
 //! rewriting them is idempotent.
@@ -154,7 +154,7 @@ fn index_effects<'a>(
     Ok(())
 }
 
-/// Refuses a shard whose effect rows are damaged. Any other failure of the disk fails the whole batch.
+/// Takes the shard out of service if its effect rows are damaged. Any other disk error fails the whole batch.
 fn refuse(shared: &Shared, shard: ShardId, error: EffectIndexError) -> Result<(), DiskError> {
     match error {
         EffectIndexError::Codec(_) | EffectIndexError::Disk(DiskError::Corrupt(_)) => {
@@ -192,7 +192,8 @@ fn position_after(
     Some(position)
 }
 
-/// Splits records into runs, each with its stream row. `records` must be whole entries in log order.
+/// Splits records into runs: consecutive records of one stream within one log entry. Yields each run with its index
+/// row. `records` must consist of whole entries, in log order.
 pub(crate) fn runs(
     records: &[AppliedRecord],
 ) -> impl Iterator<Item = (&AppliedRecord, &[AppliedRecord], StreamRow)> {

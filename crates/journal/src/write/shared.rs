@@ -84,14 +84,14 @@ impl Shared {
         self.space_flags.full.load(Ordering::Relaxed)
     }
 
-    /// Drains the queue on this thread, if the disk is inline and not stepped.
+    /// Drains the write queue on this thread if `inline` is set, unless `Disk::defers_work` is true.
     pub(crate) fn drain_inline(&self) {
         if self.inline && !self.disk.defers_work() {
             self.drain();
         }
     }
 
-    /// Drains the queue on this thread, even on a stepped disk.
+    /// Drains the write queue on this thread, even if `Disk::defers_work` is true.
     pub(crate) fn drain(&self) {
         let mut taken = Taken::default();
         while self.queue.take_inline(&mut taken) {

@@ -1,4 +1,5 @@
-//! Fills the window: from the shard's feed, and from the journal for aggregates that have a backlog.
+//! Reads events into a subscription's delivery `Window`. New events come from the shard's feed. Those of aggregates
+//! that have fallen behind come from the journal.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -86,7 +87,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Moves fetched records into the window. Returns how many.
+    /// Moves fetched records into `window` for delivery. Returns the number of records processed.
     pub(super) async fn read_feed(
         &mut self,
         window: &mut Window,
@@ -125,7 +126,7 @@ impl Reader {
         Ok(count)
     }
 
-    /// Refills aggregates' empty queues from the journal.
+    /// Reads undelivered events from the journal for the aggregates whose delivery queues have run empty.
     pub(super) async fn read_backlogs(&mut self, window: &mut Window) -> Result<(), JournalError> {
         let mut count = 0;
         while count < RECORDS_PER_TURN

@@ -22,7 +22,8 @@ use super::sender::{Sender, retry_after};
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
 use crate::message::{MEDIA_TYPE, Message, Run};
 
-/// Response bodies are read for failure reasons and connection reuse, up to this size.
+/// The most bytes read from a response body. The body is read to explain a failure, and so that the connection can be
+/// reused.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -86,7 +87,8 @@ impl Webhook {
         request.body(Full::new(message.body.clone()))
     }
 
-    /// Failures after connecting count as `Failed`, since the message may be the cause.
+    /// Sends the request. An error after connecting counts as a failure of this message rather than as an outage,
+    /// because the message may have caused it.
     async fn send(
         &self,
         mut request: Request<Full<Bytes>>,

@@ -1,7 +1,8 @@
-//! Turns the long first fill of a view into a rebuild, which loads in bulk. The live build is suspended meanwhile.
+//! Speeds up the initial catch-up of a new view by running it as a rebuild, which writes rows in bulk. The view's live
+//! build is suspended meanwhile.
 //!
-//! This keeps readers from seeing a half-flushed build. The decision is not stored: each upkeep round makes it
-//! again, partly because a new member learns the log's length only after it starts.
+//! Using a separate rebuild keeps readers from seeing half-flushed rows. The decision is not stored, but reevaluated
+//! periodically. One reason is that a new member learns the log's length only after it has started.
 
 use std::sync::atomic::Ordering;
 
@@ -12,11 +13,13 @@ use crate::state::build::Build;
 use crate::state::coverage::Coverage;
 use crate::state::entry::Entry;
 
-/// The minimum ratio of remaining to handled events, since a rebuild repeats the live build's work.
+/// A rebuild starts only if the remaining events outnumber the applied ones by this factor, because it has to apply
+/// those again.
 const MIN_BACKLOG_RATIO: u64 = 4;
 
 impl Shared {
-    /// Whether a build's backlog justifies a bulk load, and exceeds `ratio` times its handled events.
+    /// Whether the events that `build` has yet to apply are enough for a bulk load, and more than `ratio` times as
+    /// many as it has applied.
     pub(super) fn is_far_behind(&self, build: &Build, ratio: u64) -> bool {
         let (feed, mut done, mut left) = (&*self.feed, 0, 0);
         for (shard, progress) in build.by_shard() {
@@ -39,8 +42,9 @@ impl Shared {
             && self.is_far_behind(&live, MIN_BACKLOG_RATIO)
     }
 
-    /// Suspends a live build that serves no queries yet and is less than half done. If its rebuild fails, the live
-    /// build resumes, and reports the failure or answers as usual.
+    /// Suspends the live build in favour of its rebuild, if the view serves no queries yet and the live build is less
+    /// than half done. If the rebuild fails, the live build resumes. It then either reports the failure too, or goes
+    /// on to serve queries.
     pub(super) fn update_suspension(&self, entry: &Entry) {
         let builds = entry.builds();
         let live = &builds[0];

@@ -1,7 +1,7 @@
 //! Merges the records of all shards by their time.
 //!
-//! Invariants: a shard's records keep their order, no record is taken while a shard that may have an older
-//! one is still to be read, and the records of a group are taken together.
+//! Invariants: a shard's records keep their order. No record is emitted while another shard may have an older, unread
+//! one. The records of a transaction are emitted together.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -24,8 +24,8 @@ pub(super) struct Input {
     /// The merge stops at this position, because later records may depend on events that are not yet visible in other
     /// shards.
     pub(super) goal: u64,
-    /// The merge must get at least this far. Beyond it, a record is merged only if it is older than a record that
-    /// another shard still has to merge.
+    /// The position that the merge must reach in this shard. A later record is merged only if it is older than a
+    /// record that another shard still has to merge.
     pub(super) due: u64,
     /// The newest record that was read, wanted or not.
     pub(super) last: Option<RecordMark>,

@@ -206,7 +206,7 @@ impl Views {
         }
     }
 
-    /// Passes the page's rows, plus one, to `take` until it returns `false`.
+    /// Passes the page's rows to `take` until it returns `false`. Includes one extra row if there is a next page.
     pub(super) async fn select(
         &self,
         mut connection: Connection<'_>,

@@ -1,6 +1,7 @@
-//! Tells whether a dead letter keeps a client's write out of the rows, although the view has passed its position.
+//! Detects that a client's write is missing from a view because of a dead letter, even though the view has advanced
+//! past the write's position.
 //!
-//! A transaction's position is that of its last event, and stands for all of them.
+//! A transaction's position is that of its last event, but all of its events are checked.
 
 use std::sync::atomic::Ordering;
 
@@ -73,7 +74,7 @@ async fn written_streams(
     Ok(streams)
 }
 
-/// The record that holds a committed position above 0.
+/// The record that contains position `number`, which must be committed and greater than 0.
 async fn record_at(feed: &dyn Feed, shard: ShardId, number: u64) -> Result<Record, JournalError> {
     let before = number - 1;
     loop {

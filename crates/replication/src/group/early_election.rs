@@ -1,12 +1,12 @@
-//! Starts an election as soon as the lease has expired, if the connection to the leader is closed.
+//! Starts an election as soon as the leader's lease has expired, if the connection to the leader is closed.
 //!
-//! The election timeout that follows the lease tolerates a slow leader and keeps candidates apart. A leader
-//! whose process has ended is not slow, and its connections close. Its followers then start pre-votes in a
-//! fixed order, one tie-break window apart, so that the next takes over from one whose log is too short. If
-//! no turn succeeds, the election timeout applies.
+//! Normally, followers wait for an election timeout after the lease expires. That tolerates a slow leader and avoids
+//! split votes. But a closed connection suggests that the leader's process has ended. Its followers then start
+//! pre-votes in a fixed order, one tie-break window apart. If one loses because its log is too short, the next one
+//! tries. If none wins, the normal election timeout applies.
 //!
 //! Invariant: this only starts pre-votes. openraft neither starts nor grants one during a lease, so a closed
-//! connection shortens no lease, and deposes no leader that a quorum still hears.
+//! connection cannot shorten a lease, or depose a leader that still reaches a quorum.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,9 +19,9 @@ use phalanx_net::NodeId;
 
 use super::Group;
 
-/// The total number of early pre-votes, shared among the followers. With two followers, each gets a second try in
-/// case the other's lease had not expired at the first. More tries would postpone the ordinary election, whose
-/// timeout restarts with each pre-vote.
+/// The total number of early pre-votes, shared among the followers. With two followers, each gets two attempts,
+/// because its first may come before the other follower's lease has expired. More attempts would delay the ordinary
+/// election, since each pre-vote restarts the election timeout.
 const TURNS: u32 = 4;
 /// The delay from lease expiry to the first pre-vote: followers receive the same message at slightly
 /// different times.
@@ -40,7 +40,7 @@ impl Group {
         });
     }
 
-    /// Starts a pre-vote at each of this node's remaining turns, while the leader stays disconnected.
+    /// Starts a pre-vote at each remaining time in `early_turns`, as long as the leader stays disconnected.
     async fn take_turns(&self) {
         let mut awaited: Option<Duration> = None;
         while let Some(silence) = self.leader_silence().await {
@@ -78,7 +78,8 @@ impl Group {
         let Some(leader) = leader.filter(is_lost) else {
             return Vec::new();
         };
-        // openraft does not check candidacy for a triggered election.
+        // Check here that this node may campaign, because openraft skips that check for an explicitly triggered
+        // election.
         if !self.candidacy.may_campaign()
             || self.journal.is_full()
             || self.journal.is_damaged(self.shard)

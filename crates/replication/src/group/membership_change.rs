@@ -163,7 +163,7 @@ impl Group {
             // hear from a leader.
             phalanx_base::debug!(
                 shard = self.shard,
-                "removing a voter that has not learned of its removal"
+                "removing a voter although it has not acknowledged the membership change in time"
             );
         }
         self.change(
@@ -185,7 +185,8 @@ impl Group {
                 let is_near = |node: &NodeId| {
                     let matched = m.replication.iter().flatten().find(|(id, _)| *id == node);
                     let has = matched.and_then(|(_, matched)| matched.map(|id| id.index() + 1));
-                    // A learner that has acknowledged nothing may be down, however short the log is.
+                    // A learner that has acknowledged nothing may be down, so it does not count as caught up even if
+                    // the log is short.
                     has.is_some_and(|has| last.saturating_sub(has) <= MAX_LAG)
                 };
                 m.state != ServerState::Leader || nodes.iter().all(is_near)

@@ -53,8 +53,9 @@ pub(super) fn export(
         }
         if loss.may_be_incomplete {
             losses.push(format!(
-                "the index of shard {shard} does not cover the damaged part of its log, so any aggregate of that \
-                 shard may also lack its newest events or its erasure, or be missing altogether"
+                "the index of shard {shard} does not cover the damaged part of its log, so the losses cannot all \
+                 be listed: any aggregate of that shard may lack its newest events, be exported although it was \
+                 erased, or be missing altogether"
             ));
         }
     }

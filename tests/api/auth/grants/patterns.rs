@@ -68,7 +68,7 @@ fn a_claim_of_a_jwt_is_text_and_allows_only_its_own_ids() {
     }
 
     for (claims, reason) in [
-        (json!({}), "no claim `tenant`"),
+        (json!({}), "claim `tenant` is missing"),
         (json!({"tenant": "acme:eu"}), "contains `:`"),
     ] {
         let jwt = sign(claims);

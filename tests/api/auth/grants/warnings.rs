@@ -80,7 +80,7 @@ allow = ["command:transfer/*/*"]
         r#":3: the role "customer" may send `StartTransfer` with any account"#,
         r#":4: the role "customer" may send `StartStandingOrder` with any account"#,
         ":5: this node has no command `*` of `transfer` with `form`",
-        r#":11: `read:account/{claim:tenant}:*` allows "ada" nothing: the token has no claim `tenant`"#,
+        r#":11: `read:account/{claim:tenant}:*` allows "ada" nothing: the token's claim `tenant` is missing"#,
     ];
     for warning in warnings {
         assert!(said.contains(warning), "{warning}: {said}");

@@ -58,9 +58,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("followEvents", Tag::EVENTS, "Stream the committed events of all shards")
             .details(
                 "An endless stream. A client that reconnects with the last `id` neither misses nor repeats an \
-                 event. A keepalive comment is sent every 15 seconds. A caller whose permissions cover only some \
-                 ids gets only their events. Consumers can divide the stream with `shards`. An id can resume any \
-                 of the shards that it was issued for. Join ids with commas to resume all of their shards.",
+                 event. A keepalive comment is sent every 15 seconds. A caller receives only the events of \
+                 aggregates that it may read. Consumers can divide the stream with `shards`. A message's `id` can \
+                 be used to resume any subset of its stream's shards. To resume the shards of several streams \
+                 together, join their last `id` values with commas.",
             )
             .parameters([
                 query("after", after, string()),
@@ -219,7 +220,7 @@ pub(super) fn check_events(app: &App, types: &[String], events: &[String]) -> Re
     match events.iter().find(|event| !has(event)) {
         None => Ok(()),
         Some(unknown) => {
-            let detail = format!("there is no event `{unknown}`; /v1/types lists them");
+            let detail = format!("there is no event `{unknown}`; /v1/types lists the event types");
             Err(Problem::query("event_type", detail).by_local_modules())
         }
     }
@@ -297,7 +298,7 @@ impl sse::Reader for Reader {
                 return Some(piece.freeze());
             }
             if moved {
-                // Everything was filtered out, and much more may follow.
+                // Every event was filtered out. Yield, so that a long run of such events cannot starve other tasks.
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -364,7 +365,8 @@ impl Reader {
         let seen = self.seen.get(shard).copied().unwrap_or_default();
         let kind = record.stream.aggregate_type();
         let wanted = self.types.is_empty() || self.types.iter().any(|t| t == kind);
-        // Filter before decoding: the error for an unreadable record names its aggregate.
+        // Check permissions before decoding, because a decoding error would reveal the record's aggregate to the
+        // caller.
         let wanted = wanted && (self.filter.as_mut()).is_none_or(|it| it.allows(&record.stream));
         // Skip unregistered types: they are not part of the domain.
         let types = wanted.then(|| self.app.router.current_types());
@@ -430,8 +432,8 @@ impl Reader {
         let mut resume_after = BytesMut::new();
         event_id::put(&self.selection, &after_record, &mut resume_after);
         let detail = format!(
-            "the events of {aggregate} from position {position} on cannot be shown: {reason}; to \
-             skip that command's events, resume with `resume_after` as Last-Event-ID"
+            "the events of {aggregate} at position {position} cannot be shown: {reason}; to skip them, reconnect \
+             with the value of `resume_after` as Last-Event-ID"
         );
         let problem = serde_json::json!({
             "code": Code::AggregateQuarantined.describe().name,

@@ -75,7 +75,8 @@ fn link_filters(link: &str, table: &Table) -> Vec<Value> {
     for parameter in &mut parameters {
         let name = format!("{link}.{}", parameter_name(parameter));
         parameter["name"] = name.into();
-        parameter["description"] = "Filters a grouping by a column of the linked row.".into();
+        parameter["description"] =
+            "Before grouping, filters the rows by a column of the linked row.".into();
     }
     parameters.retain(|it| filtered_link(parameter_name(it)) == Some(link));
     parameters
@@ -107,14 +108,13 @@ fn choices(table: &Table) -> Vec<Value> {
         })
     };
     let columns = table.shown().map(|column| &*column.name).collect();
-    let fields =
-        "Only these columns. The rows then lack the others, although their schema requires them.";
+    let fields = "Return only these columns. The others are omitted, even though the row schema marks them as required.";
     let links = table.links().map(|link| link.name).collect();
     let choices = [
         choice("page[fields]", fields, columns),
         choice(
             "page[with]",
-            "Add the rows that these links lead to.",
+            "For each of these links, include the linked row of the other view.",
             links,
         ),
     ];
@@ -186,7 +186,8 @@ fn one_of(table: &Table, column: &Column) -> Value {
         "minItems": 1,
         "maxItems": MAX_IN_VALUES,
     });
-    let description = "One of these values, none of which may contain a comma.";
+    let description =
+        "Matches any of these comma-separated values. A value cannot itself contain a comma.";
     let mut parameter = query(&format!("{}[in]", column.name), description, values);
     parameter["explode"] = false.into();
     parameter
@@ -231,7 +232,10 @@ fn row_schema(definition: &ProjectionDefinition, table: &Table) -> Value {
     let mut properties: Map<String, Value> = table.shown().map(property).collect();
     let required: Vec<String> = properties.keys().cloned().collect();
     for link in table.links() {
-        let description = format!("With `page[with]`: the row of `{}`.", link.view);
+        let description = format!(
+            "The linked row of the view `{}`. Present only if requested with `page[with]`.",
+            link.view
+        );
         let schema = json!({"type": ["object", "null"], "additionalProperties": true, "description": description});
         properties.insert(link.name.to_owned(), schema);
     }

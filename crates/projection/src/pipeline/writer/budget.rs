@@ -1,7 +1,7 @@
 //! Divides the memory budget among bulk loads.
 //!
-//! Bulk loads that do not fit in memory together take turns. If they ran concurrently, each would be flushed many
-//! times, in transactions cut short by the others' reads.
+//! Bulk loads that do not fit in memory together run one after another. If they ran concurrently, each would be
+//! flushed many times, and the other loads' reads would force its transactions to end early.
 
 use super::bulk_load::{BulkLoad, Phase};
 
@@ -9,8 +9,8 @@ pub(super) fn used(loads: &[BulkLoad]) -> usize {
     loads.iter().map(BulkLoad::bytes).sum()
 }
 
-/// Starts flushing the largest bulk load when memory is nearly full. The headroom lets the others continue until it
-/// is staged.
+/// Starts flushing the largest bulk load when memory is nearly full. Starting early leaves room for the other loads to
+/// keep buffering while its rows are written to the staging table.
 pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     let is_staging = loads.iter().any(|it| matches!(it.phase, Phase::Staging(_)));
     let limit = if is_staging {
@@ -27,8 +27,8 @@ pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     }
 }
 
-/// Returns the index of the bulk load to flush next. A load that is flushed only to free memory pauses once its rows
-/// are in the staging table. It continues when memory use drops, or when a request needs those rows.
+/// Returns the index of the bulk load to flush next. If a flush was started only to free memory, it pauses once the
+/// rows are in the staging table. It resumes when memory use drops, or when a request needs those rows.
 pub(super) fn next_flush(loads: &[BulkLoad], budget: usize) -> Option<usize> {
     let is_contended = used(loads) > budget / 4;
     loads.iter().position(|load| match load.phase {

@@ -41,13 +41,13 @@ async function drawStandby() {
     state !== "off" && [
       stats([["State", stateOf(status)], ["Lag", lagOf(status)], ["Source's timeline", status.source_timeline ?? "unknown"]]),
       cause && notice("bad", cause),
-      state === "following" && status.blockers.map((blocker) => notice("warn", `Not ready for a switch: ${blocker}`)),
+      state === "following" && status.blockers.map((blocker) => notice("warn", `Not ready to take over: ${blocker}`)),
       status.source_lost && notice("info", "This cluster was promoted after its source cluster was lost."),
       status.left_out.map((text) => notice("warn", `Left out: ${text}`)),
     ],
-    successor !== null && notice("warn", `Timeline ${successor} has taken over.`),
-    successor === null && seal !== null && notice("warn", "A switch has begun. Finish it with ", h("code", {}, "phalanx standby promote"),
-      ", or cancel it with ", h("code", {}, "phalanx cluster unseal"), "."),
+    successor !== null && notice("warn", `A standby (timeline ${successor}) has taken over from this cluster.`),
+    successor === null && seal !== null && notice("warn", "A switch to a standby has begun. Finish it with ", h("code", {}, "phalanx standby promote"),
+      ", or cancel the switch with ", h("code", {}, "phalanx cluster unseal"), "."),
     standbys.length > 0 && table(["Name", "State", "Lag", "Last report"], standbys.map((one) => [
       one.name, successor === null && one.silent_seconds > MAX_SILENCE_S ? badge("bad", "silent") : stateOf(one), lagOf(one), `${duration(one.silent_seconds)} ago`])),
     standbys.map((one) => one.cause && notice("bad", `${one.name}: ${one.cause}`)));
@@ -56,7 +56,7 @@ async function drawStandby() {
 async function draw() {
   /** @type {Backup} */
   const backup = await call("/v1/backup");
-  if (backup.drill) return card("Store", null, empty("The backup is off", ["This cluster comes from ", h("code", {}, "restore --drill"), "."]));
+  if (backup.drill) return card("Store", null, empty("The backup is off", ["This cluster was created by ", h("code", {}, "restore --drill"), "."]));
   if (!backup.lag && idleMode() === "standby") return card("Store", null, empty("The backup is off", "A standby's own backup begins at its promotion."));
   if (!backup.lag) return card("Store", null, empty("The backup is off", ["Set ", h("code", {}, "[backup] url"), " on every node to turn it on."]));
   // Deduplicate: shards usually share one error.

@@ -100,7 +100,7 @@ function uniqueCard({ aggregate_type: type, takes_values: takesValues, unfinishe
   /** @param {string[]} ids */
   const linked = (ids) => links(ids, (id) => mayOpen(type, id) && href(["aggregates", type, id]));
   const rows = [...duplicates.map(({ unique, ids }) => [linked(ids), `have the same ${unique}`]),
-    ...unreadable.map((id) => [linked([id]), "its values cannot be computed"])];
+    ...unreadable.map((id) => [linked([id]), "its unique values cannot be computed"])];
   return card(`Unique values of ${type}`, takesValues && !shards.length ? badge(rows.length ? "warn" : "good", "done") : badge("info", "running"),
     !takesValues && notice("warn", "Commands that set a new unique value get 503 until all aggregates are checked."),
     stats([["Aggregates checked", checked], ["Findings", alarm(rows.length)]]),
@@ -123,7 +123,7 @@ async function logs(name) {
 function stateChanges({ aggregate_type: type, compared, changed, fields }) {
   const lines = fields.map(({ path: field, change, aggregates, example }) => {
     const values = example && `, such as ${type}/${example.aggregate_id} after event ${example.sequence_number}: ${example.before ?? "absent"} → ${example.after ?? "absent"}`;
-    return `${field || "The whole state"} is ${change} in ${aggregates}${values ?? ""}`;
+    return `${field || "The whole state"} is ${change} in ${aggregates} of the sampled aggregates${values ?? ""}`;
   });
   return [`Sampled states of ${type}: ${changed} of ${compared} differ.`, ...lines].join("\n");
 }
@@ -137,7 +137,7 @@ function planText({ states, views, modules, pending }) {
       return `The view ${name} will be rebuilt from ${estimated ? "about " : ""}${count(events, "event")}.${meanwhile}`;
     }),
     ...modules.map(({ name, detail }) => `The module ${name} ${detail}.`),
-    ...pending.map((one) => `${one.name}: ${one.count} pending, of which ${one.losing} would lose a field.`),
+    ...pending.map((one) => `${one.name}: ${one.count} pending. This version would ignore a field in ${one.losing} of them.`),
   ];
 }
 
@@ -158,8 +158,8 @@ function activation(name, version) {
   return action(`Activate version ${version}`, async () => {
     const { tried: { plan, warnings }, refolds } = await dryRun(target, version);
     const effect = refolds
-      ? `This requires a refold: version ${version} recomputes the current states from the stored events.`
-      : "It passed the deployment checks. Once active, it will handle every command.";
+      ? `Version ${version} will recompute the aggregates' current states from their stored events (a refold).`
+      : "This version passed the deployment checks. Once active, it will handle every command.";
     const text = h("span", { class: "reason" }, [effect, ...(plan ? planText(plan) : []), ...warnings.map((one) => `Warning: ${one}.`)].join("\n\n"));
     if (!(await confirm({ title: `Activate version ${version} of ${name}?`, text, verb: refolds ? "Refold" : "Activate" }))) return "Nothing was activated.";
     await post(refolds ? `${target}?refold=true` : target, { version });
