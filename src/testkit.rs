@@ -187,13 +187,13 @@ impl TestNode {
         loop {
             let progress =
                 self.block_on(Box::pin(phalanx_erasure::progress(&router, PURGE_TIMEOUT)));
-            let waiting_for = or_panic(progress, "failed to follow the purge").waiting_for;
+            let waiting_for = or_panic(progress, "failed to read the purge's progress").waiting_for;
             if waiting_for.is_empty() {
                 return;
             }
             assert!(
                 Instant::now() < deadline,
-                "the purge still waits for {waiting_for:?} after {PURGE_TIMEOUT:?}"
+                "the purge is still waiting for {waiting_for:?} after {PURGE_TIMEOUT:?}"
             );
             thread::sleep(POLL_INTERVAL);
         }

@@ -70,7 +70,7 @@ impl Arguments {
     fn mark(&self, data_dir: &Path) -> io::Result<()> {
         if (self.restored || self.rebuild_index) && !phalanx_journal::is_data_dir(data_dir) {
             let reason =
-                "--restored and --rebuild-index need a data directory that a node has used";
+                "--restored and --rebuild-index require an existing data directory of a node";
             return Err(io::Error::new(io::ErrorKind::NotFound, reason));
         }
         if self.restored || self.rebuild_index {

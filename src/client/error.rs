@@ -129,7 +129,7 @@ pub enum SendError<A: Aggregate> {
     #[error("{0}")]
     Rejected(A::Rejection),
     /// The precondition failed. Holds the aggregate's sequence number, or 0 if it does not exist.
-    #[error("the aggregate is at sequence number {0}")]
+    #[error("the precondition failed: the aggregate is at sequence number {0}")]
     Conflict(u64),
     /// The command failed, and nothing was stored.
     #[error(transparent)]

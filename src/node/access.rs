@@ -22,7 +22,7 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// Reads the files, before anything is opened or bound.
+    /// Reads the certificate and policy files. Runs before the node opens its storage or binds a port.
     pub(super) fn load(
         settings: &Settings,
         deployer: Option<[u8; 32]>,

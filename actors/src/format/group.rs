@@ -1,14 +1,15 @@
 //! The records of a transaction: a header, then one ordinary record for each command that has events.
 //!
-//! Invariant: a group lies in one log entry, and no view commit or restore ends inside one.
+//! Invariant: these records, called a *group*, are in one log entry. No view commit or restore ends inside a group.
 //!
 //! The header is a bookkeeping record with a receipt for the first participant, so it is hidden, sharded and indexed
-//! like any receipt, but its idempotency key expires. Its content follows the effects section and an absent step id:
-//! the number of members, the participants and the items. It names no position, and nothing depends on its own stream,
-//! because a restore changes both. This is format 3.
+//! like any receipt, but its idempotency key expires. After the effects section and an empty step id, it stores the
+//! number of records that follow, the participants and each item's result. A restore changes log positions and the
+//! header's stream name, so the header stores no position and nothing depends on that name. This is format 3.
 //!
-//! Under a [lasting key](super::effects::transactions), the header's key is not indexed. The group then ends with a
-//! receipt, which has a header's content and no members. A restore that splits the group drops only the header.
+//! If the idempotency key [never expires](super::effects::transactions), it is not indexed for the header. Instead the
+//! group ends with a receipt, which has the header's content and a record count of zero. A restore that splits the
+//! group drops only the header.
 
 use serde::{Deserialize, Serialize};
 
@@ -123,7 +124,7 @@ fn is_header(record: &Record) -> bool {
         && record.stream.aggregate_type() == BOOKKEEPING_TYPE
 }
 
-/// How many records follow this transaction header; 0 for other records, which are not decoded.
+/// How many records follow this transaction header. Returns 0 for any other record, without decoding it.
 #[must_use]
 pub fn members(record: &Record) -> u32 {
     if !is_header(record) {

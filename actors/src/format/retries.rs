@@ -33,7 +33,7 @@ pub struct Retry {
     /// The aggregate that has the dead letter.
     #[schemars(with = "String")]
     pub stream: StreamName,
-    /// The sequence number of its event.
+    /// The sequence number of the event that failed.
     pub sequence: u64,
     /// Whether the event is skipped.
     pub is_skip: bool,
@@ -82,7 +82,7 @@ pub(crate) fn target_hash(name: &[u8]) -> Option<u64> {
 #[non_exhaustive]
 pub enum RetryRejection {
     /// The retry does not name a view.
-    #[error("a retry must name its view")]
+    #[error("a dead-letter retry must specify a view")]
     NoView {},
 }
 

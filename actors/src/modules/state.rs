@@ -15,7 +15,8 @@ use super::request::{EventRef, Request, Script, ScriptError};
 
 /// Limits the event data per call, because the engine's heap holds it all.
 const MAX_FOLD_BYTES: usize = 128 << 10;
-/// The most events that a command refolds on a cache miss. With more, the state's JSON is refreshed first.
+/// The maximum number of events sent along with a command when the engine has not cached the state. If there are more,
+/// they are first applied to the state's JSON.
 const MAX_REFOLDED_EVENTS: usize = 8;
 
 /// An event in its current version.
@@ -44,8 +45,8 @@ pub(super) fn next_token() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// For each engine, the token of the last state that it evicted from its cache. States with earlier tokens are assumed
-/// to be gone too; a wrong guess costs only time.
+/// For each JavaScript engine, the cache token of the state that it evicted last. States with lower tokens are assumed
+/// to be evicted too. A wrong guess only costs sending the state to the engine again.
 #[derive(Debug, Default)]
 pub(super) struct Evictions(Mutex<BTreeMap<usize, u64>>);
 
@@ -75,7 +76,7 @@ impl Source {
         }
     }
 
-    /// The events that the engine folds before it decides.
+    /// The events that the engine must apply to the state before it decides the command.
     pub(super) fn since(&self) -> &[Event] {
         match self {
             Self::Cached(_) => &[],
@@ -92,15 +93,15 @@ impl Source {
 #[derive(Debug, Clone)]
 struct StateData {
     json: Arc<RawValue>,
-    /// The events applied since `json` was serialized. Hashing the state clears them, which keeps their size
-    /// proportional to the size of the state.
+    /// The events applied since `json` was serialized. Hashing the state serializes it again and clears this list, so
+    /// the list stays proportional in size to the state.
     since: Vec<Event>,
     cached: Option<Cached>,
 }
 
 #[derive(Debug)]
 pub(crate) struct State {
-    /// The signature of the code that created this state or its snapshot.
+    /// Identifies the module and version that created this state or its snapshot.
     pub(super) made_by: u64,
     held: Mutex<StateData>,
 }

@@ -1,5 +1,5 @@
-//! Runs a module's named transaction. One call names the participants, and another turns their states into commands,
-//! which then run like those of a transaction in Rust.
+//! Runs a module's named transaction. Its `participants` function lists the aggregates, and its `decide` function
+//! turns their states into commands. Those commands then run as they do in a Rust transaction.
 
 use std::sync::Arc;
 

@@ -3,8 +3,9 @@
 //! A stream has its *newest* snapshot, which is overwritten, and *past* ones that stay (see `refresh`). Invariant: past
 //! snapshots are searched only if there is a newest one, so short streams pay nothing.
 //!
-//! A snapshot of earlier code may differ from this code's result. Short streams are replayed instead. Long ones
-//! start from it, as *unverified*, until `refresh` replaces it.
+//! A snapshot that earlier code wrote may differ from the state that the current code would compute. Short streams
+//! ignore such a snapshot and are replayed. Long streams use it, and their state counts as *unverified* until
+//! `refresh` replaces the snapshot.
 
 use super::builds::SnapshotOrigin;
 use super::fold::{Bound, Replayed, guarded};
@@ -80,7 +81,8 @@ async fn usable(
     let Some(mut start) = start else {
         return Ok(None);
     };
-    // The runtime's own types never change their rules, and nothing refreshes their snapshots.
+    // Older snapshots of built-in aggregate types stay usable: the code of these types never changes, and nothing
+    // refreshes their snapshots.
     let is_own = stream.aggregate_type().starts_with('_');
     match maker.max(rules.maker_of(&start.state)) {
         SnapshotOrigin::Running => return Ok(Some(start)),

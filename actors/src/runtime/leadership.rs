@@ -197,7 +197,8 @@ impl Leadership {
             let mut last = self.term.bookkeeping.lock();
             let (stream, sequence) = match &*last {
                 Some((stream, sequence)) => (stream.clone(), sequence + 1),
-                // Each term has a stream of its own, so a new leader has nothing to load.
+                // Start a new bookkeeping stream in each term, so that a new leader need not load the last sequence
+                // number.
                 None => {
                     let released = self.term.sequencer().released_position();
                     let id = format!("{}.{released}.{time_us}", self.shard());
@@ -269,21 +270,22 @@ pub struct Bookkeeping;
 /// Bookkeeping records are written without an actor, so this is never sent.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub enum BookkeepingCommand {
-    /// The command name in such records.
+    /// The command name that is stored in bookkeeping records.
     Record {},
 }
 
-/// The answer to any command.
+/// The rejection that every command to the bookkeeping type gets.
 #[derive(Debug, PartialEq, Eq, Serialize, JsonSchema, thiserror::Error)]
 pub enum BookkeepingRejection {
     /// The type takes no commands.
-    #[error("bookkeeping records are written by the shard's leader alone")]
+    #[error("only the shard's leader writes bookkeeping records; this type accepts no commands")]
     TakesNoCommands {},
 }
 
 impl Aggregate for Bookkeeping {
     const TYPE: &'static str = BOOKKEEPING_TYPE;
-    const DESCRIPTION: &'static str = "Receipts and the outcomes of effects.";
+    const DESCRIPTION: &'static str =
+        "The outcomes of effects, and of commands that stored no events.";
 
     type State = ();
     type Command = BookkeepingCommand;

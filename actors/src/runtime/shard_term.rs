@@ -56,7 +56,7 @@ pub struct ResidencyLimits {
 /// What every actor of a node shares.
 #[derive(Debug)]
 pub struct Services {
-    /// Committed streams.
+    /// The store of committed events.
     pub journal: Arc<dyn Journal>,
     /// The time source.
     pub clock: Arc<dyn Clock>,
@@ -236,7 +236,8 @@ impl Services {
         self.resident.load(Ordering::Acquire)
     }
 
-    /// The resident count at which loads wait for passivation: slightly above `max_resident`.
+    /// The hard limit on aggregates in memory, slightly above `max_resident`. At this limit, loading an aggregate
+    /// waits until another is passivated.
     pub fn hard_bound(&self) -> usize {
         self.limits.max_resident + self.limits.max_resident / 16 + 1
     }
@@ -252,7 +253,7 @@ impl Services {
     pub(crate) fn remove_residents(&self, count: usize) {
         self.resident.fetch_sub(count, Ordering::AcqRel);
         self.metrics.resident.decrement(count as f64);
-        // Wake one waiter at a time, since not all may fit.
+        // Wake only one waiting request, since there may not be room for all their aggregates.
         self.room.notify_one();
     }
 }
@@ -350,8 +351,8 @@ impl ShardTerm {
         if has_it { Ok(()) } else { Err(not_installed()) }
     }
 
-    /// If this node lacks the module revision that the shard requires (see [`Self::check_revision`]), returns when this
-    /// term began.
+    /// The time since which this node has lacked the module revision that the shard requires, which is the start of
+    /// the term. `None` if [`Self::check_revision`] passes.
     pub(crate) fn lacks_revision_since(&self) -> Option<Instant> {
         self.check_revision().is_err().then_some(self.began)
     }
@@ -378,8 +379,8 @@ impl ShardTerm {
         self.sequencer.passes_gate_now().then_some(view)
     }
 
-    /// Waits until the stream's current decision, if any, has appended its events. Later commands read the clock
-    /// afterwards.
+    /// If the aggregate is deciding a command, waits until that command has appended its events. Any later command
+    /// reads the clock only after that.
     pub(crate) async fn decided(&self, stream: &StreamName) {
         let resident = self.registry.get(stream);
         let occupancy = resident.map(|resident| Arc::clone(&resident.occupancy));
@@ -407,8 +408,8 @@ impl ShardTerm {
         }
     }
 
-    /// Puts a transaction into the mailboxes of all its participants. Transactions have one order in all
-    /// mailboxes, so the oldest never waits for a younger one.
+    /// Puts a transaction into the mailboxes of all its participants. All mailboxes receive transactions in the same
+    /// order, so two transactions cannot deadlock.
     pub(crate) fn request_loans(&self, lenders: &[ActorCell], messages: Vec<Lend>) {
         let _in_order = self.lending.lock();
         for (lender, message) in lenders.iter().zip(messages) {

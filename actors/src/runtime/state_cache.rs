@@ -1,5 +1,5 @@
-//! Keeps the encoded states of passivated aggregates, so that their actors start without the disk.
-//! The least recently passivated are evicted beyond a number of bytes per node.
+//! Caches the encoded states of passivated aggregates, so that their actors can restart without reading the disk. When
+//! the node's cache exceeds its size limit, the states that were passivated longest ago are evicted.
 //!
 //! Invariants: each `ShardTerm` has its own [`Partition`], which ends with it. A partition holds a
 //! state only if it is committed and no actor has been started for its stream since it was passivated.
@@ -31,7 +31,8 @@ pub(crate) struct CachedState {
     pub(crate) snapshot: Box<[u8]>,
     /// Sequence number of the newest snapshot in the journal.
     pub(crate) saved_sequence: u64,
-    /// The journal knows the aggregate's idempotency keys and timers once it has indexed this position.
+    /// The position that the journal must have indexed before the aggregate's idempotency keys and timers can be
+    /// looked up there.
     pub(crate) needs_indexed: u64,
 }
 

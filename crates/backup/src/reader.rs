@@ -55,7 +55,7 @@ pub(super) struct ShardReader {
     head_damage: Option<BackupError>,
     /// The objects still to come.
     listed: VecDeque<Object>,
-    /// The first listing's length.
+    /// The number of objects that `list` found.
     total: usize,
     /// The fetches in progress for the first objects of `listed`, in the same order.
     fetching: VecDeque<Fetch>,
@@ -67,9 +67,11 @@ pub(super) struct ShardReader {
     position: u64,
     /// The current object's checksum; `None` after a hole or a resume.
     checksum: Option<u64>,
-    /// The current object is a pack. The newest segment is never merged, so another must follow.
+    /// Whether the current object is a pack of merged segments. The newest segment is never merged, so a pack must be
+    /// followed by another object.
     is_in_pack: bool,
-    /// The current hole's last position, if an object follows it.
+    /// The last position of the missing or damaged range that the reader has hit. Set only if an object follows that
+    /// range.
     hole_end: Option<u64>,
 }
 
@@ -120,9 +122,10 @@ impl ShardReader {
         }
     }
 
-    /// Reads the head, and lists the objects that begin at position `from` or later.
+    /// Reads the `head` object, and lists the objects that begin at position `from` or later.
     async fn list(&mut self, from: u64) -> Result<(), BackupError> {
-        // Read the head first, so the listing covers it even while a cluster is writing.
+        // Read the `head` object before listing. Otherwise a running cluster could advance it to a segment that the
+        // listing lacks.
         let head = self.folder.required_head().await;
         self.listed = self.folder.list(from).await?.objects.into();
         self.total = self.listed.len();

@@ -53,7 +53,8 @@ struct Owner {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Report {
-    /// Identifies the writer: a forgotten standby's last report may arrive after its name is reused.
+    /// Identifies the standby that wrote the report. The name is not enough: a removed standby's last report may
+    /// arrive after a new standby has taken its name.
     pub(crate) timeline: u64,
     pub(crate) state: StandbyState,
     pub(crate) cause: Option<String>,
@@ -99,8 +100,8 @@ enum Decision {
     Unsealed,
 }
 
-/// The source's current or next attempt to switch to a standby. Each attempt seals the source under a new number, and
-/// `number` is the lowest that has not been undone by unsealing.
+/// The source cluster's current or next attempt to switch to a standby. Each attempt *seals* the source, which stops
+/// it from serving clients. Attempts are numbered, and `number` is the first one that has not been cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CurrentSeal {
     pub(crate) number: u64,
@@ -234,7 +235,8 @@ impl SourceFolder {
         self.decide(seal, Some(successor)).await
     }
 
-    /// Records `successor` at the first free seal number, unless a successor exists.
+    /// Records that `successor` takes over from the source, under the first seal number that has no outcome yet. Does
+    /// nothing if a standby has already taken over.
     pub(crate) async fn take_over(
         &self,
         successor: &Successor,
@@ -246,9 +248,9 @@ impl SourceFolder {
         Ok(current)
     }
 
-    /// Records the outcome of `seal`: `candidate` becomes the successor, or the seal is undone if there is no
-    /// candidate. Earlier seals whose outcome is missing, because it was lost or is in a former folder, are recorded as
-    /// undone.
+    /// Records the outcome of switch attempt number `seal`: `candidate` takes over, or the attempt is cancelled if
+    /// `candidate` is `None`. Earlier attempts that have no stored outcome are recorded as cancelled. Their outcome
+    /// may have been lost, or may be in a previous backup folder.
     async fn decide(
         &self,
         seal: u64,
@@ -275,7 +277,8 @@ impl SourceFolder {
         Ok(CurrentSeal { number, successor })
     }
 
-    /// Always reads the object back: a retried request reports its own write as a conflict.
+    /// Creates the object unless it exists, and returns its stored value. The value is always read back, because a
+    /// retried create request can report a conflict with its own first attempt.
     async fn read_or_create<T: Serialize + DeserializeOwned>(
         &self,
         object: &str,

@@ -1,7 +1,7 @@
 // The running function's access to the clock and time zones under `api: 2`. Unused under `api: 1`.
 
 /**
- * Epoch milliseconds, or `null` where the clock is forbidden. A module loads at 0.
+ * Epoch milliseconds, or `null` where the clock is forbidden. It is 0 while a module loads.
  * @type {number | null}
  */
 let time = 0;

@@ -273,7 +273,7 @@ export class Tables {
     if (typeof key === "object" || key === undefined) throw new ContractError(`the key of a row cannot be ${kindOf(key)}`);
     const id = this.#id;
     if (this.#isScoped && key !== id && !(typeof key === "string" && key.startsWith(`${id}/`))) {
-      throw new ContractError(`the key \`${String(key)}\` is outside the scope: use \`${id}\`, or a key that starts with \`${id}/\``);
+      throw new ContractError(`the key \`${String(key)}\` does not belong to this aggregate: a per-aggregate view must use \`${id}\`, or a key that starts with \`${id}/\``);
     }
     return typeof key === "string" && key.isWellFormed() ? key : seal(key, "the key of a row");
   }

@@ -39,8 +39,9 @@ export class Runner {
   step = 0;
 
   /**
-   * A node sets `replaysWithZones`, so that `evolve` may look up time zones in a replay. When the event was accepted, a
-   * library may have used offsets that it had cached in `decide`, and accepted events must always replay.
+   * `replaysWithZones` lets `evolve` look up time zones when it replays stored events. Nodes set it, because stored
+   * events must always replay. The first `evolve` of an event may have avoided a forbidden lookup only because a
+   * library had cached the zone's offsets during `decide`.
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
    */
@@ -81,7 +82,7 @@ export class Runner {
   /**
    * Validates a command, decides it, folds its events and collects their effects.
    * @param {string} type
-   * @param {unknown} state It must be sealed.
+   * @param {unknown} state Must have been frozen by `seal`.
    * @param {string} name
    * @param {unknown} body
    * @param {Context} context
@@ -224,7 +225,7 @@ export class Runner {
 
   /**
    * @param {string} type
-   * @param {unknown} state It must be sealed.
+   * @param {unknown} state Must have been frozen by `seal`.
    * @param {Event[]} events
    * @param {boolean} reconsiders Whether each event is derived again from the state before it.
    * @param {() => boolean} nextEvent Whether there is time for another event. `step` tells how many were folded.
@@ -248,7 +249,7 @@ export class Runner {
 
   /**
    * @param {string} type
-   * @param {unknown} state It must be sealed.
+   * @param {unknown} state Must have been frozen by `seal`.
    * @param {Context} context
    * @returns {{refusal: string} | {effects: ReturnType<typeof readEffects>}}
    */
@@ -264,7 +265,7 @@ export class Runner {
   /**
    * The form of a state that a caller sees.
    * @param {string} type
-   * @param {unknown} state It must be sealed.
+   * @param {unknown} state Must have been frozen by `seal`.
    * @param {object} caller
    * @returns {unknown}
    */
@@ -282,7 +283,7 @@ export class Runner {
    * Runs a view's handlers over the `known` rows. Once an event needs a missing row, later events run only to collect
    * their missing rows. A handler's error is thrown only for single-event batches.
    * @param {string} name
-   * @param {{type: string, parts: Event[], meta: Meta}[]} events Empty `parts` mean the aggregate's erasure.
+   * @param {{type: string, parts: Event[], meta: Meta}[]} events `parts` is empty if the aggregate was erased.
    * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
    * @param {() => boolean} nextEvent
    * @returns {{done: Change[][], needs: [number, unknown][], failed?: true}}
@@ -305,7 +306,7 @@ export class Runner {
           if (events.length === 1) this.enter(owner, "", part ? `on.${type}.${part.type}` : `onErased.${type}`);
           const handle = () => (part ? view.on[type][part.type](part.data, meta, rows) : view.onErased[type](meta, rows));
           const result = withClock(meta.time, handle);
-          if (result instanceof Promise) throw new ContractError("it returned a promise, but a module does no I/O");
+          if (result instanceof Promise) throw new ContractError("it returned a promise, but view handlers must be synchronous");
           tables.endHandler();
         }
       } catch (error) {
@@ -323,7 +324,7 @@ export class Runner {
   /**
    * Runs a view's `row` on a state.
    * @param {string} name
-   * @param {unknown} state It must be sealed.
+   * @param {unknown} state Must have been frozen by `seal`.
    * @param {Meta} meta
    * @returns {Record<string, unknown> | null}
    */

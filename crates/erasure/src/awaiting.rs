@@ -47,6 +47,6 @@ pub(super) async fn has_effects(
 ) -> Result<bool, Failure> {
     let page = journal.fetch_effects(EffectRange::of_stream(shard, stream), 1);
     let page = page.await.map_err(unreadable)?;
-    // Check `has_more` too: the first effect may have settled since the scan.
+    // The page can be empty although effects remain, if the first effect completed while the page was being read.
     Ok(page.has_more || !page.effects.is_empty())
 }

@@ -305,8 +305,8 @@ fn is_settled(shard: &Shard, cursor: ScanCursor) -> bool {
     indexed >= cursor.until.position && shard.log.lock().settled_end() > cursor.until.index
 }
 
-/// Updates a replica's progress, unless it was discarded meanwhile. Evicts cached entries below `scanned_end`,
-/// which may be stale.
+/// Updates a replica's purge progress, unless the replica has been discarded meanwhile. Also evicts cached log entries
+/// below `scanned_end`, because the purge may have rewritten them on disk.
 fn advance(shard: &Shard, epoch: ReplicaEpoch, progress: ProgressRow, scanned_end: u64) {
     let mut log = shard.log.lock();
     if shard.epoch() == epoch {

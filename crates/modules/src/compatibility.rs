@@ -32,7 +32,7 @@ pub(crate) enum ReasonCode {
     Superseded,
 }
 
-/// One way in which a version does not fit the cluster.
+/// One reason why a module version cannot be deployed to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Reason {
     pub(super) code: ReasonCode,
@@ -59,17 +59,18 @@ pub(super) fn is_rollback(active: &Installed, next: &Installed, module: &str) ->
 
 pub(super) fn lost_in_upcast(kind: &str, event: &str, path: &str) -> String {
     format!(
-        "upcasting the event `{event}` of `{kind}` loses the field `{path}`; include it in the result"
+        "upcasting the event `{event}` of `{kind}` loses the field `{path}`; include that field in the converted event"
     )
 }
 
-/// Warns of the types that lose their `present`, as in a rollback.
+/// Warns of aggregate types whose `present` function is removed, for example by a rollback.
 pub(super) fn exposed_states(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = active.aggregates().filter_map(|(_, old)| {
         let (_, new) = next.aggregate(&old.name)?;
         (old.presented.is_some() && new.presented.is_none()).then(|| {
             format!(
-                "`{}` loses its `present` function, so callers with `read:` permission will see its whole state",
+                "this version removes the `present` function of `{}`, so callers with `read:` permission will see \
+                 its whole state",
                 old.name
             )
         })
@@ -88,8 +89,8 @@ pub(super) fn removed_unique(active: &Installed, next: &Installed) -> Vec<String
         for name in old.unique.iter().map(|it| &it.name) {
             if new.unique.iter().all(|it| it.name != *name) {
                 warnings.push(format!(
-                    "`{kind}` loses `unique.{name}`, so the values that this function returned are no longer kept \
-                     unique"
+                    "this version removes `unique.{name}` from `{kind}`, so that uniqueness constraint is no longer \
+                     enforced"
                 ));
             }
         }
@@ -107,7 +108,7 @@ pub(super) fn unread_fields(
         let is_accepted = accepts_loss || is_rollback(active, next, next.aggregate(kind)?.0);
         let paths = fields::removed(&old.schema, &new.schema);
         (is_accepted && !paths.is_empty()).then(|| format!(
-            "this version cannot read `{}` of the event `{}` of `{kind}`; states and views will ignore the stored values",
+            "this version cannot read the field `{}` in the event `{}` of `{kind}`; states and views will ignore the stored values",
             paths.join("`, `"),
             old.name
         ))
@@ -115,8 +116,8 @@ pub(super) fn unread_fields(
     warnings.collect()
 }
 
-/// Finds incompatible event changes. Those in the first list are always refused. Those in the second are refused only
-/// if their query finds a stored event.
+/// Finds incompatible event changes, and returns two lists of reasons to refuse the deployment. The first list always
+/// applies. A reason in the second applies only if a stored event matches its `Query`.
 pub(super) fn check_events(
     active: &Installed,
     next: &Installed,
@@ -191,7 +192,7 @@ pub(super) fn check_events(
                 (None, false) if !accepts_loss => refuse_if_stored(
                     misfit(true),
                     changed(format!(
-                        "{event} would lose or misread stored values; {remedy}, or {ACCEPT_LOSS}"
+                        "{event}: the new schema would lose or misread stored values; {remedy}, or {ACCEPT_LOSS}"
                     )),
                 ),
                 (None, _) => {}
@@ -253,8 +254,8 @@ pub(super) fn check_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reaso
                     .is_some_and(|(owner, _)| is_deployed(owner));
             if current > known && is_concerned {
                 reasons.push(ReasonCode::InUse.because(format!(
-                    "the module `{name}` handles version {known} of the event `{event}` of `{kind}`, and would get \
-                     version {current}; first deploy that module with handlers for both versions, and with `accepts: \
+                    "the module `{name}` handles version {known} of the `{kind}` event `{event}`, but would receive \
+                     version {current}. First deploy that module with handlers for both versions, and with `accepts: \
                      {{{kind}: {{{event}: {current}}}}}`"
                 )));
             }
@@ -263,8 +264,8 @@ pub(super) fn check_readers(next: &Installed, types: &TypeRegistry) -> Vec<Reaso
     reasons
 }
 
-/// The views that the manifests show to be outdated: a handler, upcaster or `api` changed, or their states are
-/// refolded.
+/// Compares the manifests to find the views that a deployment makes outdated. A view is outdated if a handler, an
+/// upcaster or `api` has changed, or if it is built from aggregate states that the deployment recomputes.
 pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<String> {
     let mut changed = BTreeSet::new();
     for (new_module, new) in next.views() {
@@ -398,7 +399,8 @@ fn removed_inputs(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = old.iter().filter_map(|(subject, schema)| {
         let paths = fields::removed(schema, new.get(subject)?);
         (!paths.is_empty()).then(|| format!(
-            "{subject} no longer has `{}`; if a client still sends it, it is refused or ignored",
+            "{subject} no longer has `{}`; if a client still sends a removed field, the request is refused or the \
+             field is ignored",
             paths.join("`, `")
         ))
     });
@@ -440,7 +442,8 @@ Some(_) => {}
         }
         let sends = seems_to_send(kind, name);
         warnings.extend(senders(next, kind, name).map(|module| format!(
-            "the module `{module}` {sends}, which has changed; that module's commands fail if they send an invalid effect"
+            "the module `{module}` {sends}, and this deployment changes or removes its definition. If the effect is \
+             no longer valid, the command that sends it will fail"
         )));
     }
     if !removed.is_empty() {
@@ -469,8 +472,8 @@ fn store_change_warnings(active: &Installed, next: &Installed) -> Vec<String> {
 /// The text that describes one of the [`senders`] in plans and warnings.
 pub(super) fn seems_to_send(kind: &str, name: &str) -> String {
     match kind {
-        TRANSACTION_TYPE => format!("seems to send the transaction `{name}`"),
-        _ => format!("seems to send `{name}` to `{kind}`"),
+        TRANSACTION_TYPE => format!("appears to send the transaction `{name}`"),
+        _ => format!("appears to send the command `{name}` to `{kind}`"),
     }
 }
 
@@ -527,8 +530,8 @@ fn lost_values(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = edited_events(active, next).filter_map(|(kind, old, new)| {
         let what = schemas::lost_value(&old.schema, &new.schema)?;
         Some(format!(
-            "the event `{}` of `{kind}` no longer has {what}, which stored events may hold; if that was renamed, \
-             give the event `version: {}` and an `upcast`",
+            "the event `{}` of `{kind}` no longer has {what}, but stored events may still contain it. If you \
+             renamed it, give the event `version: {}` and an `upcast`",
             old.name,
             old.version + 1
         ))

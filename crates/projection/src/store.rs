@@ -110,7 +110,9 @@ impl Store {
     /// The connection that writes.
     pub(crate) fn connection(&mut self) -> Result<Connection<'_>, StoreError> {
         let database = self.database.as_mut().map(Database::connection);
-        database.ok_or_else(|| StoreError::Away("there is no connection".to_owned()))
+        database.ok_or_else(|| {
+            StoreError::Away("this node is not connected to the database".to_owned())
+        })
     }
 
     /// Creates the metadata tables and records `owner` unless one is stored. Returns the stored owner.
@@ -199,7 +201,7 @@ impl Store {
         Ok(sealed)
     }
 
-    /// A build's commit digest. In a shared database, only its offsets are meaningful.
+    /// Reads the `CommitDigest` of a view build. PostgreSQL stores none, so there only the offsets are filled in.
     pub(super) async fn sealed(&mut self, build: BuildId) -> Result<CommitDigest, StoreError> {
         if !self.is_shared() {
             return self.open_seal(build).await;
@@ -389,7 +391,7 @@ impl Store {
         Ok(())
     }
 
-    /// Creates a live build's SQL view, unless it exists.
+    /// Creates the SQL view that exposes a live build's rows under the projection's name, unless it exists.
     pub(crate) async fn ensure_shown(&mut self, build: &Build) -> Result<(), StoreError> {
         if self.is_shared() {
             self.show_later(build);
@@ -482,7 +484,7 @@ impl Store {
         Err(StoreError::Build {
             build,
             reason: format!(
-                "the build has {offsets} stored offsets, but there are {} shards",
+                "offsets are stored for {offsets} shards, but the cluster has {} shards",
                 self.shards
             ),
         })

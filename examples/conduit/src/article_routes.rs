@@ -44,7 +44,11 @@ fn content(form: &Form) -> Result<Content> {
         let fits = tags.len() <= 20 && tags.iter().all(|tag| tag.chars().count() <= 50);
         fits.then(|| tags.into_iter().collect())
     });
-    let invalid = error(422, "tagList", "must be up to 20 strings of 50 characters");
+    let invalid = error(
+        422,
+        "tagList",
+        "must be at most 20 strings of at most 50 characters each",
+    );
     Ok(Content {
         title: form.text("title", 1, 200)?,
         description: form.text("description", 1, 1000)?,

@@ -103,7 +103,7 @@ test("a scoped view keeps to the keys of its aggregate", () => {
   };
   putting("c")();
   putting("c/1")();
-  assert.throws(putting("cd"), /`cd` is outside the scope/);
+  assert.throws(putting("cd"), /`cd` does not belong to this aggregate/);
 });
 
 test("a bundle gets nothing from the SDK but an identity function", () => {

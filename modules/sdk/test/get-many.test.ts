@@ -44,7 +44,7 @@ test("limits, scopes and the types of keys hold", () => {
   assert.throws(() => runsOf((rows) => rows.getMany(keys(1001))), /at most 1000 keys, but got 1001/);
   assert.throws(() => runsOf((rows) => [rows.get("a"), rows.getMany(keys(1000))]), /more than 1000 rows/);
   assert.throws(() => runsOf((rows) => keys(251).map((key) => rows.getMany([key]))), /more than 250 rows/);
-  assert.throws(() => runsOf((rows) => rows.getMany(["n", "other"]), { scope: "aggregate" }), /`other` is outside the scope/);
+  assert.throws(() => runsOf((rows) => rows.getMany(["n", "other"]), { scope: "aggregate" }), /`other` does not belong to this aggregate/);
   assert.throws(() => runsOf((rows) => rows.getMany(["a", 1])), /has the type text/);
   assert.throws(() => runsOf((rows) => rows.getMany("a" as any)), /takes an array of keys/);
   assert.throws(() => runsOf((rows) => rows.getMany([null as any])), /cannot be null/);

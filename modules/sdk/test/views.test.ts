@@ -24,7 +24,7 @@ test("a private table has rows of its own, which a scope limits and erases", () 
   });
   assert.deepEqual(counted.thenRows({ id: "n", at: 7 }).table("counts"), [{ id: "n", n: 2 }]);
   assert.deepEqual(counted.givenErased("note", "n").table("counts"), []);
-  assert.throws(() => view(parts, (_, _meta, rows) => rows.table("counts").get("other")), /outside the scope/);
+  assert.throws(() => view(parts, (_, _meta, rows) => rows.table("counts").get("other")), /does not belong/);
   assert.throws(() => view(parts, (_, { id }, rows) => rows.table("counts").put({ id })), /`n` of the table counts is not nullable/);
   assert.throws(() => view(parts, (_, _meta, rows) => rows.table("count")), /`count` is not declared in `tables`/);
 });

@@ -29,7 +29,7 @@ export interface JsonSchema {
 /** The schema of a body, an event or a rejection, which describes an object. */
 export type FieldsSchema = StandardSchema<object, object> | JsonSchema;
 
-/** The fields when no schema is given. */
+/** The type of a body or of event data that has no schema: an empty object. */
 export type Empty = Record<string, never>;
 
 type Side<Schema, Name extends "input" | "output"> = unknown extends Schema
@@ -44,7 +44,7 @@ type Side<Schema, Name extends "input" | "output"> = unknown extends Schema
 export type Input<Schema> = Side<Schema, "input">;
 export type Output<Schema> = Side<Schema, "output">;
 
-/** A property that may be left out if an empty object would do. */
+/** An object with the property `Key`, which is optional if `{}` is a valid `Value`. */
 export type Fields<Key extends string, Value> = {} extends Value ? { [_ in Key]?: Frozen<Value> } : { [_ in Key]: Frozen<Value> };
 
 /** One of the events in a map from their names to their data. */

@@ -32,7 +32,7 @@ pub(super) enum LocalError {
     Prepare(#[source] io::Error),
     #[error("failed to start node {node}: {source}")]
     Start { node: usize, source: io::Error },
-    #[error("node {node} ended with {status}; its log says:\n{log}")]
+    #[error("node {node} exited ({status}); its log says:\n{log}")]
     Ended {
         node: usize,
         status: ExitStatus,

@@ -36,7 +36,10 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
     text += &lines("not ready for a switch", &status.blockers);
     text += &lines("left out", &status.left_out);
     if let Some(seal) = status.seal {
-        text += &format!("this cluster is sealed (seal {seal})\n");
+        text += &format!(
+            "this cluster is sealed (seal {seal}): it serves no clients, so that a standby can take \
+            over\n"
+        );
     }
     if let Some(timeline) = status.successor {
         text += &format!("its successor is timeline {timeline}\n");
@@ -61,18 +64,21 @@ pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> Stri
     let until = status
         .complete_until
         .map(|time| format!("at least {time:.0}"));
-    let until = until.as_deref().unwrap_or("the last backup that it copied");
+    let until = until
+        .as_deref()
+        .unwrap_or("the last backup that was copied");
     text += &format!(
-        "It has the source's data up to {until}. Repeat any later erasures on this cluster.\n"
+        "This cluster has the source's data up to {until}. If aggregates were erased on the source after that, \
+         erase them here too.\n"
     );
     if is_repeat {
-        text += "It was already promoted, so nothing has changed. Resume effects, subscriptions and sources if \
-                 you have not done so.\n";
+        text += "This cluster was already promoted, so nothing has changed. Resume effects, subscriptions and \
+            sources if you have not done so.\n";
     } else {
-        text += "The promotion has paused effects and subscriptions, because the source may have sent more than \
-                 its backup shows.\nNext: check what the source has already sent, then run `phalanx effects \
-                 resume` and `phalanx subscriptions resume NAME`. Any `[sources]` are paused too: run `phalanx \
-                 sources resume NAME`.\n";
+        text += "The promotion has paused effects and subscriptions, because the source cluster may have made \
+            deliveries that its backup does not record.\nNext: check what that cluster has already sent, then run \
+            `phalanx effects resume` and `phalanx subscriptions resume NAME`. Any `[sources]` are paused too: run \
+            `phalanx sources resume NAME`.\n";
     }
     text
 }

@@ -410,7 +410,7 @@ impl<'a> Launch<'a> {
             let (refused, model) = (refused.clone(), self.core.model.clone());
             self.spawn("other-clusters", async move {
                 let other = probe.watch().await;
-                tracing::error!(%other, "this node cannot serve aggregates");
+                tracing::error!(%other, "found a different cluster; this node cannot serve aggregates");
                 model.stop_admitting();
                 let _unheard = refused.send(other.into());
             });
@@ -505,7 +505,7 @@ fn log_listening(settings: &Settings, http_address: SocketAddr) {
         node = settings.node.id,
         shards = settings.cluster.shards,
         data_dir = %settings.node.data_dir.display(),
-        "listening on {scheme}://{http_address}, its documentation is at {scheme}://{http_address}/docs"
+        "listening on {scheme}://{http_address}, with API documentation at {scheme}://{http_address}/docs"
     );
 }
 
@@ -581,8 +581,7 @@ async fn open_journal(
             return Ok(journal);
         }
         tracing::info!(
-            "this node stored nothing while it ran alone, so it discards its single-node cluster and starts over \
-             with its peers"
+            "discarding this node's empty single-node cluster and starting over with the configured peers"
         );
         // Delete the views too. The log that is being discarded may hold a record of event shapes, and the
         // views' offsets may already be past it.

@@ -57,7 +57,7 @@ fn a_refused_get_many_makes_a_dead_letter_that_says_why() {
     for (view, words) in [
         ("sold", "at most 1000 keys"),
         ("sold", "it must be a string"),
-        ("scoped", "`p1` is outside the scope"),
+        ("scoped", "`p1` does not belong to this aggregate"),
     ] {
         site.wait_for(
             &format!("/v1/projections/{view}"),

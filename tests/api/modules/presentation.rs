@@ -64,7 +64,7 @@ fn a_deployment_changes_the_form_and_warns_if_it_exposes_the_state() {
     site.deploy("tally", &tally("tally", "t.present = () => null;"));
     assert_shown(Value::Null);
     let warnings = site.ok(&activate("tally", 1))["warnings"].to_string();
-    assert!(warnings.contains("loses its `present`"), "{warnings}");
+    assert!(warnings.contains("removes the `present`"), "{warnings}");
     assert_shown(json!({"total": 5}));
 }
 

@@ -138,7 +138,7 @@ fn a_key_outside_the_scope_makes_a_dead_letter() {
     assert_eq!(ids(&site, "bill_lines"), json!(["a", "b/"]));
     let letters = letters(&site, "bill_lines");
     let reasons = each(&letters, "reason").to_string();
-    assert_eq!(reasons.matches("outside the scope").count(), 2, "{letters}");
+    assert_eq!(reasons.matches("does not belong").count(), 2, "{letters}");
 }
 
 #[test]

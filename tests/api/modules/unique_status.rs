@@ -90,7 +90,7 @@ fn a_function_must_fit_the_newest_states_and_its_removal_warns() {
     assert_refused(&failed, 500, "module-failed", "`unique` of tally.total");
     assert_eq!(site.state("tally/a"), json!({"total": 14}));
     let warnings = site.ok(&activate("tally", 1))["warnings"].to_string();
-    assert!(warnings.contains("loses `unique.total`"), "{warnings}");
+    assert!(warnings.contains("removes `unique.total`"), "{warnings}");
 }
 
 #[test]

@@ -53,7 +53,7 @@ fn a_standby_replaces_a_lost_source_which_seals_itself_when_it_returns() {
     standby.wait_for(ROW, "/balance_cents", 5);
     source.kill();
     let first = promote_alone(&standby, 0).out;
-    for words in ["up to at least 20", "later erasures", "has paused"] {
+    for words in ["up to at least 20", "erase them here too", "has paused"] {
         assert!(first.contains(words), "{first}");
     }
     let again = promote_alone(&standby, 0).out;

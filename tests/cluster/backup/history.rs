@@ -146,7 +146,7 @@ fn empty_nodes_remember_that_a_peer_has_a_history() {
         });
         (1..=3).for_each(|node| cluster.kill(node));
         (2..=3).for_each(|node| cluster.start(node));
-        (2..=3).for_each(|node| assert_refuses(cluster, node, "when they last answered"));
+        (2..=3).for_each(|node| assert_refuses(cluster, node, "last reported that a cluster"));
     };
     // Node 1 remembers the previous data directories of nodes 2 and 3.
     assert_remembered(&mut cluster, "emptied");
@@ -156,7 +156,7 @@ fn empty_nodes_remember_that_a_peer_has_a_history() {
     restore(&cluster.setups[0], &url, &[]).ok();
     cluster.start(1);
     cluster.wait_ready(1);
-    assert_remembered(&mut cluster, "does not know it");
+    assert_remembered(&mut cluster, "rejected this node as unknown");
     cluster.start(1);
     assert_others_join(&cluster);
 }

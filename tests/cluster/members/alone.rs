@@ -147,7 +147,7 @@ fn empty_nodes_that_get_their_peers_first_do_not_outvote_the_one_with_events() {
         cluster.start(node);
     }
     for node in [2, 3] {
-        cluster.wait_log(node, "waits for all initial members");
+        cluster.wait_log(node, "waiting for all initial members");
     }
     cluster.start(1);
     cluster.wait_ready(1);

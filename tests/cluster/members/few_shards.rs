@@ -36,7 +36,7 @@ fn status_and_join_say_when_a_member_can_lead_nothing() {
     let in_json = json["cluster"]["advice"][0].to_string();
     for text in [joined, run(&cluster, &["status"]), in_json] {
         let finding =
-            "4 members can lead, but cluster.shards is 2, so at least 2 will lead nothing";
+            "4 members can lead, but cluster.shards is 2, so at least 2 will not lead any shard";
         let remedy = "phalanx cluster plan --shards N";
         assert!(text.contains(finding) && text.contains(remedy), "{text}");
     }

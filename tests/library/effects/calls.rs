@@ -245,7 +245,7 @@ fn mistakes_are_named() {
     let node = TestNode::start(builder.call(huge));
     for (command, cause) in [
         ("Greet", "the call `mail` has no handler"),
-        ("Mistake", "no field `why` of the output's type"),
+        ("Mistake", "needs a field `why` with the same type"),
     ] {
         let problem = send(&node, "a", command, &json!({}));
         assert!(problem["detail"].to_string().contains(cause), "{problem}");

@@ -247,7 +247,9 @@ impl<'a, A: Aggregate> Effects<'a, A> {
 fn delivery<C: Call>(source: &StreamName, call: &C) -> Result<Delivery, EffectError> {
     let target = calls::target(C::NAME, source).ok();
     let target = target.filter(|_| is_call_name(C::NAME));
-    let target = target.ok_or_else(|| invalid::<C>("its name is invalid"))?;
+    let target = target.ok_or_else(|| {
+        invalid::<C>("its name must be 1 to 64 characters from a-z, 0-9, `_` and `-`")
+    })?;
     let body = finite::check(call)
         .and_then(|()| serde_json::to_string(call))
         .and_then(|body| serde_json::from_str::<C>(&body).map(|_| body))
@@ -313,7 +315,7 @@ fn output_reply<C: Call>(command: JsonCommand, field: &str) -> Result<Reply, Eff
     if !fields.remove(field).is_some_and(fits) {
         let name = &command.name;
         return Err(invalid::<C>(format!(
-            "the reply command `{name}` has no field `{field}` of the output's type"
+            "the reply command `{name}` needs a field `{field}` with the same type as the call's output"
         )));
     }
     let fill = Fill::Outcome(field.to_owned());

@@ -1,5 +1,5 @@
-//! A view's source aggregate types that are written in Rust. A new binary can change their code without a deployment
-//! check, so the read side samples their events.
+//! The Rust aggregate types whose events a view reads. A new binary can change their code without passing a deployment
+//! check, so the read side keeps a sample of their events to detect such changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

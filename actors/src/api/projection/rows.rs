@@ -45,7 +45,7 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the row or `None` for each key, in the order of the keys. Rows that are not in memory are loaded
-    /// together, so the handler runs again once for all of them.
+    /// together, so the handler is rerun only once, not once per row.
     ///
     /// # Errors
     /// Propagate them with `?`, as for [`get`](Self::get). More than 10,000 keys are refused.
@@ -63,7 +63,7 @@ impl<'a> Rows<'a> {
                 "`get_many` takes at most {MAX_KEYS} keys"
             )));
         }
-        // Look up all keys before failing, so that every miss requests its load.
+        // Look up all keys before returning an error, so that all uncached rows are loaded together.
         let rows: Vec<_> = keys.iter().map(|key| self.cached(at, key)).collect();
         rows.into_iter().collect()
     }
@@ -139,8 +139,8 @@ impl<'a> Rows<'a> {
         let column_error = |why: &str| definition.column_error(column, why);
         if self.owner.is_some() {
             return Err(column_error(
-                "`delete_where` is not allowed in a per-aggregate view, because it could find \
-                 the rows of other aggregates",
+                "`delete_where` is not allowed in a per-aggregate view, because it could delete the rows of other \
+                 aggregates",
             ));
         }
         let found = definition.column_at(column).zip(definition.find(column));
@@ -203,7 +203,8 @@ impl<'a> Rows<'a> {
         match (self.owner, key) {
             (Some(id), Value::Text(key)) if owner_of(key) != id => {
                 Err(HandlerError::refused(format!(
-                    "the key `{key}` is outside the scope: use `{id}`, or a key that starts with `{id}/`"
+                    "the key `{key}` does not belong to this aggregate: a per-aggregate view must use `{id}`, or a \
+                     key that starts with `{id}/`"
                 )))
             }
             _ => Ok(()),
@@ -218,7 +219,7 @@ impl<'a> Rows<'a> {
         match column {
             Some(column) if column.fits(&key) => Ok(self.workspace.as_stored(key)),
             _ => Err(HandlerError::refused(format!(
-                "{key:?} is not a key of this table: it does not fit the key column"
+                "{key:?} is not a valid value for this table's key column"
             ))),
         }
     }

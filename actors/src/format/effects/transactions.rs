@@ -3,8 +3,8 @@
 //! It is stored as the command `transaction:NAME` to its *home*: the aggregate that stores its idempotency key. The
 //! home is chosen once, so retries find the key even if new code names other participants.
 //!
-//! The outcome is a receipt at the home. Purging another participant does not redact that receipt, so it stores nothing
-//! from the body, and only a rejection's code.
+//! The outcome is stored as a receipt of the home aggregate. Purging another participant does not redact that receipt.
+//! It therefore contains nothing from the request body, and for a rejection it contains only the code.
 
 use super::{Action, JsonCommand, StoredEffect};
 use crate::api::names::StreamName;

@@ -1,7 +1,8 @@
 //! Redacts the dead letters of subscriptions, whose reason may quote a message.
 //!
-//! They are stored in the outbox of their aggregate's shard. Outbox records cannot become stubs, because a
-//! point-in-time restore needs their checkpoints. The node's `outbox::store` tests that these forms match its own.
+//! They are stored in the outbox of their aggregate's shard. A purge cannot drop the whole content of outbox records,
+//! because a point-in-time restore needs their checkpoints. Tests in `outbox::store` check that the formats here match
+//! those of the outbox.
 
 use std::collections::BTreeMap;
 

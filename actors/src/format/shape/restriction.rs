@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Shape;
 
-/// The name of every kind of set.
+/// The name that is recorded for all set types, such as `HashSet` and `BTreeSet`.
 const SET: &str = "Set";
 
 /// A primitive that rejects some values, or a list that is read as a set.
@@ -16,7 +16,7 @@ pub(crate) struct Restriction {
     /// unchanged and validated afterwards, as with `#[serde(try_from)]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<String>,
-    /// One bit for each of the [samples](super::probe::sample_count) that it refuses.
+    /// A bit mask of the [sample values](super::probe::sample_count) that the type fails to deserialize.
     #[serde(default)]
     pub(crate) refused: u16,
 }

@@ -93,5 +93,5 @@ fn copy_length(rest: &mut &[u8], out: &mut Vec<u8>) -> Result<usize, Error> {
 }
 
 fn does_not_fit() -> Error {
-    Error::custom("the value does not fit the recorded shape")
+    Error::custom("the value cannot be written in the format that was recorded for its type")
 }

@@ -146,7 +146,8 @@ impl Keys {
         None
     }
 
-    /// The reply to an earlier command with this key, and the ticket it depends on.
+    /// Returns the reply to an earlier command with this idempotency key. The `u64` is the sequencer's ticket for the
+    /// append that must commit before the reply is sent.
     pub(super) fn earlier_reply(
         &self,
         rules: &dyn Decider,
@@ -257,8 +258,8 @@ fn is_reply_withheld(
     principal: u128,
 ) -> bool {
     let sender = origin.and_then(|origin| origin.principal.as_deref());
-    // A request that carries a digest is also replayed only to its original sender, because the application that embeds
-    // the node may authenticate senders itself.
+    // If the request has a digest, always restrict the stored reply to its original sender. Such requests come from an
+    // application that embeds the node, and it may do its own authentication.
     let is_restricted = term.services().restricts_replays() || key.request_digest.is_some();
     // Commands from before authentication was enabled have no principal, and must stay retryable.
     is_restricted && principal != 0 && principal != principal_hash(sender.unwrap_or_default())

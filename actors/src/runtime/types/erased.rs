@@ -90,7 +90,8 @@ impl ErasedType {
         }
     }
 
-    /// Parses a request into an instruction. A stored reply under its idempotency key still takes precedence.
+    /// Parses a request into an instruction for the actor. If the request turns out to be a retry, the actor ignores
+    /// the instruction and returns the stored reply.
     fn prepare(
         &self,
         shard_term: &ShardTerm,
@@ -124,7 +125,8 @@ impl ErasedType {
         match self.validate(name, body, is_trusted) {
             Ok(()) => Ok(Instruction::Decide(command)),
             Err(failure) if key.is_new => Err(failure),
-            // Defer the failure: this may retry a command stored under a looser schema.
+            // Let the actor look up the idempotency key before it fails the request. This may be a retry of a command
+            // that an earlier schema accepted.
             Err(failure) => Ok(Instruction::Answer(Box::new(Answer::Failed(failure)))),
         }
     }
@@ -155,8 +157,8 @@ impl ErasedType {
         reply: Reply,
     ) {
         let fingerprint = if key.refusal(&request).is_some() {
-            // Leave the body out of the fingerprint, so that a later refusal under the same idempotency key counts as a
-            // retry and gets the first outcome.
+            // This request only records a rejection. Leave its body out of the fingerprint, so that a different
+            // rejection under the same idempotency key counts as a retry and gets the first outcome.
             Fingerprint::of_bytes(&request.command, &[])
         } else if key.lasting.is_some() && transactions::name_in(&request.command).is_some() {
             transactions::receipt_fingerprint(&request.command)
@@ -216,7 +218,7 @@ impl ErasedType {
         Ok(())
     }
 
-    /// Runs the guard over a command that an aggregate of this type has sent.
+    /// Runs this type's `Aggregate::guard` on a command that one of its aggregates has sent.
     pub(crate) fn guard(&self, guard: &Guard<'_>) -> Result<(), GuardError> {
         fold::guarded(|| Ok(self.rules.guard(guard)))
             .unwrap_or_else(|panic| Err(GuardError(Stop::Failed(panic))))
@@ -355,7 +357,7 @@ impl ErasedType {
         })
     }
 
-    /// Two states of the past or of a hypothetical history.
+    /// Compares an aggregate's states at two points in its history, or its actual state with a what-if state.
     pub(crate) fn compare<'a>(
         &'a self,
         journal: &'a dyn Journal,

@@ -1,4 +1,5 @@
-//! A closed loop of deposits or reads for Restate, whose routes `phalanx bench` does not know.
+//! A closed-loop load generator that sends deposits or reads to Restate. `phalanx bench` does not support Restate's
+//! routes.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ pub(super) async fn prepare(running: &Running, aggregates: u64) -> Result<(), Co
     clients.join_all().await.into_iter().collect()
 }
 
-/// Applies the load once.
+/// Runs a warm-up and then one measurement.
 pub(super) async fn measure(running: &Running, load: Load<'_>) -> Result<Measured, CompareError> {
     let warmup = run(running, load, load.warmup_seconds.into()).await?;
     let began = Instant::now();

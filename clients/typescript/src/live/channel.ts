@@ -48,7 +48,8 @@ export class Channel {
     this.#transport = transport;
     this.#floors = floors;
     this.#refetcher = refetcher;
-    // Reconnect after a write: a standby cannot tell when its rows include it.
+    // If the stream comes from a standby, reconnect after each write. A standby cannot tell when its rows include that
+    // write.
     transport.writeListeners.add(() => {
       if (this.#isOnStandby) this.#restart(this.#entries);
     });
@@ -130,7 +131,7 @@ export class Channel {
 
   async #read(reply: Reply, slots: Slot[], signal: AbortSignal): Promise<void> {
     const showEnd = (): void => {
-      if (!signal.aborted) this.#interrupt(new PhalanxError("unreachable", `the live stream of ${reply.url} ended or fell silent`, { retryable: true }));
+      if (!signal.aborted) this.#interrupt(new PhalanxError("unreachable", `the live stream of ${reply.url} was closed or timed out`, { retryable: true }));
     };
     let isRoutine = false;
     this.#isOnStandby = reply.isStandby;

@@ -22,7 +22,7 @@ export interface EntryState {
   error?: unknown;
 }
 
-/** `Date.now()` at the arrival of each list of rows. */
+/** Maps each list of rows to the time at which it arrived, from `Date.now()`. */
 export const arrivals = new WeakMap<object, number>();
 
 /** Whether the caller has lost the right to the rows. A 401 gets here only after the token function was asked for a new token. */
@@ -82,7 +82,10 @@ export class Entry {
   cursor: string | undefined;
   /** The positions that the result includes. Before the first result, these are the positions that it must include. */
   positions: Positions;
-  /** The highest positions that the result may include. Exceeds `positions` only while linked views are out of step. */
+  /**
+   * The highest positions that the result may include. Exceeds `positions` only if the query reads several views and
+   * they are at different positions.
+   */
   furthest: Positions | undefined;
   readonly #transport: Transport;
   readonly #floors: Floors;

@@ -1,8 +1,8 @@
 //! Checks that all members' `backup.url` refers to the same store. Equal URLs do not prove it: a path may be local, or
 //! a bucket at another endpoint.
 //!
-//! A node writes a random value, and the others must read it. It is new each time, because a copy of the backup
-//! has the same positions, and may have any earlier value.
+//! A node writes a random value, and the others must read it. Each check uses a new value. A member might be reading a
+//! copy of the backup, which has the same positions and may contain any earlier value.
 
 use std::time::Duration;
 
@@ -18,10 +18,12 @@ use super::leaders::Call;
 use crate::error::BackupError;
 use crate::objects::{ShardFolder, TIMELINE_PREFIX};
 
-/// How long members have to answer a probe. It is short, because creating a named point waits for the probe.
+/// How long members have to answer a probe. It is short, because a request to create a named restore point waits for
+/// the probe.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A member replies true if it has this `backup.url` but does not find `value` there.
+/// Asks a member to read `value` from the backup store. The reply is true if the member has the same `backup.url` but
+/// cannot find the value, which suggests a different store.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Probe {
     pub(super) url: String,
@@ -36,7 +38,7 @@ impl ServiceCall for Probe {
     type Codec = Json;
 }
 
-/// Replies to one probe. Members that do not reply, such as release 0.3.0, are in neither list.
+/// Replies to one probe. Members that do not reply, such as those running release 0.3.0, are in neither list.
 #[derive(Debug, Clone, Default)]
 struct Answers {
     agreeing: Vec<NodeId>,

@@ -89,8 +89,8 @@ pub(super) async fn resolve(
 
 /// Retries or discards every parked effect of the shard, and returns how many there were.
 ///
-/// The dispatcher is stopped throughout. So nothing is parked meanwhile, and no effect is delivered because the one
-/// before it was discarded.
+/// The dispatcher is stopped throughout. Otherwise it could park more effects meanwhile, or deliver an effect as soon
+/// as its predecessor is discarded.
 pub(super) async fn resolve_all(
     effects: &Effects,
     leadership: &Leadership,
@@ -171,8 +171,10 @@ async fn give_up(
 }
 
 fn still_parked(reason: impl std::fmt::Display) -> Failure {
-    let detail =
-        format!("the effect is still parked, but may have completed ({reason}); try again");
+    let detail = format!(
+        "failed to confirm the effect's outcome ({reason}). It may have completed, but is still parked; \
+            try again"
+    );
     Failure::new(FailureKind::OutcomeUnknown, detail)
 }
 

@@ -1,4 +1,4 @@
-//! A client's command that is held until its time: a hidden aggregate with one timer and one effect.
+//! Scheduled commands. Each is stored until it is due, as a hidden aggregate with one timer and one effect.
 //!
 //! ```text
 //! Schedule -> pending --timer--> sent --reply--> done or rejected
@@ -135,7 +135,7 @@ pub enum ScheduleRejection {
 
 impl Aggregate for Schedule {
     const TYPE: &'static str = SCHEDULE_TYPE;
-    const DESCRIPTION: &'static str = "A command that is held until its time.";
+    const DESCRIPTION: &'static str = "A command that is scheduled to run later.";
 
     type State = ScheduleState;
     type Command = ScheduleCommand;

@@ -2,10 +2,9 @@
 //!
 //! Each initial member records a shard's first voters locally, so all must compute the same set. Nodes with
 //! different configurations, or that mistake part of a cluster for all of it, would start and serve a second
-//! history. So bootstrap is blocked if an initial member last refused this node as unknown, which means that it
-//! already has a cluster. An initial member that does not answer might have one too, so it is waited for. A
-//! [`FoundingGuard`] remembers such answers across restarts, and asks the backup before the first shard is
-//! founded.
+//! history. An initial member that rejects this node as unknown already belongs to a cluster, so that answer blocks
+//! bootstrap. A member that does not answer might also belong to one, so this node waits for it. A [`FoundingGuard`]
+//! remembers such answers across restarts, and asks the backup before the first shard is founded.
 //!
 //! Invariant: any two sets of initial members that bootstrap are each a majority of the same nodes,
 //! and agree on those nodes.
@@ -67,9 +66,10 @@ type Planned = BTreeMap<ShardId, BTreeSet<NodeId>>;
 /// The result of asking the initial members whether they agree on each shard's first voters.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Poll {
-    /// Members that plan the same voters, including this node.
+    /// The number of members, including this node, that would bootstrap with the same voters as this node.
     agree: usize,
-    /// Members that report no plan: restarted meanwhile, or not configured as founders.
+    /// The number of members that propose no voters, because they have restarted or are not configured as initial
+    /// members.
     undecided: usize,
     /// Members that plan other voters for a shard that does not exist yet.
     objectors: BTreeSet<NodeId>,
@@ -161,8 +161,8 @@ impl Bootstrap {
                         objection = self.check_backup(backup) => objection,
                         _ = news.changed() => continue,
                     };
-                    // Poll the members again at once. If none of them has a log yet, whatever the backup holds must
-                    // belong to another cluster.
+                    // Poll the members again at once, because one may have bootstrapped and written to the backup
+                    // during the check. If none has a log yet, any data in the backup belongs to another cluster.
                     is_checked = from_backup.is_none();
                     if is_checked || !refuses {
                         continue;
@@ -279,8 +279,8 @@ impl Bootstrap {
         }
         match guard {
             Some(guard) => guard.set_awaited_peers(poll.awaited.clone()),
-            // A node that has ever had a log has no `guard`, and does not wait for members that once reported
-            // another cluster.
+            // There is no `guard` if this node has ever had a Raft log. Such a node need not wait for peers that once
+            // reported a cluster without it.
             None => poll.awaited.clear(),
         }
         if self.node.membership.roster.heard().is_none() {
@@ -292,21 +292,23 @@ impl Bootstrap {
     fn objection(&self, poll: &Poll, guard: Option<&dyn FoundingGuard>) -> Option<String> {
         if poll.is_unknown_to_peer {
             return Some(format!(
-                "node {me} will not bootstrap a cluster: a member in [[cluster.peers]] does not know it, so that \
-                 member already has a cluster. Let node {me} join that cluster (phalanx cluster join --id {me} \
-                 --address {address} --url <http address of a member>), and set cluster.bootstrap = false",
+                "node {me} will not bootstrap a cluster: a member in [[cluster.peers]] rejected this node as \
+                 unknown, which means that a cluster already exists. Add node {me} to that cluster (phalanx cluster \
+                 join --id {me} --address {address} --url <http address of a member>), and set cluster.bootstrap = \
+                 false",
                 me = self.node.membership.me,
                 address = self.node.membership.roster.own_address(),
             ));
         }
-        // Skip this message if one of these peers is refusing this node now, because the connection error already
-        // reports that.
+        // If one of the awaited peers is refusing this node's connections, skip the message below: the connection
+        // error already reports the problem.
         let are_away = !poll.awaited.iter().any(|peer| self.is_refused_by(*peer));
         if let Some(guard) = guard.filter(|_| !poll.awaited.is_empty() && are_away) {
             return Some(format!(
-                "node {} will not bootstrap a cluster: when they last answered, nodes {:?} had a cluster that did \
-                 not include this data directory. Start them, and let this node join (phalanx cluster join). If \
-                 their data is gone, restore a backup; to start a new cluster instead, delete {} and restart",
+                "node {} will not bootstrap a cluster: nodes {:?} last reported that a cluster already exists, and \
+                 this data directory is not part of it. Start those nodes, then add this one with `phalanx cluster \
+                 join`. If their data is gone, restore a backup. To start a new cluster instead, delete {} and \
+                 restart",
                 self.node.membership.me,
                 poll.awaited,
                 guard.file().display()
@@ -314,15 +316,15 @@ impl Bootstrap {
         }
         if let Some(shard) = poll.orphan.filter(|_| !poll.exists) {
             return Some(format!(
-                "no node would bootstrap shard {shard}: all nodes that should hold a replica of it are waiting to be \
-                 added. Set cluster.bootstrap = true on all initial members, and restart them"
+                "shard {shard} cannot be bootstrapped: all nodes assigned to it are waiting to join an existing \
+                 cluster. Set cluster.bootstrap = true on all initial members, and restart them"
             ));
         }
         if poll.objectors.is_empty() && self.waits_for_all(poll) {
             return Some(format!(
-                "node {} has run alone before. Other initial members may have done so too and stored events, so \
-                 it waits for all initial members. Start them with [[cluster.peers]], or restart this node to \
-                 bootstrap with a majority",
+                "node {} is waiting for all initial members. It previously ran as a single-node cluster, and the \
+                 others may have done the same and stored events. Start them with [[cluster.peers]], or restart this \
+                 node to bootstrap with a majority",
                 self.node.membership.me
             ));
         }

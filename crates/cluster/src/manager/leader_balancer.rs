@@ -1,9 +1,9 @@
 //! Balances leaders: a node that leads too many shards transfers some to a node that leads few.
 //!
 //! Each node moves only its own leaderships. It ignores a difference of one, and skips nodes that
-//! have just come back, are slow, or recently failed a transfer. The shard it has led longest goes
-//! first, so that a leader moved by an operator stays. Invariant: every transfer goes to a better
-//! zone or narrows the load difference between two nodes of equal zones, so balancing terminates.
+//! have just come back, are slow, or recently failed a transfer. It first transfers the shard that it has led longest,
+//! to avoid undoing an operator's recent transfer. Invariant: every transfer goes to a more preferred zone, or narrows
+//! the load difference between two nodes in equally preferred zones, so balancing terminates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

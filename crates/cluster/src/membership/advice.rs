@@ -72,17 +72,17 @@ pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Optio
         return None;
     }
     let condition = if candidates.into_iter().any(is_expected) {
-        ", if the joining nodes have the role `command`"
+        " (assuming that the joining nodes have the role `command`)"
     } else {
         ""
     };
     let without_replica = match members.saturating_sub(shards.saturating_mul(replication_factor)) {
         0 => String::new(),
-        count => format!(", and {count} will hold no replica"),
+        count => format!(", and {count} of them will hold no replica"),
     };
     Some(format!(
         "too few shards{condition}: {members} members can lead, but cluster.shards is {shards}, so at least {} \
-         will lead nothing{without_replica}. For more shards, run `phalanx cluster plan --shards N` and switch to \
+         will not lead any shard{without_replica}. To add shards, run `phalanx cluster plan --shards N` and switch to \
          a standby with that layout. Make N a multiple of {shards} and about four times the planned \
          number of members; see docs/operations/growing.md",
         members - shards
@@ -148,9 +148,12 @@ mod tests {
         assert_eq!(advice(8, 8, 3), None);
         assert_eq!(advice(1, 3, 3), None);
         let ninth = advice(8, 9, 3).unwrap();
-        assert!(ninth.contains("at least 1 will lead nothing. "), "{ninth}");
+        assert!(
+            ninth.contains("at least 1 will not lead any shard. "),
+            "{ninth}"
+        );
         let idle = advice(1, 5, 3).unwrap();
-        let words = "at least 4 will lead nothing, and 2 will hold no replica";
+        let words = "at least 4 will not lead any shard, and 2 of them will hold no replica";
         assert!(idle.contains(words), "{idle}");
     }
 
@@ -181,6 +184,9 @@ mod tests {
             (m.role, m.state, m.follows) = (MemberRole::Joining, MemberState::Unreachable, 0);
         });
         let just_added = just_added.unwrap();
-        assert!(just_added.contains("if the joining nodes"), "{just_added}");
+        assert!(
+            just_added.contains("that the joining nodes"),
+            "{just_added}"
+        );
     }
 }

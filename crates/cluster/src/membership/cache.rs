@@ -36,7 +36,7 @@ const SCHEMA: u16 = 2;
 pub struct MembershipSnapshot {
     /// The aggregate's sequence number.
     pub sequence: u64,
-    /// Its state.
+    /// The state of the membership aggregate.
     pub members: MembersState,
 }
 
@@ -101,9 +101,9 @@ pub struct MembershipCache {
 }
 
 impl MembershipCache {
-    /// Opens the cache in a data directory. A new cache records `configured` as the initial members if `founds` is
-    /// set, otherwise none. Each start repeats this while no membership is cached and the journal is empty
-    /// (`is_blank`).
+    /// Opens the cache in a data directory. If `founds` is set, a new cache records `configured` as the initial
+    /// members; otherwise it records none. An existing cache is treated as new if it holds no membership and the
+    /// journal is empty (`is_blank`).
     ///
     /// # Errors
     /// When the file is damaged or cannot be written.
@@ -284,8 +284,8 @@ impl MembershipCache {
         }
     }
 
-    /// The configured founders that the bootstrapped cluster does not know, because another founder's configuration
-    /// omitted them.
+    /// The nodes that are configured here as initial members, but are not in the cluster because another initial
+    /// member's configuration omitted them.
     #[must_use]
     pub fn left_out(&self) -> Vec<NodeId> {
         let founders = self.founders().into_iter();

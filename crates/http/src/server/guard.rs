@@ -27,7 +27,7 @@ use crate::request::framing::{Framing, HeadScanner, Scanned, Violation, target_o
 use crate::request::limits::GuardLimits;
 use crate::request::timer::{LazyTimer, Stall};
 
-/// The method of the synthetic request that replaces a refused head.
+/// The method of the synthetic request that hyper receives in place of a rejected HTTP request head.
 pub(crate) const REFUSED: &str = "PHALANX-REFUSED";
 const REFUSED_REQUEST: &[u8] =
     b"PHALANX-REFUSED / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
@@ -79,7 +79,7 @@ pub(crate) struct Guard<S> {
     phase: Phase,
     /// Whether a complete head was seen. Until then, the header timeout replaces the idle timeout.
     seen_head: bool,
-    /// The beginning of a head that is not complete.
+    /// The bytes received so far of an incomplete HTTP request head.
     held: BytesMut,
     /// Validated bytes that hyper has yet to read.
     checked: BytesMut,
@@ -161,7 +161,7 @@ impl<S: Socket> Guard<S> {
         }
     }
 
-    /// Scans `held` after more was appended.
+    /// Scans the incomplete request head in `held` again, after more bytes have arrived.
     fn check_held(&mut self) {
         let held = std::mem::take(&mut self.held);
         let (length, rest) = self.admit(&held);
@@ -174,7 +174,7 @@ impl<S: Socket> Guard<S> {
         }
     }
 
-    /// Replaces the head in `held` with the synthetic request.
+    /// Replaces the invalid request head in `held` with a synthetic `REFUSED` request, which gets the error response.
     fn refuse(&mut self, violation: Violation) {
         let path = target_of(&self.held).unwrap_or("/").to_owned();
         *self.shared.refusal.lock() = Some(Refusal { violation, path });
@@ -209,7 +209,7 @@ impl<S: Socket> Guard<S> {
         })
     }
 
-    /// Reads while a head is held back.
+    /// Reads more bytes of an incomplete request head.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let mut scratch = [0; 4096];
         let mut more = ReadBuf::new(&mut scratch);
@@ -256,7 +256,7 @@ impl<S: Socket> Guard<S> {
 enum TimeoutOutcome {
     /// The connection was idle for too long.
     IdleTimeout,
-    /// A synthetic request for a timed-out head is ready.
+    /// The request head timed out, and a synthetic `REFUSED` request is ready in its place.
     Refused,
 }
 

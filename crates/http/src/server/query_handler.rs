@@ -1,4 +1,5 @@
-//! Serves the view queries that other nodes forward to this one, and their lookups of stream tickets.
+//! Serves the view queries that other nodes forward to this one. Also answers their lookups of the tickets that
+//! authenticate streaming requests.
 
 use std::sync::Arc;
 
@@ -46,7 +47,8 @@ impl QueryHandler for SiteQueryHandler {
             if let Some(answer) = site.app.tickets.answer_member(&query.target) {
                 return Ok(answer);
             }
-            let lacks = || "this node lacks a view, or has not caught up".to_owned();
+            let lacks =
+                || "a queried view is missing on this node, or has not caught up".to_owned();
             if query.target == sql::TARGET {
                 let answer = sql::answer_member(&site.app, &query).await;
                 return answer.ok_or_else(lacks);
@@ -78,7 +80,7 @@ impl QueryHandler for SiteQueryHandler {
             let view = source::view_of(&query.target);
             let wants_whole = query.headers.iter().any(|(name, _)| name == WHOLE);
             if wants_whole && view.as_ref().is_some_and(|view| !is_current(view)) {
-                return Err("this node lacks the view, or has not caught up".to_owned());
+                return Err("the view is missing on this node, or has not caught up".to_owned());
             }
             let is_stale = || view.as_ref().map(|view| source::is_stale(&site.app, view));
             let was_stale = is_stale() == Some(true);

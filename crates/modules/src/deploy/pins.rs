@@ -1,8 +1,9 @@
 //! Determines which event versions a retired event's `replace` returns.
 //!
-//! A `replace` targets the event versions that were current when it was written. When one is raised, `replace` may have
-//! been updated too, perhaps only in a helper. So the old and new code both run on stored events, and unchanged output
-//! is *pinned* to the old version.
+//! A `replace` targets the event versions that were current when it was written. When a deployment raises one of those
+//! versions, `replace` may or may not have been updated to match. Its source does not show which, because the change
+//! may be in a helper function. So both the old and the new code are run on stored events. If their output is equal,
+//! the manifest records that `replace` still returns the old version. That record is called a *pin*.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,20 +135,19 @@ impl Modules {
                 let [old, new] = parts
                     .each_ref()
                     .map(|it| Vec::from_iter(it.iter().filter(is_unstated)));
-                let subject = format!("the `replace` of `{name}` of `{kind}`");
+                let subject = format!("the `replace` function of the `{kind}` event `{name}`");
                 if new.is_empty() {
                     continue;
                 } else if old == new {
                     pins.insert(target.clone(), *version);
                     warnings.push(format!(
-                        "{subject} still returns version {version} of `{target}`, so its result is upcast; return \
-                         `version: {version}` beside the event's `type`, so that the test kit also upcasts the \
-                         result"
+                        "{subject} still returns version {version} of `{target}`, which the node will upcast. Add \
+                         `version: {version}` to the returned event so that the test kit upcasts it too"
                     ));
                 } else if event.pinned.contains_key(target) {
                     return Err(DeployError::Incompatible(vec![ReasonCode::SchemaChanged.because(format!(
-                        "{subject} returned version {version} of `{target}`, but its output has changed; declare \
-                         which version it returns now by adding `version` beside the returned event's `type`"
+                        "{subject} used to return version {version} of `{target}`, but its output has changed. Add \
+                         a `version` field to the returned event to declare which version it is now"
                     ))], None));
                 } else {
                     pins.remove(target);

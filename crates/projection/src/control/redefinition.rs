@@ -1,7 +1,7 @@
 //! Adds, changes and removes views for a module deployment, without stopping other views.
 //!
 //! A view with unchanged version and tables switches code while running. Invariant: builds are planned
-//! under `Shared::planning`, so that none is filled for a definition that is gone.
+//! under `Shared::planning`, so that no tables are populated for a view definition that has been replaced or removed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +34,7 @@ impl Definitions {
     }
 }
 
-/// Whether a view keeps its builds under this definition.
+/// Whether the view can keep its existing tables when its definition changes to `next`.
 fn keeps_builds(entry: &Entry, next: &ProjectionDefinition) -> bool {
     let current = entry.definition();
     let is_same = current.version == next.version && current.tables == next.tables;
@@ -126,13 +126,13 @@ impl Shared {
             reply,
         });
         match planned.await.unwrap_or(Err(StoreError::Stopping)) {
-            // This node has lost the writer lock. The next writer plans all views.
+            // This node has lost the writer lock. The node that acquires it next sets up all views.
             Err(_) if self.lock_demand.is_some() => Ok(Vec::new()),
             planned => planned,
         }
     }
 
-    /// Serves a new or changed view, and fills the builds that are planned for it.
+    /// Starts serving a new or changed view, and starts projecting events into the tables in `planned`.
     fn define(self: &Arc<Self>, definition: Arc<ProjectionDefinition>, planned: Option<Planned>) {
         let known = self.entries.get(definition.name);
         let live = match (&planned, &known) {

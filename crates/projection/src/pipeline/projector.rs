@@ -1,5 +1,5 @@
-//! The projector: an actor that feeds committed events into one build. A scoped build has one for each shard, and
-//! any other has one that merges all shards by time.
+//! The projector: an actor that feeds committed events into one build (a set of a view's tables). A per-aggregate view
+//! has one projector per shard. Any other view has a single projector, which merges all shards by time.
 //!
 //! It runs the handlers of a bounded batch, passes the changes to the writer, and continues once they are stored or buffered.
 //! When caught up it sleeps until the next commit, and pauses briefly unless a query is waiting: many small batches
@@ -51,12 +51,12 @@ const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to recheck `Build::awaits_comparison`.
 const COMPARISON_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A batch ends after this time, or after about `MAX_BATCH_READS` full reads.
+/// A batch ends after this time, or once it has read about `MAX_BATCH_READS` times `batch_bytes`.
 const BATCH_TIME: Duration = Duration::from_millis(50);
 const MAX_BATCH_READS: usize = 32;
 
-/// The number of events that are decoded and handled at once. It is reduced for slow handlers, so that a batch can end
-/// in time.
+/// The initial number of events that are decoded and handled at once. The number then adapts to the handlers' speed,
+/// so that a batch stays within its time limit.
 const FIRST_CHUNK_EVENTS: usize = 16;
 const MAX_CHUNK_EVENTS: usize = 1024;
 
@@ -94,11 +94,11 @@ pub(crate) enum ProjectorError {
     #[error("the view's code cannot be run now: {0}")]
     Unavailable(String),
     /// The events after a dead letter could not be read. `handled` is the number of events applied before that.
-    #[error("{reason}; nothing more was changed")]
+    #[error("{reason}; the retry stopped without applying the remaining events")]
     Unreachable { reason: String, handled: u64 },
     #[error("failed to record the retry of the dead letter in the cluster's log: {0}")]
     Unrecorded(Failure),
-    #[error("its projector is not running; `phalanx projections list` says why")]
+    #[error("the view's projector is not running; `phalanx projections list` says why")]
     NotRunning,
 }
 
@@ -123,9 +123,9 @@ pub(crate) struct ProjectorContext {
     pub(crate) standing: StoreStatusCell,
     /// Whether the store is PostgreSQL, which other nodes read too.
     pub(crate) is_shared: bool,
-    /// The minimum time between turns while no query waits.
+    /// The minimum time between batches once a projector has caught up, unless a query is waiting.
     pub(crate) interval: Duration,
-    /// The interval while views have no readers.
+    /// Replaces `interval` while no client reads the views.
     pub(crate) unread_interval: Duration,
     pub(crate) reader_activity: ReaderActivity,
     /// Identifies this binary, and thus the code of its Rust views.
@@ -145,7 +145,7 @@ pub(crate) struct ProjectorState {
     paused: watch::Receiver<bool>,
     inputs: Inputs,
     set: WorkingSet,
-    /// Sample candidates from the current batch.
+    /// The records of the current batch that may be added to the view's event sample.
     picks: Picks,
     chunk_events: usize,
     /// Whether the last batch has reached the end of its shards.
@@ -156,11 +156,11 @@ pub(crate) struct ProjectorState {
 /// What the actor does next.
 enum Next {
     Continue,
-    /// Waits for the shards that block the merge.
+    /// Waits for unavailable shards, without which the events cannot be merged in time order.
     AwaitShards,
-    /// Waits for more events; the last turn began at this time.
+    /// Waits for more events. Holds the time at which the last batch began.
     AwaitEvents(Instant),
-    /// The build is suspended, or the disk is short of space.
+    /// Projecting is suspended for this view build, or disk space is low.
     Blocked,
     AwaitComparison,
     /// This process can never handle the next event.
@@ -172,7 +172,8 @@ enum ChunkEnd {
     Full,
     /// The next record is a dead-letter retry for this view.
     Retry(Retry, Position),
-    /// The next event is too new to decode, and the view is outdated or must preserve time order.
+    /// The next event can be decoded only by newer code, and the view must stop there because it is outdated or must
+    /// handle events in time order.
     TooNew(Position, String),
 }
 
@@ -263,7 +264,8 @@ impl ProjectorState {
             self.set.context.upkeep_due.notify_one();
             return Ok(Next::AwaitComparison);
         }
-        // Checked after `awaits_comparison`, because a comparison that ends in between may freeze the build.
+        // Check this after `awaits_comparison`. In the other order, a comparison could finish between the two checks
+        // and stop the view's updates without this function noticing.
         if !build.has_own_code() {
             return Ok(Next::Stop);
         }
@@ -273,7 +275,8 @@ impl ProjectorState {
         let (began, mut until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
         let max_rows = max_rows(&self.set.context.reader_activity);
         let deadlines = self.pacing();
-        // Let a paced batch read a full interval's events, even from a single shard.
+        // A throttled batch must cover all events since the previous interval, so it gets the maximum read budget even
+        // if it reads only one shard.
         let reads = deadlines.map_or(self.inputs.count().min(MAX_BATCH_READS), |_| {
             MAX_BATCH_READS
         });
@@ -325,7 +328,8 @@ impl ProjectorState {
         Ok(next)
     }
 
-    /// The next batch is paced if its view is live, keeps up and has no readers.
+    /// Returns the deadlines for throttling the next batch, or `None` to run at full speed. A batch is throttled if
+    /// the view has caught up, is not being rebuilt and has no readers.
     fn pacing(&self) -> Option<Deadlines> {
         let context = &self.set.context;
         let is_paced =
@@ -360,7 +364,8 @@ impl ProjectorState {
     /// Stores the batch's changes and advances the offsets.
     async fn commit(&mut self, is_urgent: bool) -> Result<(), ProjectorError> {
         let moves = self.inputs.moves();
-        // Store every offset move if other nodes depend on it, or a bulk load needs it to detect its end.
+        // Normally, offsets are stored only occasionally while no event concerns the view. Store them every time if
+        // other nodes read them, or during a bulk load, which uses them to detect that it has finished.
         let is_buffered = moves.iter().any(|it| {
             self.set
                 .build
@@ -397,7 +402,8 @@ impl ProjectorState {
         let stream = retry.stream;
         if (self.set.parked_among(std::iter::once(&stream)).await?).contains(&stream) {
             self.commit(true).await?;
-            // Zero attempts means that a crash interrupted this same retry.
+            // A dead letter with zero attempts was left by a crash partway through this retry. Resume it even if
+            // its sequence number differs.
             let letter = self.set.letter_of(&stream).await?;
             if let Some(letter) =
                 letter.filter(|it| it.sequence_number == retry.sequence || it.attempts == 0)
@@ -526,11 +532,13 @@ fn decode(
             let (stream, sequence) = (&record.stream, record.first_sequence);
             let reason = match is_outdated {
                 true => format!(
-                    "the view is frozen until rebuilt, because its old code cannot read event {sequence} of {stream}"
+                    "the view has stopped updating until it is rebuilt, because the code that built it cannot read \
+                     event {sequence} of {stream}"
                 ),
                 false => {
                     format!(
-                        "the view waits for a build of the application that can read event {sequence} of {stream}: {error}"
+                        "the view is waiting for a version of the application that can read event {sequence} of \
+                         {stream}: {error}"
                     )
                 }
             };
@@ -542,7 +550,8 @@ fn decode(
 }
 
 impl ProjectorContext {
-    /// Lets events accumulate after the turn that started at `began`, unless a query awaits one of the shards.
+    /// Delays the next batch so that events accumulate, unless a query is waiting for one of the shards. `began` is
+    /// when the previous batch started.
     async fn gather(&self, shards: Vec<&Progress>, began: Instant) {
         let mut returned = self.reader_activity.returned();
         let is_idle = self.reader_activity.is_idle();

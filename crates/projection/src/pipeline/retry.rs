@@ -5,7 +5,7 @@
 //! build's offset, after which the aggregate is projected normally again.
 //!
 //! Invariants: an aggregate's rows change in event order, however often it is retried. A retry that makes progress
-//! is in the log before its rows are stored, so that every other build does the same.
+//! is in the log before its rows are stored, so that every other copy of the view repeats the retry.
 
 use std::fmt::Debug;
 
@@ -28,8 +28,8 @@ const MAX_BATCH_RECORDS: usize = 512;
 /// A page ends once it reaches this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-const CANNOT_SKIP: &str = "a state view cannot skip an event; the dead letter is resolved once the state \
-                           produces a valid row, after a later event or a code change";
+const CANNOT_SKIP: &str = "a state view cannot skip an event; the dead letter will be resolved when a later \
+    event or a code change makes the aggregate's state produce a valid row";
 
 /// How an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -99,7 +99,8 @@ pub(super) struct Attempt<'a> {
     set: &'a mut WorkingSet,
     retry: Retry,
     letter: StoredDeadLetter,
-    /// The position up to which the aggregate's events were skipped.
+    /// The log position at which the retry ends. The projector has skipped the aggregate's events up to here because
+    /// of the dead letter.
     until: u64,
     /// Whether the retry is in the log; `None` until recording is tried.
     is_recorded: Option<bool>,
@@ -244,7 +245,8 @@ impl<'a> Attempt<'a> {
                 None => false,
             });
         }
-        // In a scoped view, a late retry gives the same rows unless it skips an event.
+        // Whether the rows may differ from those of a view that never had the dead letter. In a per-aggregate view,
+        // the order across aggregates does not matter, so only skipping an event makes a difference.
         let differs = self.retry.is_skip || !self.set.definition.is_scoped();
         let update = &mut self.set.update;
         if has_moved && differs && self.is_recorded == Some(true) {

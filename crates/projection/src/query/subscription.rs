@@ -5,7 +5,8 @@
 //! by the later changes. Invariant: a subscriber that rereads the rows at each reset, and each row
 //! it is notified of, knows all rows.
 //!
-//! Under a row filter it hears only of the filter's rows, and one that leaves the filter counts as removed.
+//! With a row filter, the subscriber is notified only of matching rows. A row that stops matching is reported as
+//! removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -95,7 +96,8 @@ pub struct ChangeSubscription {
     _subscriber_guard: SubscriberGuard,
 }
 
-/// The subscribed build's change window. Holds no `Arc<Build>`, so that the build can be dropped.
+/// The recent row changes of the subscribed view build. Holds no `Arc<Build>`, so that a subscriber does not keep the
+/// build alive.
 #[derive(Debug)]
 struct Followed {
     version: u32,
@@ -277,7 +279,8 @@ impl ChangeSubscription {
 
     /// Waits, without polling, until there may be another notification.
     pub async fn wait(&mut self) {
-        // The senders live as long as the build and its entry. If the build has been dropped, it was swapped out first.
+        // A closed channel can be ignored. `news` closes when the view build is dropped, but `swaps` has reported the
+        // build's replacement by then. `swaps` stays open as long as the view's entry exists.
         tokio::select! {
             Ok(()) = self.of.news.changed() => {}
             Ok(()) = self.swaps.changed() => {}

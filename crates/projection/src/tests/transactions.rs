@@ -229,7 +229,7 @@ async fn a_merger_stops_before_the_whole_transaction_of_an_event_that_needs_a_ne
     let views = projections.views();
     until("the view stops", async || {
         let failure = shard_status(views, funded.shard).failure;
-        failure.is_some_and(|reason| reason.contains("waits for a build"))
+        failure.is_some_and(|reason| reason.contains("waiting for a version"))
     })
     .await;
     assert_eq!(balances(views, funded).await.unwrap(), [100, 0]);

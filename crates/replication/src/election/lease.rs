@@ -41,8 +41,8 @@ pub(crate) struct LeaderLease {
 }
 
 impl LeaderLease {
-    /// Call this before the node may help to elect a leader of `term`: before it votes, and before
-    /// it releases its followers from their grants in a transfer.
+    /// Invalidates the leases of earlier terms. Call this before the node can help to elect a leader of `term`: before
+    /// it votes, and before a leadership transfer allows its followers to vote.
     pub(crate) fn revoke_before(&self, term: u64) {
         self.revoked_before.fetch_max(term, Ordering::SeqCst);
     }

@@ -15,8 +15,8 @@ use super::types::{self, RaftLogId, RaftMembership, RaftStoredMembership, RaftVo
 /// The term of the records. The membership is in term 0, as after a bootstrap.
 const TERM: u64 = 1;
 
-/// Appends to an empty shard that no Raft group is using. Entries are applied at once, so the journal
-/// is usable only after all of them are reported done.
+/// Appends to an empty shard that no Raft group is using. Entries are marked as applied immediately, so do not use the
+/// journal until every append has called its `done` callback.
 #[derive(Debug)]
 pub struct LogSeed {
     journal: Journal,

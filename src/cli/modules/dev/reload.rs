@@ -66,7 +66,7 @@ impl Reloader {
         }
     }
 
-    /// The module, if it builds and differs from the last build.
+    /// Bundles the module. Returns `None` if that fails or the result is unchanged.
     fn build(&mut self) -> Option<ModuleSource> {
         match bundle::build(&self.file) {
             Ok(bundle) => {
@@ -105,7 +105,7 @@ impl Reloader {
             Ok(deployment) => {
                 let (title, elapsed_ms) = (deployment.title(), saved_at.elapsed().as_millis());
                 deployment.warn();
-                say(&format!("{title} is active after {elapsed_ms} ms"));
+                say(&format!("{title} is active (took {elapsed_ms} ms)"));
                 self.active = Some(title);
             }
             Err(error) => {

@@ -75,7 +75,7 @@ fn a_save_is_served_and_a_refused_one_keeps_the_old_code() {
     let project = Project::new();
     project.write("doors.js", greeter("'hello'"));
     let mut dev = Dev::start(&project, "doors.js");
-    dev.says("doors version 1 is active after ");
+    dev.says("doors version 1 is active (took ");
     assert_eq!(greeting(dev.address), "hello");
 
     let logging = greeter("(console.log('knock'), 'welcome')");

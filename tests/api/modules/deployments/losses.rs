@@ -160,6 +160,6 @@ fn a_rollback_names_the_fields_that_it_cannot_read() {
     site.run("tally/a", "Add", json!({"amount": 100, "discount": 30}));
     assert_warns(
         &site.ok(&activate("tally", 1)),
-        "cannot read `/discount` of the event `Added`",
+        "cannot read the field `/discount` in the event `Added`",
     );
 }

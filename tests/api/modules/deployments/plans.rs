@@ -142,7 +142,7 @@ fn a_plan_names_the_modules_that_send_a_changed_transaction() {
     assert_eq!(each(&tried["plan"]["modules"], "name"), json!(["shop"]));
     let warnings = tried["warnings"].to_string();
     assert!(
-        warnings.contains("`shop` seems to send the transaction `Pay`"),
+        warnings.contains("`shop` appears to send the transaction `Pay`"),
         "{warnings}"
     );
     assert!(!warnings.contains("removes"), "{warnings}");

@@ -182,8 +182,8 @@ fn get_many_refuses_before_it_asks_for_any_row() {
     let mut workspace = workspace();
     let mut rows = Rows::new(&mut workspace, Some("a"));
     let refusals = [
-        (rows.get_many("t", ["a/1", "b"]), "outside the scope"),
-        (rows.get_many("t", [1_i64]), "is not a key"),
+        (rows.get_many("t", ["a/1", "b"]), "does not belong"),
+        (rows.get_many("t", [1_i64]), "is not a valid value"),
         (rows.get_many("t", std::iter::repeat("a")), "at most 10000"),
     ];
     for (refused, words) in refusals {

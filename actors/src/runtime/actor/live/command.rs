@@ -31,7 +31,8 @@ impl Live {
         self.decide_and_store(stream, shard_term, metrics, *message, stored, now_us)
     }
 
-    /// [`Self::command`] for a module. Nothing changes before the wait ends, so cancellation is safe.
+    /// Like [`Self::command`], but for a module's aggregate, which must wait for a JavaScript engine. Nothing changes
+    /// until that wait ends, so cancellation is safe.
     pub(in crate::runtime::actor) async fn module_command(
         &mut self,
         stream: &StreamName,

@@ -1,8 +1,8 @@
 //! Tells which aggregates of a build have a dead letter, in constant memory.
 //!
 //! The dead letters stay in the store. A bitmap of hashed stream names rules out most aggregates, and the store is
-//! asked about the rest. Invariant: the bit of every aggregate with a letter is set, in the shards that this node
-//! fills.
+//! asked about the rest. Invariant: in the shards that this node projects, every aggregate that has a dead letter has
+//! its bit set.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::store::sqlite::checksums::TableDigest;
 /// The bitmap's size in 64-bit words (32 KiB). With 1,000 dead letters, 1 lookup in 260 is a false positive.
 const WORDS: usize = 4096;
 
-/// The dead letters of a build, as of the open transaction.
+/// Tracks the dead letters of a view build, including changes made in the open database transaction.
 #[derive(Debug)]
 pub(crate) struct Parked {
     build: BuildId,

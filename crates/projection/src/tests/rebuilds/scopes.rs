@@ -116,7 +116,7 @@ fn the_test_kit_shows_states_erases_owned_rows_and_enforces_the_scope() {
         .when_erased::<Account>("a")
         .then("deposits", [row("ab/1", "cents", 7)])
         .when::<Account>("ab", deposited(1, Some("abc")))
-        .then_refused("outside the scope");
+        .then_refused("does not belong");
 }
 
 #[test]
