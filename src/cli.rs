@@ -200,9 +200,9 @@ where
         Command::Completions(arguments) => arguments.run::<Cli>(),
         Command::Engine => match phalanx_engine::serve_parent() {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                output::unusable(&format_args!("only a node may start an engine: {error}"))
-            }
+            Err(error) => output::unusable(&format_args!(
+                "the `engine` command is internal, and only a node may run it: {error}"
+            )),
         },
     }
 }

@@ -41,7 +41,7 @@ impl<'a, A: Aggregate> ReadState<'a, A> {
         }
     }
 
-    /// Justifies the read by a write that came before it, usually `&sent`.
+    /// Gives a preceding write, usually `&sent`, as the justification for this read.
     pub fn after(mut self, writes: impl Into<Positions>) -> Self {
         self.read.after.include(writes);
         self

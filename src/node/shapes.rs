@@ -35,7 +35,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// The first data format that can store the catalog in the log.
 const FORMAT_WITH_LOG: u32 = 3;
-const WAITING: &str = "this build's event shapes have yet to be compared with the cluster's";
+const WAITING: &str = "waiting to check this binary's event shapes (fields and types) against those recorded in \
+    the cluster";
 
 /// Why this binary must not read the stored events.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +50,8 @@ pub(crate) enum ShapeFailure {
     #[error("failed to read the recorded event shapes: {0}")]
     Record(#[from] CodecError),
     #[error(
-        "the cluster has recorded different event shapes than this node started with; restart the node to use them"
+        "the event shapes recorded in the cluster differ from those this node started with; restart the node to \
+         load the cluster's shapes"
     )]
     Overtaken,
 }
@@ -161,7 +163,8 @@ impl ShapeCheck {
         known.extend(&self.cached);
         let is_standby = role.mode == Mode::Standby;
         let admitted = match shapes.admit(&known) {
-            // The standby may not have copied its source's latest catalog yet.
+            // The mismatch may be temporary: the standby may not have copied the source cluster's latest event shapes
+            // yet.
             Err(_) if is_standby && !role.has_caught_up => return Ok(Err(LogError::NotCopied)),
             admitted => admitted?,
         };
@@ -169,11 +172,12 @@ impl ShapeCheck {
             true => Ok(()),
             false if is_standby => Err(LogError::NotCopied),
             false if !journal.accepts_format_3() => Err(LogError::FormatGate),
-            false => (log::write(router, sequence, admitted.catalog()).await)
-                .inspect(|()| tracing::info!("recorded this build's event shapes")),
+            false => (log::write(router, sequence, admitted.catalog()).await).inspect(|()| {
+                tracing::info!("recorded this binary's event shapes in the cluster's log")
+            }),
         };
-        // The node can serve before it records a catalog of event shapes, if none exists yet and stored
-        // events can be decoded as they are.
+        // The node may serve without first recording its event shapes if the cluster has recorded none yet, and stored
+        // events need no translation.
         let needs_none = sequence == 0 && admitted.is_native() && self.serving.lock().is_none();
         let may_serve = match &written {
             Ok(()) => true,

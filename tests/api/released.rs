@@ -212,7 +212,7 @@ fn a_data_directory_of_format_1_opens_whole() {
     let node = setup.start();
 
     assert_whole(&node, &answers);
-    assert!(!node.log().contains("building it again"), "{}", node.log());
+    assert!(!node.log().contains("tables are missing"), "{}", node.log());
     stop_and_verify(node, &setup);
 }
 
@@ -225,7 +225,7 @@ fn a_later_data_directory_opens_whole_and_continues_its_work_and_its_backup() {
         let node = setup.start();
 
         assert_whole(&node, &answers);
-        assert!(!node.log().contains("building it again"), "{}", node.log());
+        assert!(!node.log().contains("tables are missing"), "{}", node.log());
         if answers.get("format_3").is_some() {
             format_3::finish(&mut node.client(), directory.path());
         }

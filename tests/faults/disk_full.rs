@@ -261,11 +261,7 @@ fn a_node_starts_on_a_disk_without_a_free_byte() {
 
     let node = setup.start();
     assert_all_there(&mut node.client(), &stored);
-    assert!(
-        node.log().contains("released the ballast"),
-        "{}",
-        node.log()
-    );
+    assert!(node.log().contains("deleted the ballast"), "{}", node.log());
     fs::remove_file(filler).expect("the filler goes");
     wait::until("events are stored again", BACK_WITHIN, || {
         (node.send(&client::open("after")).status == 201).then_some(())

@@ -213,7 +213,7 @@ fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops
     wait::until("the shapes are recorded", SOON, || {
         let logs = (1..=3).map(|node| cluster.node(node).log());
         logs.collect::<String>()
-            .contains("recorded this build's event shapes")
+            .contains("recorded this binary's event shapes")
             .then_some(())
     });
 

@@ -1,4 +1,4 @@
-//! Finds the end of an erased stream without reading all of its stubs.
+//! Finds the end of an erased stream without reading all of its redacted records.
 
 use super::ports::{Journal, JournalError};
 use crate::api::names::{ShardId, StreamName};

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::api::names::StreamName;
 
-/// Long aggregates that are served from a snapshot of former code, and wait for their replay.
+/// Aggregates that were loaded from a snapshot written by older code, and are waiting to be replayed.
 const GAUGE: &str = "phalanx_unverified_aggregates";
 
 /// One node's unverified streams.
@@ -27,7 +27,7 @@ impl Default for Unverified {
     fn default() -> Self {
         describe_gauge!(
             GAUGE,
-            "Aggregates served from a snapshot written by older code until their events are replayed"
+            "Aggregates that were loaded from a snapshot written by older code, and are waiting to be replayed"
         );
         Self {
             streams: Mutex::default(),

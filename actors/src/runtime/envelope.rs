@@ -21,7 +21,7 @@ pub struct CommandEnvelope {
     pub request: CommandRequest,
     /// Set if the request's idempotency key never expires.
     pub(crate) lasting: Option<Arc<Lasting>>,
-    /// Whether the application itself sent the command, which may then be hidden from HTTP clients.
+    /// Whether the application itself sent the command. If so, it may be a command that HTTP clients cannot send.
     pub is_internal: bool,
     /// Replaces the body in the idempotency fingerprint.
     pub request_digest: Option<[u8; 16]>,

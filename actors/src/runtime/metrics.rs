@@ -15,7 +15,7 @@ pub const ACTIVATIONS_LOADING: &str = "phalanx_activations_loading";
 pub const ACTIVATIONS_LOADING_MOST: &str = "phalanx_activations_loading_most";
 /// Time to load an aggregate, queueing included.
 pub const ACTIVATION_SECONDS: &str = "phalanx_activation_duration_seconds";
-/// Aggregates that gave up their actor.
+/// Aggregates dropped from memory.
 pub const PASSIVATIONS_TOTAL: &str = "phalanx_passivations_total";
 /// Aggregates that panicked or cannot be folded.
 pub const QUARANTINES_TOTAL: &str = "phalanx_quarantines_total";
@@ -25,11 +25,11 @@ pub const OVERLOADED_TOTAL: &str = "phalanx_overloaded_total";
 pub const BATCH_COMMANDS: &str = "phalanx_batch_commands";
 /// Time from proposal to commit, mostly the fsync.
 pub const COMMIT_SECONDS: &str = "phalanx_commit_duration_seconds";
-/// Answers released by one leadership check.
+/// Replies that waited for the same leadership check.
 pub const GATE_ANSWERS: &str = "phalanx_read_gate_answers";
 /// Time of one leadership check.
 pub const GATE_SECONDS: &str = "phalanx_read_gate_duration_seconds";
-/// Answers withheld because leadership was lost.
+/// Replies not sent because this node lost shard leadership before confirming them.
 pub const GATE_REFUSED_TOTAL: &str = "phalanx_read_gate_refused_total";
 /// Requests admitted and not answered, sampled five times a second.
 pub const IN_FLIGHT: &str = "phalanx_requests_in_flight";
@@ -130,11 +130,14 @@ impl Default for SequencerMetrics {
     fn default() -> Self {
         describe_histogram!(BATCH_COMMANDS, "Commands per log entry");
         describe_histogram!(COMMIT_SECONDS, "Seconds from proposal to commit");
-        describe_histogram!(GATE_ANSWERS, "Replies released by one leadership check");
+        describe_histogram!(
+            GATE_ANSWERS,
+            "Replies that waited for the same leadership check"
+        );
         describe_histogram!(GATE_SECONDS, "Seconds per leadership check");
         describe_counter!(
             GATE_REFUSED_TOTAL,
-            "Replies withheld because leadership was lost"
+            "Replies not sent because this node lost shard leadership before confirming them"
         );
         Self {
             batch_commands: histogram!(BATCH_COMMANDS),

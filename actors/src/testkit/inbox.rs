@@ -131,7 +131,10 @@ impl Received {
             mistake.is_none(),
             "the expected commands are invalid: {mistake:?}"
         );
-        let mapped = or_panic(self.mapped.ok_or("the inbox does not know the type"));
+        let mapped = or_panic(
+            self.mapped
+                .ok_or("the inbox does not know the event's type"),
+        );
         let sent = or_panic(mapped)
             .into_iter()
             .map(|it| (it.target, it.command, it.retryable));
@@ -145,7 +148,7 @@ impl Received {
     /// When it does.
     #[track_caller]
     pub fn then_ignored(self) -> Receiving {
-        assert_eq!(self.mapped, None, "the inbox knows the type");
+        assert_eq!(self.mapped, None, "expected the inbox to ignore the event");
         self.test
     }
 

@@ -250,7 +250,8 @@ impl<P: Projection> Projecting<P> {
             let (other_rows, other_refusals) = self.build(&order, usize::MAX);
             assert!(
                 other_refusals.keys().eq(refusals.keys()),
-                "different events are refused when the events arrive in the order {}: {:?}, not {:?}",
+                "different events are refused when the events arrive in the order {}: got {:?}, but the original \
+                 order gave {:?}",
                 self.describe(&order),
                 other_refusals.values(),
                 refusals.values()
@@ -258,7 +259,7 @@ impl<P: Projection> Projecting<P> {
             assert_eq!(
                 self.shown(&other_rows, 0),
                 view,
-                "the view has different rows (left) when the events arrive in the order {}",
+                "the view's rows depend on event order; `left` shows the rows when the events arrive in the order {}",
                 self.describe(&order)
             );
         }

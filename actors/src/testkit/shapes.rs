@@ -14,17 +14,18 @@ enum Failed {
     #[error("the file cannot be read: {0}")]
     Json(#[from] serde_json::Error),
     #[error(
-        "{0}. If the recorded shape was never deployed, restore the file's earlier version instead"
+        "{0}. If the recorded shape was never deployed, revert the shapes file to its earlier version instead"
     )]
     Shapes(ShapeError),
     #[error(
-        "the file lacks the current event shapes; run the test with CI unset, and commit the file"
+        "the file lacks the current event shapes; to update it, run the test without the environment variable `CI`, \
+         and commit the file"
     )]
     Outdated,
 }
 
-/// Asserts that `A` reads its events in every shape that the file at `path` records, as a node asserts when
-/// it starts. New shapes are added to the file, which is created if need be; commit it.
+/// Asserts that `A` can read every event shape (fields and types) recorded in the file at `path`. A node makes the
+/// same check at startup. New shapes are added to the file, which is created if needed; commit it.
 ///
 /// # Panics
 /// When `A` would misread a recorded shape; the message names the field and the remedy. With the environment

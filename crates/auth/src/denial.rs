@@ -9,7 +9,7 @@ pub enum Denial {
     #[error("the request needs the header `Authorization: Bearer <token>`")]
     NoToken,
     #[error(
-        "the token is not known to this node: it is neither an API token of the policy nor a JWT"
+        "the token is not known to this node: it is not a JWT, and the policy file does not list it as an API token"
     )]
     UnknownToken,
     #[error("the token has expired")]
@@ -20,7 +20,9 @@ pub enum Denial {
     Issuer,
     #[error("the token is meant for another audience")]
     Audience,
-    #[error("the token is not signed with an asymmetric algorithm that its key allows")]
+    #[error(
+        "the token's signing algorithm is not allowed: it must be an asymmetric algorithm that matches the key"
+    )]
     Algorithm,
     #[error("the token is signed with a key that its issuer does not publish")]
     UnknownKey,

@@ -23,13 +23,13 @@ pub(super) enum Placement {
     Shard(ShardId),
     /// The record describes the old cluster or shard itself, so it cannot be copied unchanged.
     Local,
-    /// The header of a transaction that the layout does not allow.
+    /// The header of a transaction whose participants the new layout does not keep in one shard.
     SplitHeader,
     /// A bookkeeping record with effect updates for several aggregates. For a purge record, the list is empty.
     Updates(Vec<Update>),
 }
 
-/// Places a record. Call [`follow_aggregate`] first.
+/// Decides where a record belongs in `layout`. Call [`follow_aggregate`] first.
 pub(super) fn place(record: &Record, layout: &Layout) -> Result<Placement, CodecError> {
     let local = [
         Members::TYPE,
@@ -63,8 +63,9 @@ pub(super) fn shard_of_update(update: &Update, layout: &Layout) -> Option<ShardI
     }
 }
 
-/// Renames hidden call and retry streams, so they stay in their aggregate's shard. New boundaries merge and split
-/// retry streams, so `next_sequence` renumbers their records.
+/// Renames the internal streams that record calls and dead-letter retries, so that they stay in their aggregate's
+/// shard under `layout`. Changed `cluster.boundaries` can merge or split the retry streams, so their records get new
+/// sequence numbers from `next_sequence`.
 pub(super) fn follow_aggregate(
     record: Record,
     layout: &Layout,

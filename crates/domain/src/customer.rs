@@ -63,10 +63,10 @@ pub enum CustomerCommand {
         /// The new e-mail address.
         email: String,
     },
-    /// Reply: the claim succeeded.
+    /// Sent as a reply when the address was claimed successfully.
     #[schemars(skip)]
     ConfirmEmail {},
-    /// Reply: the claim was rejected.
+    /// Sent as a reply when the claim for the address was rejected.
     #[schemars(skip)]
     RejectEmail {},
 }
@@ -205,7 +205,8 @@ impl Aggregate for Customer {
     }
 
     fn erase(state: &CustomerState, effects: &mut Effects<'_, Self>) -> Result<(), &'static str> {
-        // The reply to a pending claim would find no customer, and the address would stay taken.
+        // Refuse the erasure while a claim is pending. Its reply would find no customer, and the address would never
+        // be released.
         if state.status == CustomerStatus::Pending || state.requested_email.is_some() {
             return Err("an e-mail address is being claimed");
         }

@@ -113,7 +113,8 @@ pub(super) fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// Leaves the leader time to report an unresponsive member.
+/// How long a leader waits for a member. It ends well before `deadline`, so that the leader has time to report an
+/// unresponsive member.
 fn answer_timeout(deadline: Instant) -> Duration {
     ANSWER_TIMEOUT.min(left(deadline) / 2)
 }

@@ -1,5 +1,5 @@
-//! Asks members which views a purge has yet to rebuild. The answers explain a wait, and never decide whether a purge
-//! is complete.
+//! Asks members which views they must still rebuild for a purge. The answers only tell the operator what the purge is
+//! waiting for; they never decide whether it is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Erases the schedules of erased aggregates, because schedules hold the bodies of commands and their outcomes.
 //!
-//! In data format 3, a schedule is found by its id prefix, normally in its target's shard. With data format 2 or with
-//! boundaries it can be in another shard, so every leader is called. A leader that has such schedules returns the
-//! position of its purge record, which becomes a dependency of the target's purge record.
+//! In data format 3, a schedule is found by its id prefix, normally in its target's shard. It can be in another shard
+//! if it was stored in data format 2 or `cluster.boundaries` is set, so every leader is called. A leader that has such
+//! schedules returns the position of its purge record, which becomes a dependency of the target's purge record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -82,8 +82,8 @@ impl Scan {
     }
 }
 
-/// Erases the schedules of the aggregates being purged. Returns the positions of the purge records that cover those
-/// schedules in other shards. `since` is when this leader learned of the purge.
+/// Erases the schedules of the aggregates being purged. Schedules in other shards get purge records there, and the
+/// positions of those records are returned. `since` is when this leader learned of the purge.
 pub(super) async fn erase_all(
     service: &Service,
     leadership: &Leadership,
@@ -132,8 +132,8 @@ pub(super) async fn purge_foreign(
     let (shard, requested) = (leadership.shard(), Instant::now().checked_sub(age));
     let mut schedules = {
         let mut kept = service.scan(shard)?.lock().await;
-        // Discard a cached scan that predates the purge. A node that was unaware of the format upgrade may have created
-        // more format 2 schedules since then.
+        // Discard a cached scan that began before the purge, since it may be incomplete. A node that had not learned
+        // of the format upgrade may have stored more schedules in data format 2.
         kept.take_if(|scan| Some(scan.began) < requested);
         let scan = kept.get_or_insert_with(Scan::new);
         service.has_scans.notify_one();
@@ -178,7 +178,7 @@ async fn find_by_id(
     loop {
         let page = list(journal, shard, schedule_id::beside(target, ""), after).await?;
         for schedule in &page {
-            // The id holds only a hash of the target.
+            // A schedule's id holds only a hash of its target, so check the actual target to rule out a collision.
             if target_of(journal, shard, schedule).await?.as_ref() == Some(target) {
                 schedules.push(schedule.clone());
             }

@@ -36,7 +36,10 @@ impl DeliveryMetrics {
         describe_counter!(ERASED, "Events of erased aggregates that were dropped");
         describe_gauge!(LAG_EVENTS, "Unacknowledged messages plus unread events");
         describe_gauge!(LAG_SECONDS, "Age of the oldest unacknowledged message");
-        describe_gauge!(PARKED, "Aggregates that are parked");
+        describe_gauge!(
+            PARKED,
+            "Aggregates whose deliveries are blocked by a dead letter"
+        );
         describe_gauge!(BREAKER_OPEN, "Whether the circuit breaker is open");
         describe_gauge!(PAUSED, "Whether the subscription is paused");
         Self {

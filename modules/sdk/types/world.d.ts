@@ -49,7 +49,7 @@ export interface EndpointResponse {
   text?: string;
 }
 
-/** The keys of a union of maps, and the value under one. */
+/** `Code` is any key of a union of maps. `Member` is the value type for one key. */
 type Code<Maps> = Maps extends unknown ? keyof Maps : never;
 type Member<Maps, Key> = Maps extends unknown ? Maps[Key & keyof Maps] : never;
 
@@ -87,7 +87,10 @@ export interface World<M> {
   /** Fixes the random values of every later `decide`, including those for effects and timers. */
   random(fixed: FixedRandom): this;
 
-  /** Answers an endpoint's requests, in place of any earlier handler. A retry follows at once, and a call gets 100 attempts. */
+  /**
+   * Sets the handler for an endpoint's requests, replacing any earlier one. Failed calls are retried immediately, for
+   * up to 100 attempts.
+   */
   endpoint(name: string, handler: (request: EndpointRequest) => EndpointResponse): this;
   /** All requests that an endpoint has received, including retries. */
   requests(endpoint: string): EndpointRequest[];
@@ -107,7 +110,8 @@ export interface World<M> {
   /**
    * A duplicate yields no events. The first rejection among the commands is reported, and does not undo the others.
    * @param body A CloudEvent; or for an inbox with `id`, the webhook or its JSON text.
-   * @param sender By default `inbox:NAME`, as for a signed request: the same body under another id is then a `conflict`.
+   * @param sender Defaults to `inbox:NAME`, which simulates a signed request. Resending a signed body with a different
+   * event id is rejected with `conflict`.
    */
   receive(
     inbox: Names<M, "inboxes">,
@@ -115,7 +119,10 @@ export interface World<M> {
     headers?: Record<string, string>,
     sender?: Pick<Sender, "principal">,
   ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
-  /** Afterwards the aggregate has its initial state and no events. Nothing is purged, so shared rows without `onErased` stay. */
+  /**
+   * Erases an aggregate, leaving it with its initial state and no events. No purge runs, so a view that is not
+   * per-aggregate keeps its rows unless `onErased` removes them.
+   */
   erase(type: Types<M>, id: string, sender?: Sender): Answer<never, Record<"erasure-refused" | "aggregate-not-found", Empty>>;
 
   state<Type extends Types<M>>(type: Type, id: string): StateOf<Part<M, "aggregates", Type>>;

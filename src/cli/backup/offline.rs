@@ -123,7 +123,8 @@ pub(super) fn report_left_out(left_out: &[LeftOut]) -> ExitCode {
     if left_out.is_empty() {
         return ExitCode::SUCCESS;
     }
-    let mut text = "the result is consistent, but NOT COMPLETE. Left out:".to_owned();
+    let mut text =
+        "the result is consistent, but NOT COMPLETE. These events were left out:".to_owned();
     for part in left_out {
         text += "\n  ";
         text += &output::printable(&part.to_string());

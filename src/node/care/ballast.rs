@@ -38,9 +38,12 @@ pub(crate) fn release_if_needed(data_dir: &Path) {
         Ok(()) => tracing::warn!(
             free,
             held,
-            "the disk is full; released the ballast file to make room for startup"
+            "the disk is full; deleted the ballast file to free the space reserved for startup"
         ),
-        Err(error) => tracing::warn!(%error, "failed to release the ballast"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to delete the ballast file, which reserves disk space for \
+            startup")
+        }
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) async fn await_earlier_grants(settings: &Settings) {
     }
     // A node must start on a full disk too.
     if let Err(error) = replace_synced(&path, format!("{lease_ms}\n").as_bytes()) {
-        tracing::warn!(%error, "failed to record the lease duration; restart again before lowering raft.election_timeout_max_ms");
+        tracing::warn!(%error, "failed to record the lease duration; restart the node once more with the current \
+            settings before you lower raft.election_timeout_max_ms");
     }
 }

@@ -426,7 +426,7 @@ fn a_lost_or_damaged_note_of_a_tombstone_is_reported() {
     fs::write(&note, "damaged").unwrap();
     verify().fails(1, "is damaged");
     let setup = small(site.plain("b"));
-    restore(&setup, &site.url, &["--point", "before"]).fails(1, "aggregates back");
+    restore(&setup, &site.url, &["--point", "before"]).fails(1, "bring them back");
     phalanx(&["export", "--from", &site.url]).fails(1, "is damaged");
     let accepted = restore(&setup, &site.url, &["--point", "before", "--allow-loss"]);
     accepted.fails(3, "erase them again");

@@ -133,7 +133,7 @@ fn a_deposit_is_left_out_when_its_withdrawal_is_not_in_the_backup() {
     let setup = site.plain("b");
     restore(&setup, &site.url, &["--point", "after"])
         .fails(1, "segment, or the pack that replaced it, is missing");
-    restore(&setup, &site.url, &[]).fails(3, "Left out");
+    restore(&setup, &site.url, &[]).fails(3, "were left out");
     let node = setup.start();
     let mut http = node.client();
     assert_eq!(

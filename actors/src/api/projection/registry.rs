@@ -67,8 +67,8 @@ impl ProjectionDefinition {
         self.in_time_order
     }
 
-    /// Whether each event waits for older events that this node's replicas have yet to receive. If false, events
-    /// wait only during catch-up.
+    /// Whether the view always delays an event until this node's replicas have received all older events. If false, it
+    /// does so only while catching up.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_replicas(&self) -> bool {
@@ -103,7 +103,7 @@ impl ProjectionDefinition {
         self.has_zones
     }
 
-    /// The Rust aggregate types whose events it handles.
+    /// The Rust aggregate types whose events the view handles.
     #[doc(hidden)]
     #[must_use]
     pub fn compiled_sources(&self) -> &CompiledSources {
@@ -200,8 +200,8 @@ impl ProjectionDefinition {
         }
     }
 
-    /// Whether the view keeps the rows of this type's erased aggregates until a purge, without having declared that it
-    /// keeps them.
+    /// Whether the view neither handles erasures of this aggregate type nor declares that it keeps their rows. Such
+    /// rows stay until a purge.
     #[doc(hidden)]
     #[must_use]
     pub fn ignores_erasures_of(&self, aggregate_type: &str) -> bool {

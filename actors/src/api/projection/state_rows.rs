@@ -1,8 +1,8 @@
 //! State views: each aggregate's row derives from its state, which is kept in a private table.
 //!
-//! The actor's state is never used, because it is ahead of the offset. Invariant: the row and the dead letter
-//! depend only on the newest state, not on batching. So a state without a valid row has a dead letter and no row,
-//! and later events are still folded.
+//! The actor's state is never used, because it may include events that the view has not reached. Invariant: the row
+//! and the dead letter depend only on the newest state, not on batching. So a state without a valid row has a dead
+//! letter and no row, and later events are still folded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -25,11 +25,11 @@ use crate::format::record::{Record, RecordView};
 use crate::replay::fold::{LoadError, Replayed, guarded};
 use crate::replay::rules::{DynState, Rules};
 
-/// Two underscores avoid a clash with terms tables, which are named `_COLUMN`.
+/// Starts with two underscores to avoid a clash with the index tables of columns, which are named `_COLUMN`.
 pub(super) const STATE_TABLE: &str = "__state";
 
-const TIME_FORMS: &str = "the state's field must be an RFC 3339 time with `Z` or an offset, as in \
-    2026-11-21T08:30:00Z, or whole epoch milliseconds, up to 9999-12-30T22:00:00Z";
+const TIME_FORMS: &str = "the state's field must be an RFC 3339 time with `Z` or an offset (such as \
+    2026-11-21T08:30:00Z) or integer epoch milliseconds, and no later than 9999-12-30T22:00:00Z";
 
 /// The private table in which a state view keeps each aggregate's state. The column `state` is a snapshot in base64,
 /// and `failure` says why the next events could not be folded.
@@ -134,7 +134,7 @@ fn last_sequence(record: &Record) -> u64 {
     (record.first_sequence + u64::from(record.event_count)).saturating_sub(1)
 }
 
-/// Merges each aggregate's events into its last one.
+/// Combines all of an aggregate's events in the batch into one, at the place of the last.
 pub(super) fn coalesce(events: &mut Vec<DecodedEvent>) {
     let mut records: HashMap<_, (usize, Vec<Record>)> = HashMap::new();
     for (at, event) in events.iter_mut().enumerate() {
@@ -153,7 +153,8 @@ pub(super) fn coalesce(events: &mut Vec<DecodedEvent>) {
     events.retain(|event| (event.body::<StateEvent>()).is_none_or(|it| !it.records.is_empty()));
 }
 
-/// Consecutive records of one aggregate, handled as one event. Its row changes are kept even if it is refused.
+/// Consecutive records of one aggregate, handled as one event. If handling fails with a dead letter, the row changes
+/// are still kept.
 #[derive(Debug)]
 pub(super) struct StateEvent {
     handler: StateHandler,
@@ -209,8 +210,8 @@ struct Derived {
     row: Result<Option<Row>, HandlerError>,
 }
 
-/// The result on which the previous and the current code must agree. It omits error texts, because they contain source
-/// line numbers.
+/// The part of a result that is compared between a view's previous and current code. Error texts are left out, because
+/// they contain source line numbers.
 #[derive(PartialEq)]
 enum Outcome {
     FoldRefused,
@@ -287,7 +288,8 @@ impl StateEvent {
             let result = rules.fold(&mut folded.state, records, u64::MAX);
             result.map_err(|error| match error {
                 LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
-                // Bypasses `mask_newer_build`: the event may really need a newer binary.
+                // Keep the error text as it is, without `mask_newer_build`. If it says that the event needs a newer
+                // binary, callers must be able to detect that.
                 LoadError::Fold { .. } => Stop::Refused(error.to_string()).into(),
             })?;
         }

@@ -5,8 +5,8 @@
 //! of unique values, and nothing depends on the caller.
 //!
 //! One module revision must decide the whole transaction. A participant whose code was replaced while it waited
-//! reloads, and arrives again before taking its next message. A module's transaction prepared under a replaced revision
-//! is refused here, and prepared again.
+//! reloads its state and lends it again before it handles its next message. If the transaction itself was prepared
+//! under an older revision, it is refused here and then prepared again.
 //!
 //! Invariant: every `Lend` arrives exactly once, at the latest on drop, so no participant waits forever.
 
@@ -81,7 +81,8 @@ struct Waiting {
 
 enum Arrival {
     Lent(Box<Loan>),
-    /// The participant has no state to lend. The failure is reported once this ticket commits.
+    /// The participant cannot provide its state. The `u64` is the sequencer's ticket for an append that must commit
+    /// before the failure is reported.
     Declined(u64, Failure),
     /// The participant has seen the idempotency key before, with either this request or a conflicting one.
     Answered(Earlier),
@@ -148,8 +149,8 @@ impl Lend {
         self.arrive(Arrival::Lent(loan));
     }
 
-    /// Fails the transaction once `ticket` commits. If another participant has a stored reply for the idempotency key,
-    /// that reply is sent instead, unless a participant is erased.
+    /// Fails the transaction once the append with this sequencer `ticket` has committed. If another participant has a
+    /// stored reply for the idempotency key, that reply is sent instead, unless a participant is erased.
     pub(super) fn decline(mut self, ticket: u64, failure: Failure) {
         self.arrive(Arrival::Declined(ticket, failure));
     }
@@ -261,8 +262,8 @@ impl Barrier {
         {
             declined = Some((0, not_installed()));
         }
-        // A stored reply takes precedence, since it stays valid whatever happened to the participants, unless it
-        // would reveal erased events.
+        // Prefer a stored reply to any failure, since it stays valid whatever has happened to the participants. The
+        // exception is an erased participant, whose events the reply would reveal.
         if let Some(earlier) = earlier.filter(|_| erased.is_none()) {
             self.answer_duplicate(earlier, reply);
         } else if let Some((ticket, failure)) = erased.or(declined) {

@@ -33,7 +33,8 @@ fn next_permutation(order: &[usize]) -> Option<Vec<usize>> {
     Some(next)
 }
 
-/// Orders with each stream first or last (a shard ahead or behind), plus seeded shuffles.
+/// Returns a sample of interleavings. Each stream comes first in one and last in another, as if its shard were ahead
+/// or behind. The rest are seeded shuffles.
 fn sample(sorted: &[usize], streams: usize) -> Vec<Vec<usize>> {
     let ordered_by = |key: &dyn Fn(usize, usize) -> u64| {
         let mut places: Vec<(usize, usize)> = sorted.iter().copied().enumerate().collect();

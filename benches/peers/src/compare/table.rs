@@ -42,7 +42,7 @@ struct Row {
     phalanx_p50_ratio: Option<f64>,
 }
 
-/// A result of Phalanx for requests forwarded through other nodes.
+/// Phalanx's result when requests are forwarded to the leader by another node.
 #[derive(Debug, Serialize)]
 struct Detour {
     contestant: &'static str,
@@ -200,8 +200,8 @@ pub(super) fn median_of(values: impl Iterator<Item = f64>) -> Option<f64> {
 
 fn render(args: &Args, rows: &[Row], detours: &[Detour]) -> String {
     let mut text = format!(
-        "medians of {} rounds, {} s each, {} aggregates; `phalanx/it` is Phalanx's result on the same number \
-         of nodes, divided by the row's\n",
+        "medians of {} rounds, {} s each, {} aggregates; `phalanx/it` is the ratio of Phalanx's result to that \
+         row's result, with the same number of nodes\n",
         args.rounds, args.seconds, args.aggregates
     );
     for group in Group::ALL {

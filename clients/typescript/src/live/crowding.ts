@@ -1,13 +1,14 @@
-// All tabs share a browser's six HTTP/1.1 connections to a host, and streams can hold them all. A page cannot see that,
-// so a request that stays unanswered asks the streams of every tab to reconnect after it.
+// A browser allows six HTTP/1.1 connections per host across all tabs, and live streams can occupy all of them. A page
+// cannot detect this. So when a request gets no response, it asks the streams in every tab to disconnect briefly and
+// let it through.
 
 import { startTimer } from "../time.js";
 
 export const IS_BROWSER = "document" in globalThis || "WorkerGlobalScope" in globalThis;
 const CAN_ASK = IS_BROWSER && "BroadcastChannel" in globalThis;
 /**
- * When to ask the streams for a connection. A request asks twice, because a slow CORS preflight can outlast
- * their first pause.
+ * The delays after which an unanswered request asks the open streams to disconnect briefly and free a connection. It
+ * asks twice, because the streams may reconnect before a slow CORS preflight has finished.
  */
 const ASK_AFTER_MS = [1000, 4000];
 

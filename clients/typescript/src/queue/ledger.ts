@@ -91,7 +91,7 @@ export class Ledger {
   #isForCluster({ cluster }: StoredCommand): boolean {
     if (!cluster || cluster.some((name) => this.cluster.includes(name) || this.#transport.settings.urls.includes(name))) return true;
     if (!this.#hasReportedForeign) {
-      const message = `some queued commands are for another cluster and are not being sent; if it is the same cluster, open the queue with cluster: "${cluster[0]}"`;
+      const message = `some commands were queued for another cluster and are not being sent; if only the cluster's name or URL has changed, open the queue with cluster: "${cluster[0]}"`;
       this.#transport.report(new PhalanxError("wrong-cluster", message));
     }
     this.#hasReportedForeign = true;

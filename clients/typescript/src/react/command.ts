@@ -27,7 +27,7 @@ interface Sender {
   user: number;
 }
 
-/** The returned state covers only this component's calls by the current user. */
+/** The returned state reflects only commands that this component has sent for the current user. */
 export function useCommand<Api, T extends AggregateType<Api>, C extends CommandName<Api, T>>(
   client: Client<Api>,
   type: T,

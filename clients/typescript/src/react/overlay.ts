@@ -15,8 +15,8 @@ import { startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
 
 /**
- * If rows are held back for this long, the status becomes `reconnecting`. This is also long enough to learn which
- * commands other tabs have sent.
+ * How long new rows may wait for a pending command's reply before the status becomes `reconnecting`. It also gives
+ * this tab enough time to learn which commands other tabs have sent.
  */
 const QUIET_HOLD_MS = 1000;
 
@@ -58,7 +58,8 @@ export class Overlay<R> {
   }
 
   readonly getSnapshot = (): Overlaid<R> => {
-    // A hidden component is unsubscribed, so it would miss a user change.
+    // Drop the cached rows if the query no longer has any. A hidden component is unsubscribed, so it would otherwise
+    // keep the previous user's rows after the user changes.
     const live = this.#query.getSnapshot();
     if (!live.rows && this.#snapshot.live.rows) this.#snapshot = { live, commands: [] };
     return this.#snapshot;
@@ -106,7 +107,7 @@ export class Overlay<R> {
     }
     const stopTimer = startTimer(QUIET_HOLD_MS, () => {
       held.awaited = shown ? awaited.filter((it) => this.#mayInclude(base, it)) : [];
-      this.#showStatus("reconnecting", new PhalanxError("timeout", "newer rows are withheld until a pending command is answered", { retryable: true }));
+      this.#showStatus("reconnecting", new PhalanxError("timeout", "waiting for the reply to a pending command before showing newer rows", { retryable: true }));
       update();
     });
     const held = { base, awaited, stopTimer };

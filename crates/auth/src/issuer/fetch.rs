@@ -107,7 +107,7 @@ impl Fetcher {
         if status != StatusCode::OK {
             let url = url.to_owned();
             let remedy = match status.as_u16() {
-                401 | 403 => "; it may need a token in `token_file`",
+                401 | 403 => "; the issuer may require a token; set `token_file`",
                 407 => "; the proxy needs a login in `proxy_login_file`",
                 300..=399 => "; redirects are not followed, so set `jwks_url`",
                 _ => "",

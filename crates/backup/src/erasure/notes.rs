@@ -135,7 +135,7 @@ fn is_tombstone_index(name: &str) -> bool {
     range.is_some_and(|(first, last)| parse_position(first).and(parse_position(last)).is_some())
 }
 
-/// The aggregates with a tombstone in the timeline's backup after the per-shard positions `ends`.
+/// Returns the aggregates that the timeline's backup shows as erased after `ends`, which holds one position per shard.
 pub async fn erased_beyond(
     store: &Store,
     timeline: u64,
@@ -160,7 +160,7 @@ pub struct Erasures {
     pub(super) timeline: u64,
     /// Each aggregate's erasure time.
     pub(super) times_us: BTreeMap<StreamName, i64>,
-    /// Each tombstone's timeline and position.
+    /// The timeline and position of each erased aggregate's tombstone.
     pub(super) places: HashMap<StreamName, (u64, Position)>,
     /// Erasures made in other timelines up to this time do not apply. They were undone by the restore that created this
     /// timeline or one of its ancestors.
@@ -205,8 +205,8 @@ impl Erasures {
     }
 
     pub(crate) fn require_intact(&mut self) -> Result<(), BackupError> {
-        let remedy = "replace that object with an intact copy. It lists erasures, so without it, restoring an \
-            earlier state brings the erased aggregates back. To accept that, delete the object or use `restore \
+        let remedy = "replace that object with an intact copy. The object lists erased aggregates. Without it, a \
+            restore to an earlier time would bring them back. To continue anyway, delete the object or use `restore \
             --allow-loss`";
         match self.damaged.pop() {
             Some(damage) => Err(damage.with_remedy(remedy.to_owned())),

@@ -1,4 +1,4 @@
-//! Reads and appends to the standby's logs through their leaders, tracking each shard's progress mark.
+//! Reads and appends to the standby's logs through their leaders, and tracks how far each shard has copied.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const EVENTS_TOTAL: &str = "phalanx_standby_events_total";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Each shard's newest known progress mark.
+/// Tracks how far each shard of the standby has copied, according to its newest known `Mark` record.
 #[derive(Debug)]
 pub(super) struct Logs {
     router: Router,
@@ -57,7 +57,7 @@ impl Logs {
         &self.positions
     }
 
-    /// The promotion's decisions, as stored in shard 0.
+    /// How the standby's promotion will finish copying the backup, as recorded in shard 0.
     pub(super) fn end(&self) -> Option<&End> {
         self.states.first()?.end.as_ref()
     }
@@ -113,7 +113,7 @@ impl Logs {
         self.append(others).await
     }
 
-    /// Each shard's copy of its source shard's subscriptions.
+    /// Returns the subscription state that each standby shard has copied from the source cluster.
     pub(super) async fn mirrors(&self) -> Result<Vec<Mirror>, CopyError> {
         let mut calls = Vec::new();
         for (shard, state) in (0..).zip(&self.states) {

@@ -14,7 +14,7 @@ use super::refusal::Refusal;
 type Failure = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
-#[error("it has too many folders for one page of ListObjectVersions")]
+#[error("the backup store has too many folders for one page of ListObjectVersions")]
 struct Truncated;
 
 #[derive(Debug, Deserialize)]

@@ -82,8 +82,9 @@ fn insert(section: &mut Map<String, Value>, key: &str, value: Value) {
     section.insert(name.to_owned(), Value::Object(inner));
 }
 
-/// Reparses the mistyped string as JSON or a list, or else explains the error. Variables are untyped: `12345` may be a
-/// number or a password, and only deserializing shows which.
+/// Handles a deserialization error. If a string was found where another type was expected, reparses the string as JSON
+/// or as a list. Returns any other error. This is needed because environment variables are untyped: `12345` may be a
+/// number or a password.
 fn retype(values: &mut Value, error: &figment::Error) -> Result<(), AppSettingsError> {
     let found = error
         .path

@@ -205,7 +205,7 @@ impl Settings {
         });
         let problem = |(key, origin): (String, Origin)| {
             let rule = format!(
-                "`{key}` would be ignored: the program must call `LoadedSettings::load` and \
+                "`{key}` would be ignored by this application; to support it, call `LoadedSettings::load` and \
                  `NodeBuilder::extra_settings`"
             );
             let kind = ProblemKind::BrokenRule { rule };

@@ -1,7 +1,7 @@
 //! A node's cached view of whether its cluster serves, is a standby or is sealed.
 //!
-//! It may be stale, and affects only responses. The phase in each shard's log decides which writes
-//! are accepted.
+//! It may be stale, and affects only responses. Whether a write is accepted depends on the phase records in the
+//! shard's log, not on this cache.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -29,7 +29,7 @@ pub fn place(shards: u32, members: &[NodeId], factor: usize) -> Vec<Vec<NodeId>>
         .map(|shard: ShardId| {
             let turn = usize::try_from(shard).unwrap_or_default();
             let mut order: Vec<usize> = (0..count).map(|i| (i + turn) % count.max(1)).collect();
-            // A stable sort keeps the rotation among equals.
+            // The sort is stable, so equally loaded members stay in the rotated order.
             order.sort_by_key(|member| loads.get(*member).map_or(0, |(copies, _)| *copies));
             order.truncate(factor);
             order.sort_by_key(|member| loads.get(*member).map_or(0, |(_, led)| *led));

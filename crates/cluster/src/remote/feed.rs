@@ -287,7 +287,8 @@ impl Inner {
         copy == ReplicaState::Full || (copy.is_readable() && has_more())
     }
 
-    /// Returns the position that the local replica must have committed past to serve a reader at `after`.
+    /// The local replica can serve a reader at position `after` only if its commit position is greater than the
+    /// returned one.
     fn must_exceed(&self, shard: ShardId, after: u64) -> u64 {
         match self.remote(shard) {
             Some(remote) if self.copies.copy(shard) != ReplicaState::Full => {

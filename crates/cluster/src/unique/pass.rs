@@ -1,7 +1,7 @@
 //! The backfill pass: a leader scans a type's existing aggregates and claims their unique values.
 //!
-//! Every step starts from the stored progress, so a new leader continues it, and a deposed leader's late report
-//! only makes some work repeat.
+//! Every step starts from the stored progress, so a new leader can continue the pass. A late progress report from a
+//! deposed leader only causes some work to be repeated.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -67,8 +67,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .details(
                 "Also takes `application/cloudevents+json`, `application/cloudevents-batch+json`, and \
                  the binary form with `ce-` headers. An event with the same `source` and `id` is never \
-                 applied twice. An inbox for plain JSON takes a provider's own body instead. An inbox with \
-                 secrets takes a signature in place of a token.",
+                 applied twice. A plain JSON inbox accepts the provider's webhook body instead of CloudEvents. If \
+                 the inbox has signing secrets, a request can authenticate with a signature instead of a token.",
             )
             .body_schema(json!({"oneOf": [event, batch]}))
             .reply::<InboxReply>(200, "Every command has completed, possibly with a rejection.")
@@ -153,7 +153,8 @@ async fn receive(
     let body = axum::body::to_bytes(body, usize::MAX).await;
     let body = body.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
     let signed = authenticate(&app, &name, &parts, &body)?;
-    // An outdated `map` could ignore the event, and senders do not retry after a 200.
+    // Make sure that this node has the latest module. An outdated `map` function could ignore the event, which would
+    // then be lost, because senders do not retry after a 200.
     if app.router.compiled_types().inboxes().get(&name).is_none()
         && unknown_names::may_be_behind(&app, Instant::now()).await
     {
@@ -188,7 +189,8 @@ async fn receive(
             && event.form == Form::Binary
             && !run.claim_signature(signed, event).await?
         {
-            let reason = "this signature was used before, with other `ce-` headers";
+            let reason =
+                "this signature was already used for a request with different `ce-` headers";
             return Err(access::unsigned(&app, &parts, &reason));
         }
         let commands = run.in_time(mapper.cloud_events(&events)).await?;
@@ -238,8 +240,8 @@ fn reply(
     rendered(&InboxReply { results })
 }
 
-/// Returns the signed bytes if the signature admitted the request. An inbox with secrets refuses anonymous
-/// requests, even without `[auth]`.
+/// Authenticates a request by token or by signature. In the latter case, returns the bytes that were signed. An inbox
+/// with secrets refuses anonymous requests, even without `[auth]`.
 fn authenticate(
     app: &App,
     name: &str,

@@ -42,7 +42,7 @@ pub(super) fn too_many_connections() -> Problem {
     Problem::new(Code::Overloaded, "the node has too many open connections")
 }
 
-/// Applies to HTTP/2 the head checks that the guard makes for HTTP/1.1.
+/// Checks an HTTP/2 request head. For HTTP/1.1, the socket wrapper `Guard` makes these checks.
 fn check_http2(app: &App, parts: &request::Parts) -> Result<(), Box<Problem>> {
     if parts.version != Version::HTTP_2 {
         return Ok(());
@@ -68,16 +68,16 @@ fn check_authority(parts: &request::Parts) -> Result<(), &'static str> {
         return Err("Host appears twice");
     }
     match (authority, host) {
-        (None, None) => Err("the request names no authority"),
+        (None, None) => Err("the request has neither :authority nor a Host header"),
         (Some(one), Some(other)) if !one.eq_ignore_ascii_case(other) => {
             Err("Host and :authority differ")
         }
         (Some(named), _) | (None, Some(named)) if is_authority(named) => Ok(()),
-        _ => Err("the authority is not a host and a port"),
+        _ => Err(":authority or Host is not a valid host[:port]"),
     }
 }
 
-/// The problem for a refused head.
+/// The error response for an invalid HTTP request head.
 pub(super) fn violation(violation: Violation) -> Problem {
     match violation {
         Violation::Malformed(reason) => Problem::new(Code::MalformedRequest, reason),

@@ -116,7 +116,8 @@ impl Journal {
 }
 
 impl Shared {
-    /// Indexes the log's unindexed tail. Any failure refuses the shard, so that readers never see partial data.
+    /// Indexes the log's unindexed tail. On any failure the shard is marked unreadable, so that readers never see
+    /// partial data.
     fn index_rest(&self, shard: &Shard) {
         let (mut next, end) = {
             let log = shard.log.lock();
@@ -137,7 +138,7 @@ impl Shared {
     /// Indexes a prefix of `range`, and returns the next log index.
     fn index_some(&self, shard: &Shard, range: Range<u64>) -> Result<u64, JournalError> {
         let entries = self.read_log(shard.id, range, INDEX_BYTES)?;
-        let missing = || shard.corrupt("the log", "it ends before its last index");
+        let missing = || shard.corrupt("the log", "entries are missing at its end");
         let last = entries.last().ok_or_else(missing)?;
         let mark = Applied {
             index: last.index,

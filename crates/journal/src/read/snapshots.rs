@@ -1,6 +1,6 @@
 //! Reads past snapshots, and finds the streams that are long enough to need them.
 //!
-//! Invariant: snapshots are a cache, so nothing here refuses a shard.
+//! Invariant: snapshots are a cache, so damage found here never takes a shard out of service.
 
 use std::ops::ControlFlow;
 

@@ -1,4 +1,5 @@
-//! Checks the bodies of a shard's timers, schedules, effects and calls against a candidate's schemas.
+//! Checks the bodies of a shard's pending timers, schedules, effects and calls against the schemas of the module
+//! version being deployed.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -34,7 +35,9 @@ impl Sampler<'_> {
             return Ok(());
         }
         let (shard, deadline) = (self.shard, self.deadline.max(Instant::now() + MAX_OVERRUN));
-        let warning = format!("shard {shard} has more timers and effects than could be checked");
+        let warning = format!(
+            "timed out before all pending timers and effects of shard {shard} were checked"
+        );
         // Calls are never timers, so skip timers if only calls changed.
         let pending = match changed.iter().all(|(kind, _)| *kind == CALL_TYPE) {
             true => EffectRange::ready(self.shard),
@@ -66,8 +69,8 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    /// Warns if a pending call's HTTP request changes. Refusing would prevent fixing a failing
-    /// request.
+    /// Warns if the new module version would change a pending call's HTTP request. This is not an error, because the
+    /// deployment may be the fix for a failing request.
     fn compare_requests(&mut self, effect: &PendingEffect) {
         let JsonCommand { name, body } = &effect.delivery.command;
         let attempt = Attempt::new(provider_key(effect)).declared_at(effect.time_us);
@@ -134,7 +137,7 @@ impl Sampler<'_> {
                     TRANSACTION_TYPE => format!("send the transaction `{name}`"),
                     _ => format!("send `{name}` to {target}"),
                 };
-                format!("the {what} {} has yet to {action}", effect.id)
+                format!("the {what} {} is still waiting to {action}", effect.id)
             };
             let subject = format!("{kind}/{name}");
             if !self.survey.refusals.contains_key(&subject)
@@ -147,7 +150,7 @@ impl Sampler<'_> {
                     continue;
                 }
                 let detail = format!(
-                    "{}, which this version would refuse: {}",
+                    "{}, but this version would refuse it: {}",
                     pending(),
                     failure.detail
                 );
@@ -184,7 +187,8 @@ impl Sampler<'_> {
                 && !self.survey.refusals.contains_key(&subject)
             {
                 let detail = format!(
-                    "{} with the field `{path}`, which this version would ignore; keep the field while it is pending",
+                    "{} with the field `{path}`, but this version would ignore that field; keep it in the schema \
+                     until nothing pending uses it",
                     pending()
                 );
                 self.record_loss(module, subject, ReasonCode::PendingCommand.because(detail));

@@ -18,8 +18,8 @@ use crate::calls::BreakerState;
 
 pub(super) const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETRY_DELAY);
-/// To park a message permanently, other messages must have succeeded between its failures this many times. Twice is not
-/// enough, because two outages in a row could explain that.
+/// A message is parked permanently only after this many rounds in which it failed while other messages succeeded. Two
+/// rounds are not enough, because two sink outages in a row would look the same.
 const ROUNDS_TO_PARK: u32 = 3;
 /// The tolerated probability that random sink failures park a message.
 const MAX_FALSE_POSITIVE_RATE: f64 = 1e-9;
@@ -40,7 +40,7 @@ pub(super) enum Failure {
     Failed(Option<Duration>),
     /// The receiver rejected the message as invalid.
     Refused,
-    /// A single-message lease expired.
+    /// A pull consumer's lease on a single message expired.
     Expired,
     /// A lease on several messages expired. `is_shared` is set if they belong to more than one aggregate.
     BatchExpired { is_shared: bool },
@@ -67,12 +67,13 @@ pub(super) enum Verdict {
     LeaseAgain {
         alone: bool,
     },
-    /// Park its aggregate, and retry it after this time.
+    /// Stop delivering this aggregate's messages, and retry automatically after this delay.
     ParkProvisionally(Duration),
     Park,
 }
 
-/// Running totals. A snapshot at send time shows which outcomes preceded a request.
+/// A subscription's running totals of delivery outcomes. They are copied when a request is sent, to tell later which
+/// outcomes came before it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counts {
     passed: u64,
@@ -102,7 +103,7 @@ pub(super) struct Attempts {
     /// The number of failures that count against this message, because they happened while `is_suspect` was set and the
     /// breaker was closed.
     strikes: u32,
-    /// How often the message was parked provisionally.
+    /// How many times the message was parked provisionally, that is, with an automatic retry scheduled.
     parkings: u32,
     /// The subscription's success and failure counts at this message's first attempt.
     before: Counts,
@@ -130,7 +131,7 @@ impl Attempts {
         }
     }
 
-    /// The state that the next message starts with after a batch has been split into single messages.
+    /// The failure counts that the next message inherits when a batch has been split into single messages.
     pub(super) fn inherited(self) -> Self {
         Self {
             count: self.count.min(EXPIRIES_TO_SPLIT),
@@ -211,7 +212,8 @@ impl Policy {
         Ok(Permit { counts, is_probe })
     }
 
-    /// Records an accepted message. `sent` holds the counts when its last attempt began.
+    /// Records a successful delivery. `sent` holds the subscription's success and failure counts from when the attempt
+    /// began.
     pub(super) fn passed(&mut self, attempts: &Attempts, sent: Counts, now: Instant) {
         self.counts.passed += 1;
         // Add 1 for the first failure, which `strikes` rarely includes. Otherwise the failure rate would be
@@ -300,7 +302,8 @@ impl Policy {
         } else if let Failure::BatchExpired { is_shared: false } = failure {
             attempts.is_suspect |= have_others_passed;
         } else if let Failure::BatchExpired { is_shared: true } = failure {
-            // Reset the counts against this message, since another aggregate in the batch may have caused the expiry.
+            // Clear the evidence that this message is at fault. Another aggregate's message in the same batch may have
+            // caused the lease to expire.
             (attempts.before, attempts.rounds, attempts.strikes) = (self.counts, 0, 0);
             attempts.is_suspect = false;
         }

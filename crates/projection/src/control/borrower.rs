@@ -1,7 +1,7 @@
 //! Offers this node's help to the [writer](super::lender), and projects the shards that the writer
 //! lends it.
 //!
-//! Delays are harmless: each commit checks its loan.
+//! It is harmless to notice a change late: each commit checks that the shard is still delegated to this node.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -21,16 +21,16 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Borrower {
     journal: Arc<dyn Journal>,
-    /// The session that made the last offer.
+    /// The database session in which this node last offered to project shards.
     session: Option<SessionId>,
     next_offer: Instant,
     filled: Vec<Filled>,
 }
 
 struct Filled {
-    /// The build that queries use. It is replaced when a deployment stops the projectors.
+    /// The `Build` instance that queries use. A deployment that stops the projectors replaces this instance.
     shown: Weak<Build>,
-    /// The instance that projectors use.
+    /// A separate instance of the same build, which this node's projectors use.
     copy: Arc<Build>,
 }
 
@@ -44,7 +44,8 @@ impl Borrower {
         }
     }
 
-    /// Renews the offer if it is due and this node receives all shards' events.
+    /// Periodically tells the writing node that this node can project shards for it. Does so only while this node
+    /// receives the events of all shards.
     pub(super) async fn offer(&mut self, shared: &Shared, node: &str) {
         let is_informed =
             shared.missing.load(Ordering::Relaxed) == 0 && shared.feed.isolated_for().is_zero();
@@ -71,7 +72,8 @@ impl Borrower {
 
     /// Starts and stops projectors to match the shards that the writing node currently delegates to this node.
     pub(super) async fn follow(&mut self, shared: &Shared, seen: &PolledMetadata) {
-        // Do not wait for a deployment: that would delay the next poll, which queries await.
+        // Skip this round if a deployment holds the lock. Waiting would delay the next poll of the database, and
+        // queries wait for that poll.
         let Ok(_alone) = shared.planning.try_lock() else {
             return;
         };

@@ -27,7 +27,7 @@ const OLD_BUILD_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Backoff after a failed promotion of a rebuild.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// How often a rebuild checks whether it has reached the rows of a paused projection.
+/// How often the rebuild of a paused view checks whether it has reached the live build's offsets.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Views {
@@ -82,8 +82,8 @@ impl Views {
             .await
     }
 
-    /// Starts the next build, either empty or as a copy of the live one. If `stale` is given, fails if that build has
-    /// already been replaced.
+    /// Starts a rebuild of the view, from empty tables or from a copy of the live ones. `stale` optionally names the
+    /// build to replace; the call fails if the view no longer uses it.
     pub(crate) async fn replace(
         &self,
         entry: &Arc<Entry>,
@@ -125,7 +125,7 @@ impl Views {
         Ok(())
     }
 
-    /// The live build, if its store is readable.
+    /// Returns the build that serves the view's queries. Fails if the database is unavailable.
     pub(super) fn readable(&self, name: &str) -> Result<Arc<Build>, OperationError> {
         let entry = self.find_projection(name)?;
         self.require_store()?;
@@ -133,7 +133,7 @@ impl Views {
     }
 
     pub(super) fn require_store(&self) -> Result<(), OperationError> {
-        // No reader connects before the server is known to be usable: see `Connector::connect`.
+        // Read connections must not be opened until the database is known to be usable. See `Connector::connect`.
         let StoreStatus { state, reason, .. } = self.standing();
         if matches!(state, StoreRole::Starting | StoreRole::Away) {
             let reason = reason
@@ -154,8 +154,8 @@ impl Views {
     }
 }
 
-/// Waits until the view is paused, its rebuild `build` is allowed to run anyway, and that rebuild has reached the live
-/// build's offsets.
+/// Waits until the rebuild `build` has caught up with the live build of a paused view. Returns only while the view is
+/// paused and the rebuild is allowed to run during the pause.
 async fn reach_paused_rows(entry: &Entry, build: &Build) {
     while !(entry.is_paused()
         && build.paused_limits().is_some()
@@ -165,8 +165,8 @@ async fn reach_paused_rows(entry: &Entry, build: &Build) {
     }
 }
 
-/// Returns when the ends of all shards are known, and a build has reached them. After a restart, this node's own
-/// commit positions may be far lower.
+/// Waits until `ends` holds each shard's last position, and the build has reached those positions. This node's own
+/// commit positions are not used, because they may be far lower after a restart.
 async fn reach_ends(build: &Build, ends: &mut watch::Receiver<Option<Vec<u64>>>) {
     // Waiting fails only if the sender was dropped, which means that the node is stopping.
     let _is_known = ends.wait_for(Option::is_some).await.is_ok();
@@ -177,7 +177,7 @@ async fn reach_ends(build: &Build, ends: &mut watch::Receiver<Option<Vec<u64>>>)
 }
 
 impl Shared {
-    /// Starts projectors for all planned live and next builds.
+    /// Starts the projectors of each view's live build, and of its rebuild if one is planned.
     pub(crate) fn fill_all(self: &Arc<Self>, planned: Vec<Planned>) {
         for planned in planned {
             if let Some(entry) = self.entries.get(planned.definition.name) {
@@ -213,7 +213,7 @@ impl Shared {
         None
     }
 
-    /// Fills the next build and promotes it once it has caught up.
+    /// Starts projecting events into the rebuild `build`, and makes it the live build once it has caught up.
     pub(crate) fn spawn_rebuild(self: &Arc<Self>, entry: &Arc<Entry>, build: Arc<Build>) {
         phalanx_base::info!(
             projection = build.name,
@@ -286,8 +286,8 @@ impl Shared {
         told.is_ok() && left.await.is_ok()
     }
 
-    /// Replaces the live build with one that has caught up. The old build stops briefly so that the new one can reach
-    /// it. Returns `false` if the promotion must be retried.
+    /// Replaces the view's live build with the rebuild `new`. The old build's projectors are stopped first, so that
+    /// `new` can reach the same offsets. Returns `false` if the swap must be retried.
     pub(crate) async fn promote(self: &Arc<Self>, entry: &Arc<Entry>, new: &Arc<Build>) -> bool {
         let old = entry.live();
         // From now on, queries depend on the new build's progress.
@@ -305,7 +305,8 @@ impl Shared {
         for (new, old) in new.shards.iter().zip(&old.shards) {
             new.wait(old.reached()).await;
         }
-        // Keep deployments from aborting this task between the stored swap and the in-memory one.
+        // Hold the lock so that a deployment cannot abort this task after the builds are swapped in the database, but
+        // before they are swapped in memory.
         let alone = self.planning.lock().await;
         let swapped = self.writer.ask(|reply| Control::Swap {
             new: Arc::clone(new),

@@ -31,8 +31,8 @@ pub(crate) async fn plan<'d>(
     plan_builds(store, stored, definitions).await
 }
 
-/// Plans only `definitions`, since queries may be using other views' builds. `served` names the views that the
-/// deployment has stopped.
+/// Like `plan`, but only for the views in `definitions`. Other views' builds are left alone, since queries may be
+/// using them. `served` names the views whose projectors the deployment has stopped.
 pub(crate) async fn plan_some(
     store: &mut Store,
     definitions: &[Arc<ProjectionDefinition>],
@@ -40,7 +40,8 @@ pub(crate) async fn plan_some(
 ) -> Result<Vec<Planned>, StoreError> {
     store.may_write()?;
     for name in served {
-        // SQL tools must not mistake frozen rows for current ones.
+        // Drop the SQL view of a removed projection. Its rows no longer update, and SQL tools would take them for
+        // current.
         if !definitions.iter().any(|it| it.name == name.as_str()) {
             store.hide(name).await?;
         }
@@ -74,7 +75,7 @@ async fn plan_builds<'d>(
         if build.state != BuildState::Dropped && !store.has_all_tables(build).await? {
             phalanx_base::warn!(
                 projection = build.name,
-                "tables of a read model are missing; building it again"
+                "some of the view's tables are missing; rebuilding the view"
             );
             build.state = BuildState::Dropped;
         }
@@ -93,8 +94,8 @@ async fn plan_builds<'d>(
         };
         // Create the SQL view, which the last writer may have deferred or removed.
         store.ensure_shown(&live).await?;
-        // Rebuild also if the tables merely lack a search, its spelling variants, a link or a scope. In that case the
-        // live build keeps advancing during the rebuild.
+        // Also rebuild if the tables differ only in what is derived for searches, spelling variants, links or
+        // per-aggregate scope. In that case the live build keeps updating during the rebuild.
         let outdated = live.is_outdated() || live.tables != definition.tables;
         let (mut next, mut was_rebuilding) = (None, false);
         for build in own {
@@ -106,8 +107,8 @@ async fn plan_builds<'d>(
                     .eq(&definition.tables);
             let is_rebuild = build.state == BuildState::Building && fits;
             was_rebuilding |= is_rebuild;
-            // Redo a rebuild that release 0.4.0 began. That release stores no alternative spellings for search, so
-            // those in the live build have gone stale too.
+            // Restart a rebuild that release 0.4.0 began, instead of just dropping it. That release does not maintain
+            // the spelling variants used by search, so the live build's variants are stale and it must be replaced.
             was_rebuilding |= build.state == BuildState::Building && lacks_variants(&build.tables);
             if is_rebuild && next.is_none() && can_resume(store, &build, definition).await? {
                 next = Some(store.load(build, definition).await?);
@@ -139,8 +140,8 @@ async fn plan_builds<'d>(
 }
 
 /// Whether an interrupted rebuild can be resumed. If the binary has changed, a Rust view starts over, because its
-/// handlers may differ. A module's view resumes if it has a sample that would reveal changes in the Rust aggregates it
-/// reads.
+/// handlers may differ. A module's view can still resume if it has stored sample events, which are used to detect
+/// changes in the Rust aggregates that it reads.
 async fn can_resume(
     store: &mut Store,
     build: &StoredBuild,

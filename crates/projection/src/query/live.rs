@@ -1,5 +1,5 @@
-//! The store's part of live queries: it reports which rows have changed (`updates`), and runs a query so that the
-//! caller can tell which later changes concern it (`interest`).
+//! The store's part of live queries. `updates` reports which rows have changed. `interest` describes which changes can
+//! affect a query's result.
 //!
 //! These types travel between nodes as JSON. Invariant: the offsets of a result are those of the snapshot that its rows
 //! come from.
@@ -37,13 +37,15 @@ pub struct LiveQuery {
     pub key: Option<String>,
     pub pairs: Vec<(Cow<'static, str>, Cow<'static, str>)>,
     pub rows: Option<RowFilter>,
-    /// The linked views that the sender watches for changes. Only release 0.4.0 sends `None`, if it has no policy.
+    /// The linked views that the requesting node watches for changes. `None` only if that node runs release 0.4.0
+    /// without an access policy.
     pub links: Option<LinkGrants>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LiveResult {
-    /// A JSON object whose `lag` the caller replaces; empty if no such row is visible. Sent separately between nodes.
+    /// The result as a JSON object, or empty if the requested row is missing or not visible. The caller replaces its
+    /// `lag` field. Between nodes, it is sent separately from the other fields.
     #[serde(skip)]
     pub body: Vec<u8>,
     pub cursor: LiveCursor,
@@ -57,7 +59,7 @@ pub struct LiveResult {
 #[derive(Debug)]
 pub(crate) struct LiveSlots {
     all: Semaphore,
-    /// A lower limit for groupings, walks and unfiltered lists, which may be slow.
+    /// A stricter limit for queries that may be slow: `group[...]`, `walk[...]` and unfiltered lists.
     scans: Semaphore,
 }
 

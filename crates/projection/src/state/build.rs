@@ -28,7 +28,7 @@ use super::stored::{BuildState, STAGED_TABLE, StoredBuild};
 
 pub(crate) type BuildId = i64;
 
-/// How often to check whether the ends of all shards are known.
+/// How often to check whether the commit positions of all shards are known.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits the wait in `awaits_comparison`, since the sampled streams may be unreadable.
@@ -63,7 +63,7 @@ pub(crate) struct Build {
     /// The committed metadata, loaded with the offsets before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
-    /// Claims computed in memory while this build is outdated.
+    /// In-memory rows from which authorization claims are read while this build's stored rows are outdated.
     pub(crate) overlays: Box<tokio::sync::Mutex<HashMap<ClaimSource, Overlay>>>,
     /// See [`Build::awaits_comparison`].
     awaiting_since: OnceLock<Instant>,
@@ -73,7 +73,7 @@ pub(crate) struct Build {
     pub(crate) rebuild: AtomicBool,
     /// Tells stopping projectors to abandon a slow batch.
     pub(crate) is_stopping: AtomicBool,
-    /// Halts this build's first fill, because its rebuild will catch up sooner.
+    /// Stops the initial population of this build, because a rebuild of the same view will catch up sooner.
     pub(crate) is_suspended: AtomicBool,
     /// An earlier writer left a bulk load half flushed, so the offsets may be ahead of the rows.
     pub(crate) awaits_recovery: AtomicBool,
@@ -88,11 +88,11 @@ pub(crate) struct TooNew {
     pub(crate) letters: AtomicU64,
     /// Whether this process has retried the dead letters counted in `letters`.
     pub(crate) is_retried: AtomicBool,
-    /// The event before which a time-ordered build has stopped.
+    /// The position of the unreadable event at which a time-ordered view has stopped.
     pub(crate) stop: Mutex<Option<Position>>,
 }
 
-/// The limits that purges put on a build's log reads.
+/// Log positions, set by purges, that restrict which events a view build reads.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBounds {
     /// For each shard, the last purge that the build's rows reflect; see [`super::purges`]. It is loaded with the
@@ -172,7 +172,8 @@ impl Build {
         Self::stored(stored, definition, vec![0; shards as usize], 0)
     }
 
-    /// The same rows under another definition of their view, on a node that is not the writer.
+    /// Returns a build with the same tables and offsets, but a new view definition. Used on nodes that do not write
+    /// the view.
     pub(crate) fn redefined(&self, definition: &Arc<ProjectionDefinition>) -> Self {
         let stored = StoredBuild {
             id: self.id,
@@ -192,7 +193,8 @@ impl Build {
         self.is_former || self.is_frozen()
     }
 
-    /// Whether a replay may give different rows. The API reports this as outdated.
+    /// Whether rebuilding the view with its current code may give different rows. The API reports such a view as
+    /// outdated.
     pub(crate) fn needs_rebuild(&self) -> bool {
         self.is_former || (self.notes.lock().as_ref()).is_some_and(|it| it.needs_rebuild)
     }
@@ -227,8 +229,8 @@ impl Build {
         self.rebuild.load(Ordering::Relaxed)
     }
 
-    /// Whether a bulk load is allowed. It must be a rebuild that only this node writes, and no swap may be waiting for
-    /// it to reach a position.
+    /// Whether rows may be buffered in a bulk load. This requires a rebuild that only this node writes. Also, nothing
+    /// may be waiting for it to reach a position in order to replace the live build.
     pub(crate) fn may_buffer(&self) -> bool {
         self.is_rebuild()
             && self.paused_limits().is_none()
@@ -251,7 +253,8 @@ impl Build {
     }
 
     pub(crate) fn has_too_new_letters(&self) -> bool {
-        // After losing the writer lock, a node updates only the total count.
+        // Check the total too. A node that has lost the writer lock updates only the total, so `too_new.letters` may
+        // be stale.
         self.too_new.letters.load(Ordering::Relaxed) > 0 && self.letters.load(Ordering::Relaxed) > 0
     }
 
@@ -298,18 +301,19 @@ impl Build {
         horizon
     }
 
-    /// Lets a rebuild read up to `limits` despite a pause, so that a purge can replace the paused rows at the same
-    /// offsets.
+    /// Lets this rebuild read up to `limits` while its view is paused. A purge uses this to rebuild a paused view
+    /// without advancing its offsets.
     pub(crate) fn read_while_paused(&self, limits: Positions) {
         self.bounds.while_paused.send_replace(Some(limits));
     }
 
-    /// How far the build may read during a pause; `None` for not at all.
+    /// The log positions up to which this build may read while its view is paused. `None` if it must not read at all.
     pub(crate) fn paused_limits(&self) -> Option<Positions> {
         self.bounds.while_paused.borrow().clone()
     }
 
-    /// Whether `shard` (any shard if `None`) is below its limit.
+    /// Whether the build's offset in `shard` is below the position in `limits`. With `None`, whether that holds for
+    /// any shard.
     pub(crate) fn is_below(&self, limits: &Positions, shard: Option<ShardId>) -> bool {
         let mut shards = self.by_shard();
         shards.any(|(at, it)| shard.is_none_or(|own| own == at) && it.reached() < limits.get(at))
@@ -387,7 +391,8 @@ impl Progress {
         self.buffered.store(position, Ordering::Relaxed);
     }
 
-    /// Whether a bulk load has events that the rows lack. Only the writer may call `advance` then.
+    /// Whether a bulk load has buffered events that are not in the stored rows yet. While it has, only the writer may
+    /// call `advance`.
     pub(crate) fn is_buffered(&self) -> bool {
         self.buffered.load(Ordering::Relaxed) > self.reached()
     }
@@ -414,7 +419,7 @@ impl Progress {
         self.reached.subscribe()
     }
 
-    /// Returns once there is a waiter.
+    /// Returns once something is waiting for this shard's offset to advance.
     pub(crate) async fn awaited(&self) {
         // The sender lives as long as `self`.
         drop(

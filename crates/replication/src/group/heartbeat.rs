@@ -34,8 +34,8 @@ pub async fn send_heartbeats(
 impl Group {
     /// Sends a heartbeat if this node leads, unless it has lost contact with its quorum.
     ///
-    /// Ticks only drive elections, so they pause while there is a leader. They resume at most two heartbeat intervals
-    /// after the leader's last message, before any election is due.
+    /// Also pauses openraft's timer ticks while there is a leader, since they are needed only for elections. They
+    /// resume at most two heartbeat intervals after the leader's last message, before any election is due.
     pub(crate) async fn heartbeat(self: &Arc<Self>, reaches: impl Fn(NodeId) -> bool) {
         let leads = {
             let metrics = self.raft.server_metrics();

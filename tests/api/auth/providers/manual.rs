@@ -197,7 +197,7 @@ fn kubernetes_gets_a_token_that_can_be_rotated() {
     assert_eq!(caller(&secured, &signer.sign(&claims)), expected);
     wait_for_log(
         &secured,
-        "401 Unauthorized; it may need a token in `token_file`",
+        "401 Unauthorized; the issuer may require a token; set `token_file`",
     );
 
     let next = Signer::new("second");

@@ -13,7 +13,7 @@ use crate::compare::variant::{ModuleState, Variant};
 use crate::compare::{Args, CompareError};
 
 const ACCOUNT_MODULE: &str = include_str!("../../../../../modules/examples/account.js");
-/// Adds 200 objects of 60 bytes to the state of that module's `aggregate`.
+/// JavaScript that adds 200 objects of 60 bytes to the initial state of the benchmark module's `aggregate`.
 const LARGE_STATE: &str = "aggregate.initial.payees = Array.from({ length: 200 }, \
     (_, id) => ({ id, name: `Payee number ${id}`, limit_cents: 100000 + id }));\n";
 

@@ -40,7 +40,7 @@ impl<'a> Section<'a> {
         let in_name = |b: u8| b.is_ascii_alphanumeric() || b"_-".contains(&b);
         if !(1..=64).contains(&name.len()) || !name.bytes().all(in_name) {
             let rule = format!(
-                "belongs to a {noun} with an invalid name; use 1 to 64 characters of A-Z a-z 0-9 _ -"
+                "is in a section with an invalid name; a {noun}'s name must be 1 to 64 characters of A-Z a-z 0-9 _ -"
             );
             section.report("kind", &rule);
         }
@@ -169,7 +169,7 @@ pub(super) fn check_endpoints(extra: &ExtraSettings, found: &mut Vec<Violation>)
             (
                 "url",
                 (1..=64).contains(&name.len()) && name.bytes().all(in_name),
-                "belongs to an endpoint with an invalid name; use 1 to 64 characters of a-z 0-9 _ -",
+                "is in a section with an invalid name; an endpoint's name must be 1 to 64 characters of a-z 0-9 _ -",
             ),
             ("url", !endpoint.url.is_empty(), "must be set"),
         ];

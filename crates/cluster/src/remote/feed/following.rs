@@ -41,7 +41,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Why a member is polled about a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PollRole {
-    /// This node follows the member's replica.
+    /// This node reads the shard's events from the member's replica.
     Source,
     /// The member may have a replica to fall back on.
     Standby,

@@ -56,7 +56,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .details("Any node forwards the request to the shard's leader.")
             .body::<TransferBody>()
-            .reply::<Moved>(200, "That member leads the shard.")
+            .reply::<Moved>(200, "The target member now leads the shard.")
             .problems(&[404, 409, 503, 504]),
         Endpoint::post("/v1/nodes", add_node)
             .access(Permission::Operate, NodeRole::Any)
@@ -66,7 +66,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                  `GET /v1/cluster` shows how many are left. Idempotent.",
             )
             .body::<NodeBody>()
-            .reply::<MemberChange>(200, "The node is a member and has its replicas.")
+            .reply::<MemberChange>(200, "The node has joined, and its replicas are in place.")
             .reply::<MemberChange>(202, MOVING)
             .problems(&[409, 500, 503, 504, 507]),
         Endpoint::delete("/v1/nodes/{node}", remove_node)
@@ -77,7 +77,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 "Remove a member, running or not",
             )
             .details(
-                "`GET /v1/cluster` lists it until its replicas are rebuilt elsewhere. Idempotent.",
+                "`GET /v1/cluster` keeps listing the member until its replicas are rebuilt elsewhere. Idempotent.",
             )
             .reply::<MemberChange>(200, "The member has left the cluster.")
             .reply::<MemberChange>(202, MOVING)
@@ -172,8 +172,8 @@ async fn add_node(
         ));
     }
     if !is_host_port(&address) {
-        let detail = "an address must be a host:port that members can reach: an IPv6 address in brackets, \
-                      and no wildcard";
+        let detail = "an address must be a host:port that members can reach, not a wildcard; put an IPv6 address \
+            in brackets";
         return Err(malformed("/address", detail));
     }
     changed(&app, app.manager.add_node(&app.router, id, address).await)

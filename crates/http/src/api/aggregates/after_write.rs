@@ -52,8 +52,8 @@ impl AfterWrite {
         }
     }
 
-    /// Whether the aggregate's last write is recent enough for `after=` to justify a read. Immediately true
-    /// if no window is set.
+    /// Whether a state read with `after=` is allowed, because the aggregate was written within
+    /// `http.after_write_window_s`. Always true if that is unset.
     pub(crate) async fn admits(
         self: &Arc<Self>,
         router: &Router,

@@ -43,7 +43,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     };
     let mut insert = array(slot("inserted_event"));
     insert["maxItems"] = 1000.into();
-    insert["description"] = "Events with the same `after_sequence` keep this order.".into();
+    insert["description"] =
+        "Events with the same `after_sequence` are inserted in the order given.".into();
     let mut question = object(&["insert"], json!({"insert": insert}));
     question["additionalProperties"] = false.into();
     let states = object(
@@ -68,9 +69,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::History, NodeRole::Gateway)
             .describe("askWhatIf", Tag::AGGREGATES, "Replay with hypothetical events")
             .details(
-                "Inserts each event after `after_sequence` recorded ones (0: before all), replays the \
-                 history and stores nothing. Facts that the aggregate derives from its state are \
-                 derived again. Needs no justification.",
+                "Replays the aggregate's history with hypothetical events inserted, and stores nothing. Each is \
+                 inserted after the event numbered `after_sequence`, or at the start for 0. Event data that the \
+                 aggregate derives from its state, such as interest, is recomputed. The request needs no \
+                 justification.",
             )
             .read_only()
             .specialized_as("whatIf")
@@ -91,8 +93,8 @@ fn diff_schema() -> Value {
     let event = json!({"type": string(), "sequence_number": integer()});
     let mut events = array(object(&["type", "sequence_number"], event));
     events["description"] = json!(format!(
-        "The events between the two states: at most {MAX_EVENTS_BETWEEN}, plus the remaining parts of a split \
-         event. `Link` with `rel=\"next\"` leads to the rest."
+        "The events between the two states, up to {MAX_EVENTS_BETWEEN}. If an upcaster splits the last one, all its \
+         parts are included. `Link` with `rel=\"next\"` leads to the rest."
     ));
     object(
         &[

@@ -31,11 +31,14 @@ const DEFAULT_LIMIT: u64 = 100;
 const MEDIA_TYPE: &str = "application/cloudevents-batch+json";
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
-    let from = "The first event: by default the oldest, or with `order=desc` the newest.";
+    let from = "The sequence number to start at. Defaults to the oldest event, or the newest with `order=desc`.";
     let orders = json!({"type": "string", "enum": ["asc", "desc"]});
     let page = Response::new(200, "Events in the order of their sequence numbers.")
         .content(MEDIA_TYPE, array(slot("cloud_event")))
-        .header("Link", "`rel=\"next\"` when there is more.");
+        .header(
+            "Link",
+            "Links to the next page with `rel=\"next\"`, if there is one.",
+        );
     vec![
         Endpoint::get("/v1/aggregates/{type}/{id}/events", answer)
             .access(Permission::History, NodeRole::Gateway)
@@ -192,7 +195,7 @@ pub(crate) fn put_event(
             format!(",\"part\":\"{}\"", part + 1),
         ),
     };
-    // `sequence` must sort as text, so it has the 20 digits of the largest number.
+    // Pad `sequence` to 20 digits, the width of `u64::MAX`, so that it sorts correctly as text.
     let head = format!(
         "{{\"specversion\":\"1.0\",\"id\":\"{kind}/{id}/{number}{suffix}\",\
          \"source\":\"/v1/aggregates/{kind}/{segment}\",\"type\":\"{name}\",\"subject\":\"{id}\",\

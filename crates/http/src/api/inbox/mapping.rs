@@ -59,7 +59,7 @@ impl Mapper<'_> {
         Ok(all)
     }
 
-    /// `message` is set if the body came from a source.
+    /// Maps a plain JSON body. `message` is set if the body came from a message broker.
     pub(super) fn plain(
         &self,
         headers: &HeaderMap,
@@ -70,7 +70,7 @@ impl Mapper<'_> {
         let media_type = headers.get(CONTENT_TYPE);
         if media_type.is_some_and(|it| !headers::is_json(it.as_bytes())) {
             let detail =
-                "this inbox takes application/json; choose that content type at the sender";
+                "this inbox takes application/json; configure the sender to use that content type";
             return Err(Box::new(Problem::media(ACCEPT, "application/json", detail)));
         }
         let mut event = Event {
@@ -109,7 +109,7 @@ impl Mapper<'_> {
                     match self.types.get(command.target.aggregate_type()) {
                         Some(_) => problem.not_applied().by_local_modules(),
                         None => Problem::new(Code::NotReady, problem.detail().to_owned())
-                            .and("deploy the module that has this type, or register it"),
+                            .and("deploy the module that defines this aggregate type, or register the type in Rust"),
                     },
                 ));
             }
@@ -147,7 +147,8 @@ impl Mapper<'_> {
     }
 }
 
-/// Shows a mapping where the message is in the broker. A producer cannot set these headers itself.
+/// Adds headers with the message's key, topic, partition and offset, for the inbox's mapping to read. Any such headers
+/// from the producer are replaced or removed.
 fn add_broker_headers(headers: &mut Headers, message: &SourceMessage) {
     let key = message.key.as_deref().map(String::from_utf8_lossy);
     for (name, value) in [

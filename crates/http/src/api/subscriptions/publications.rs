@@ -79,7 +79,7 @@ async fn schema(State(app): AppState, Segments(names): Segments<3>, _: NoQuery) 
     let publication = publication.filter(|it| (1..=it.version).contains(&version));
     let event = publication.and_then(|it| it.events.iter().find(|it| it.name == event));
     let Some((publication, event)) = publication.zip(event) else {
-        let detail = "no publication has this event in this version; /v1/publications lists them";
+        let detail = "unknown publication, event type or version; see /v1/publications for the available ones";
         return Err(Box::new(
             Problem::new(Code::NotFound, detail).by_local_modules(),
         ));
@@ -89,7 +89,8 @@ async fn schema(State(app): AppState, Segments(names): Segments<3>, _: NoQuery) 
         make_fields_optional(&mut schema);
         let current = publication.version;
         let comment = format!(
-            "The schema of version {current} with every field optional: version {version} may lack some."
+            "This is the schema of version {current}. All fields are marked optional, because version {version} may \
+             lack some of them."
         );
         schema["$comment"] = comment.into();
     }

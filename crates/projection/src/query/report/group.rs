@@ -50,7 +50,7 @@ impl Dimension {
         if field.column_type != ColumnType::Time {
             return Err(refused(
                 BY,
-                format!("`{name}` is not a time column, so it has no buckets"),
+                format!("`{name}` is not a time column, so it cannot be grouped by a time unit"),
             ));
         }
         let Some((_, bucket)) = Bucket::ALL.into_iter().find(|(name, _)| *name == unit) else {
@@ -63,7 +63,8 @@ impl Dimension {
         })
     }
 
-    /// Whether SQL's group key is final: neither a time bucket nor a list.
+    /// Whether SQL alone can group by this column. Groups of time buckets and lists need further processing after the
+    /// query.
     pub(super) fn is_plain(&self) -> bool {
         self.bucket.is_none() && self.field.kind != ColumnKind::List
     }
@@ -226,7 +227,8 @@ impl Grouping {
                 Err(Stop::Failed(error)) => return Err(error),
                 Err(Stop::SplitSlot) => {}
             }
-            // Retry with one-second intervals, which never span two buckets.
+            // SQL groups rows by fixed time intervals, and one interval spanned two buckets. Retry with one-second
+            // intervals, which never do.
             for (_, slot_s) in self
                 .dimensions
                 .iter_mut()
