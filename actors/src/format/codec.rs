@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 0      1       2     3               5         9         13
-//! | 0xPX | format| type| schema version| length  | crc32c  | payload ...
+//! | 0xA7 | format| type| schema version| length  | crc32c  | payload ...
 //! | u8   | u8    | u8  | u16 LE        | u32 LE  | u32 LE  |
 //! ```
 //!

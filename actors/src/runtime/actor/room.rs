@@ -74,7 +74,7 @@ pub(crate) fn check_room(
         return Err(Failure::new(FailureKind::Overloaded, reason));
     }
     if needs_format_2 || (kind.starts_with('_') && kind != MEMBERS_TYPE) {
-        term.services().require_format(2, "this")?;
+        term.services().require_format(2, "this request")?;
     }
     Ok(())
 }
