@@ -52,6 +52,19 @@ pub(crate) struct Header {
     pub(crate) truncated: Option<String>,
     /// The timeline that the stored log positions belong to. It is `None` after a restore or a promotion.
     pub(crate) timeline: Option<u64>,
+    /// The message with the highest offset that was read from each partition. It may be ahead of the partition's
+    /// offset, so that it also covers the messages that were handled or parked while an earlier one waited.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) last_read: BTreeMap<u32, Fingerprint>,
+}
+
+/// Distinguishes a message from another one that gets the same offset after the broker has lost the end of its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    pub(crate) offset: u64,
+    pub(crate) time_ms: i64,
+    /// A hash of the body. No purge removes it, so it is kept too short to identify the content.
+    pub(crate) checksum: u16,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

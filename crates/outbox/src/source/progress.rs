@@ -16,12 +16,15 @@ use tokio::time::Instant;
 use super::inbox::{MessageOutcome, SourceMessage};
 use super::reader::{Fetched, ReadError, Topic};
 use super::status::{Blocker, SourcePartition, SourceState, SourceStatus, message_counter};
-use crate::source_state::{MAX_PARKED, StoredSource};
+use crate::source_state::{Fingerprint, MAX_PARKED, StoredSource};
 
 /// How many messages, starting at the partition's current offset, are considered for the next batch.
 const WINDOW_MESSAGES: usize = 1000;
 /// The broker's description of the topic is trusted for this long.
 const MAX_DESCRIPTION_AGE: Duration = Duration::from_secs(5);
+/// How often the last message of an idle partition is compared with the broker's. This detects a log that was truncated
+/// and has grown back to exactly its former length.
+const IDLE_VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Partition {
@@ -33,6 +36,8 @@ pub(super) struct Partition {
     finished: BTreeSet<u64>,
     /// When each waiting message was first rejected.
     rejected_at: BTreeMap<u64, Instant>,
+    /// When the last message that was read was last compared with the broker's.
+    verified_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -161,6 +166,7 @@ impl Progress {
         self.stored.header.identity.clone_from(&topic.identity);
         self.stored.header.recreated = false;
         self.stored.header.truncated = None;
+        self.stored.header.last_read.clear();
         self.partitions.clear();
     }
 
@@ -193,6 +199,19 @@ impl Progress {
         self.partitions.entry(partition).or_default().blocker = blocker;
     }
 
+    /// The message to compare with the broker's before the result of a fetch is used, if a comparison is due.
+    pub(super) fn message_to_verify(&self, partition: u32, is_idle: bool) -> Option<Fingerprint> {
+        let verified_at = self.partitions.get(&partition)?.verified_at;
+        if is_idle && verified_at.is_some_and(|it| it.elapsed() < IDLE_VERIFY_INTERVAL) {
+            return None;
+        }
+        self.stored.header.last_read.get(&partition).copied()
+    }
+
+    pub(super) fn record_verified(&mut self, partition: u32) {
+        self.partitions.entry(partition).or_default().verified_at = Some(Instant::now());
+    }
+
     pub(super) fn record_read_error(&mut self, partition: u32, error: ReadError) {
         let offset = self.stored.offset(partition);
         if let ReadError::Dropped { first } = &error {
@@ -212,6 +231,10 @@ impl Progress {
                     "partition {partition} ended at offset {end}, before the stored offset {offset}, so the topic was \
                      truncated or created again"
                 ));
+                None
+            }
+            ReadError::Diverged { .. } => {
+                self.stored.header.truncated = Some(format!("in partition {partition}, {error}"));
                 None
             }
             ReadError::Unavailable(reason) => Some((SourceState::Failing, reason)),
@@ -259,6 +282,17 @@ impl Progress {
     pub(super) fn advance(&mut self, partition: u32, fetched: &Fetched) -> Vec<SourceMessage> {
         let state = self.partitions.entry(partition).or_default();
         state.end = state.end.max(fetched.end);
+        if let Some(last) = fetched.last {
+            let highest = self
+                .stored
+                .header
+                .last_read
+                .entry(partition)
+                .or_insert(last);
+            if last.offset > highest.offset {
+                *highest = last;
+            }
+        }
         let (offset, entries) = (self.stored.offset(partition), &self.stored.entries);
         let is_finished = |at: u64| {
             at < offset || state.finished.contains(&at) || entries.contains_key(&(partition, at))

@@ -22,8 +22,10 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_base::settings::SourceKind;
 use phalanx_base::settings::SourceSettings;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::sink::{DeliveryError, SetupError, SinkError};
+use crate::source_state::Fingerprint;
 
 /// How long a fetch waits for a new message.
 const LONG_POLL: Duration = Duration::from_millis(500);
@@ -71,6 +73,8 @@ impl Bounds {
 pub(crate) struct Fetched {
     /// Committed messages in ascending order. This may be empty even though `next` has advanced.
     pub(crate) messages: Vec<Message>,
+    /// The last message that was read, even if a subject filter has removed it from `messages`.
+    pub(crate) last: Option<Fingerprint>,
     /// The offset to fetch next.
     pub(crate) next: u64,
     /// The end of the partition, which is never less than `next`.
@@ -90,12 +94,32 @@ pub(crate) struct Message {
     pub(crate) body: Option<Bytes>,
 }
 
+impl Message {
+    /// Fingerprints are stored, so their computation must never change.
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        Fingerprint {
+            offset: self.offset,
+            time_ms: self.time_ms,
+            checksum: xxh3_64(self.body.as_deref().unwrap_or_default()) as u16,
+        }
+    }
+
+    /// Whether this is a different message at the offset of `read`.
+    fn replaces(&self, read: Fingerprint) -> bool {
+        self.offset == read.offset && self.fingerprint() != read
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("the broker has dropped the messages before offset {first}")]
     Dropped { first: u64 },
     #[error("the partition ends at offset {end}, before the requested offset")]
     BeyondEnd { end: u64 },
+    #[error(
+        "the message that was read at offset {offset} has been lost or replaced, so the topic was truncated, restored or created again"
+    )]
+    Diverged { offset: u64 },
     /// A later attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
@@ -117,6 +141,8 @@ trait Backend: Debug + Send + Sync {
         partition: u32,
         offset: u64,
     ) -> BoxFuture<'_, Result<(Fetched, Identity), ReadError>>;
+
+    fn verify(&self, partition: u32, read: Fingerprint) -> BoxFuture<'_, Result<(), ReadError>>;
 }
 
 /// The client of one source. It connects on first use, and again after a failure. Its calls may run concurrently, are
@@ -158,6 +184,13 @@ impl Reader {
             return Err(ReadError::Unavailable(reason.to_owned()));
         }
         Ok(fetched)
+    }
+
+    /// Fails with [`ReadError::Diverged`] if the partition now ends before a message that was read earlier, or has
+    /// something else at its offset. A message that retention or compaction has deleted passes the check.
+    pub(crate) async fn verify(&self, partition: u32, read: Fingerprint) -> Result<(), ReadError> {
+        let first = self.backend.verify(partition, read);
+        retry_once(first, self.backend.verify(partition, read)).await
     }
 }
 

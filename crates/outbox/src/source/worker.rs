@@ -224,13 +224,26 @@ impl Worker {
         let Some(offset) = self.next_offset(partition) else {
             return false;
         };
-        match self.source.reader.fetch(partition, offset).await {
+        match self.fetch(partition, offset).await {
             Ok(fetched) => self.apply_fetched(partition, &fetched, must_save).await,
             Err(error) => {
                 self.progress.lock().record_read_error(partition, error);
                 false
             }
         }
+    }
+
+    /// Fetches messages, and checks that they continue the log that was read so far. The check comes second, so that
+    /// it also notices a truncation during the fetch.
+    async fn fetch(&self, partition: u32, offset: u64) -> Result<Fetched, ReadError> {
+        let fetched = self.source.reader.fetch(partition, offset).await?;
+        let is_idle = fetched.next == offset;
+        let read = self.progress.lock().message_to_verify(partition, is_idle);
+        if let Some(read) = read {
+            self.source.reader.verify(partition, read).await?;
+            self.progress.lock().record_verified(partition);
+        }
+        Ok(fetched)
     }
 
     async fn apply_fetched(&self, partition: u32, fetched: &Fetched, must_save: &mut bool) -> bool {
@@ -383,10 +396,13 @@ impl Worker {
         if let Some(reason) = replaced {
             return Err(SourceRefusal::StaysParked(reason).into());
         }
-        let messages = match self.source.reader.fetch(partition, offset).await {
+        let messages = match self.fetch(partition, offset).await {
             Ok(fetched) if fetched.next > offset => fetched.messages,
             Ok(_) => return Err(not_ready("the broker did not return the message in time").into()),
             Err(ReadError::Unavailable(reason)) => return Err(not_ready(reason).into()),
+            Err(error @ ReadError::Diverged { .. }) => {
+                return Err(SourceRefusal::StaysParked(error.to_string()).into());
+            }
             Err(ReadError::Dropped { .. } | ReadError::BeyondEnd { .. }) => Vec::new(),
         };
         let Some(message) = messages.first().filter(|it| it.offset == offset) else {

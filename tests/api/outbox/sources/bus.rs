@@ -123,6 +123,32 @@ impl Bus {
         self.server.kill();
         self.server.start();
     }
+
+    /// Copies the topic's files while the broker is down.
+    pub(super) fn back_up(&mut self) {
+        self.replace_directory(&self.topic_directory(), "backup");
+    }
+
+    /// Puts back the files of [`Self::back_up`]. The topic keeps its identity, but loses all later messages.
+    pub(super) fn restore(&mut self) {
+        self.replace_directory("backup", &self.topic_directory());
+    }
+
+    fn topic_directory(&self) -> String {
+        match self.is_kafka() {
+            true => format!("data/{}-0", self.topic),
+            false => format!("jetstream/$G/streams/{}", self.topic),
+        }
+    }
+
+    fn replace_directory(&mut self, from: &str, to: &str) {
+        self.server.kill();
+        let [from, to] = [from, to].map(|it| self.server.directory.path().join(it));
+        drop(fs::remove_dir_all(&to));
+        let copied = Command::new("cp").arg("-a").args([from, to]).status();
+        assert!(copied.unwrap().success());
+        self.server.start();
+    }
 }
 
 impl Drop for Bus {

@@ -148,3 +148,10 @@ fn a_source_with_tls_and_scram_notices_changes_to_its_topic() {
     scenarios::a_recreated_topic_stops_the_source(&mut bus);
     scenarios::a_corrected_password_is_reloaded(&mut bus, "SaslAuthenticationFailed");
 }
+
+#[test]
+fn a_truncated_partition_stops_the_source_until_the_gap_is_accepted() {
+    if let Some(mut bus) = Bus::kafka("a source of a truncated partition", None) {
+        scenarios::a_restored_topic_that_has_grown_again_stops_the_source(&mut bus);
+    }
+}

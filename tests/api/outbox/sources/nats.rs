@@ -29,6 +29,38 @@ fn a_recreated_stream_stops_the_source_until_the_gap_is_accepted() {
 }
 
 #[test]
+fn a_restored_stream_stops_the_source_until_the_gap_is_accepted() {
+    if let Some(mut bus) = Bus::nats("a source of a restored stream") {
+        scenarios::a_restored_topic_that_has_grown_again_stops_the_source(&mut bus);
+    }
+}
+
+#[test]
+fn a_deleted_last_message_is_passed_but_a_replaced_one_of_any_subject_is_not() {
+    let Some(mut bus) = Bus::nats("a source whose last message changes") else {
+        return;
+    };
+    bus.send([plain("a", 1), plain("a", 2)]);
+    let mut site = reading(&(bus.source("plain") + "subjects = [\"deposits.a\"]\n"));
+    bus.request("remove", json!({"offset": 2}));
+    bus.send([plain("a", 3)]);
+    site.wait_deposits("a", 1..=3);
+
+    bus.back_up();
+    bus.send([plain("a-1", 9)]);
+    site.wait_source(|it| it["partitions"][0]["offset"] == 5);
+    site.store_progress();
+    site.kill();
+    // The stream gets its former length again, so there is nothing new to fetch.
+    bus.restore();
+    bus.send([plain("a", 4)]);
+    let site = site.serving();
+    site.wait_state("stopped", "lost or replaced");
+    site.act("resume?accept_gap=true");
+    site.wait_deposits("a", 1..=4);
+}
+
+#[test]
 fn a_source_logs_in_over_tls_and_reloads_its_password() {
     if let Some(mut bus) = Bus::secure_nats("the login of a NATS source") {
         scenarios::a_corrected_password_is_reloaded(&mut bus, "authorization violation");

@@ -167,6 +167,33 @@ pub(super) fn a_recreated_topic_stops_the_source(bus: &mut Bus) {
     }
 }
 
+pub(super) fn a_restored_topic_that_has_grown_again_stops_the_source(bus: &mut Bus) {
+    bus.create("restored");
+    bus.send([plain("a", 1)]);
+    bus.back_up();
+    bus.send([unmappable("a", 9), plain("a", 2)]);
+    let site = reading(&bus.source("plain"));
+    site.wait_deposits("a", [1, 2]);
+    // The pause and the restart keep the source from seeing the topic while it is shorter.
+    site.act("pause");
+    let site = site.serving();
+    bus.restore();
+    bus.send((3..=5).map(|it| plain("a", it)));
+
+    // A retry must not apply the message that now has the parked one's offset.
+    site.wait_source(|it| it["lag"] == 1);
+    let parked = format!("0-{}", bus.first_offset() + 1);
+    site.cli(&["sources", "retry", "bank", &parked])
+        .fails(1, "lost or replaced");
+    site.act("resume");
+    let status = site.wait_state("stopped", "lost or replaced");
+    assert_eq!(status["partitions"][0]["has_gap"], true);
+    site.wait_deposits("a", [1, 2]);
+    site.act("resume?accept_gap=true");
+    site.wait_deposits("a", 1..=5);
+    assert_eq!(site.wait_caught_up()["parked"], 0);
+}
+
 /// The broker must require a login. `refusal` is a part of the error for a wrong password.
 pub(super) fn a_corrected_password_is_reloaded(bus: &mut Bus, refusal: &str) {
     const WRONG: &str = "incorrect-zebra";

@@ -40,6 +40,7 @@ fn message(offset: u64) -> Message {
 fn next_batch(progress: &mut Progress) -> Vec<SourceMessage> {
     let fetched = Fetched {
         messages: (0..3).map(message).collect(),
+        last: Some(message(2).fingerprint()),
         next: 4,
         end: 4,
     };
@@ -203,6 +204,7 @@ fn waiting_messages_that_the_broker_deletes_are_parked() {
     assert!(!progress.mark_waiting(0, &batch));
     let mut fetched = Fetched {
         messages: vec![message(0)],
+        last: None,
         next: 1,
         end: 4,
     };
@@ -231,4 +233,22 @@ fn accepting_a_gap_forgets_the_waiting_messages_in_it() {
     assert_eq!(progress.stored.waiting, BTreeSet::from([(0, 2)]));
     progress.restart(&topic("b", 1, 0, 4));
     assert!(progress.stored.waiting.is_empty());
+}
+
+#[test]
+fn the_highest_message_read_is_stored_even_if_the_offset_is_before_it() {
+    let mut progress = started(SourceStart::Earliest);
+    next_batch(&mut progress);
+    let shorter = Fetched {
+        messages: vec![message(0)],
+        last: Some(message(0).fingerprint()),
+        next: 1,
+        end: 4,
+    };
+    progress.advance(0, &shorter);
+    let header = serde_json::to_string(&progress.stored.header).unwrap();
+    let expected = r#""last_read":{"0":{"offset":2,"time_ms":7,"checksum":38082}}"#;
+    assert!(header.contains(expected), "{header}");
+    progress.restart(&topic("a", 1, 0, 4));
+    assert_eq!(progress.message_to_verify(0, false), None);
 }

@@ -18,12 +18,15 @@ use phalanx_base::settings::{SinkSettings, SourceSettings};
 use phalanx_base::util::blocking;
 use tokio::time::Instant;
 
-use super::{Backend, Bounds, Fetched, Identity, LONG_POLL, RETRY_PAUSE, ReadError, Topic};
+use super::{
+    Backend, Bounds, FETCH_BYTES, Fetched, Identity, LONG_POLL, RETRY_PAUSE, ReadError, Topic,
+};
 use crate::sink::connection::Connection;
 use crate::sink::kafka::broker::{Address, Broker, BrokerError, Security};
 use crate::sink::kafka::discovery::Discovery;
 use crate::sink::kafka::failed;
 use crate::sink::{DeliveryError, SetupError, within};
+use crate::source_state::Fingerprint;
 
 /// How often the metadata is fetched again from another broker. Without that, a partition leader that is cut off from
 /// its cluster would just seem to have no new messages.
@@ -185,7 +188,8 @@ impl Backend for Kafka {
             let metadata = self.metadata().await?;
             let leader = metadata.leader(partition)?;
             let exchange = move |broker: Arc<Broker>| async move {
-                let batches = requests::fetch(&broker, topic, partition, offset).await?;
+                let batches =
+                    requests::fetch(&broker, topic, partition, offset, FETCH_BYTES).await?;
                 let mut identity = None;
                 if batches.as_ref().is_some_and(|it| !it.bytes.is_empty()) {
                     identity = requests::topic_id(&broker, topic).await?;
@@ -210,6 +214,33 @@ impl Backend for Kafka {
             }
             let fetched = blocking::run(move || batches.decode(offset)).await?;
             Ok((fetched, identity))
+        })
+    }
+
+    fn verify(&self, partition: u32, read: Fingerprint) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async move {
+            let (topic, offset) = (self.settings.topic.as_str(), read.offset);
+            let metadata = self.metadata().await?;
+            let leader = metadata.leader(partition)?;
+            // With a limit of one byte, the broker returns exactly one batch.
+            let exchange = move |broker: Arc<Broker>| async move {
+                requests::fetch(&broker, topic, partition, offset, 1).await
+            };
+            let batches = self.call(&metadata, leader, exchange).await?;
+            if let Some(batches) = batches {
+                return blocking::run(move || batches.verify(read)).await;
+            }
+            let bounds = self.bounds(&metadata, leader, vec![partition]).await?;
+            if bounds.iter().any(|it| offset < it.first) {
+                return Ok(());
+            }
+            // This broker may be a former leader with a shorter log.
+            metadata.invalidate();
+            if bounds.iter().any(|it| offset >= it.end) {
+                return Err(ReadError::Diverged { offset });
+            }
+            let reason = format!("the broker answered that offset {offset} is out of range");
+            Err(ReadError::Unavailable(reason))
         })
     }
 }

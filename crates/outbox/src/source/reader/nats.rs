@@ -19,6 +19,7 @@ use self::api::Api;
 use self::consumer::Consumer;
 use super::{Backend, Fetched, Identity, Message, ReadError, Topic};
 use crate::sink::SetupError;
+use crate::source_state::Fingerprint;
 
 #[derive(Debug)]
 pub(super) struct Nats {
@@ -106,16 +107,31 @@ impl Backend for Nats {
             if offset + messages.len() as u64 != next {
                 self.api.stream_info().await?.bounds()?.check(offset)?;
             }
+            let last = messages.last().map(Message::fingerprint);
             messages.retain(|message| self.is_wanted(message));
             let end = bounds.end.max(next);
             Ok((
                 Fetched {
                     messages,
+                    last,
                     next,
                     end,
                 },
                 info.identity(),
             ))
+        })
+    }
+
+    fn verify(&self, _partition: u32, read: Fingerprint) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async move {
+            let offset = read.offset;
+            // Get the end first, or a stream that grows in between would make a lost message look deleted.
+            let end = self.api.stream_info().await?.bounds()?.end;
+            let found = self.api.message_at(offset).await?;
+            if found.map_or(end <= offset, |it| it.replaces(read)) {
+                return Err(ReadError::Diverged { offset });
+            }
+            Ok(())
         })
     }
 }

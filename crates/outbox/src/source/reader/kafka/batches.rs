@@ -10,6 +10,7 @@ use bytes::{Buf as _, Bytes};
 
 use super::super::{FETCH_BYTES, Fetched, Message, ReadError};
 use super::wire::{invalid, nullable_bytes, take, varint};
+use crate::source_state::Fingerprint;
 
 /// The limit for one batch after decompression.
 const MAX_BATCH_BYTES: usize = 64 << 20;
@@ -52,18 +53,54 @@ impl Batches {
                 if decoder.next > offset {
                     break;
                 }
-                let reason = format!("the record batch at offset {base} cannot be read: {error}");
-                return Err(ReadError::Unavailable(reason));
+                return Err(unreadable(base, &error));
             }
         }
         let Decoder { messages, next, .. } = decoder;
         let end = self.end.unwrap_or(0).max(next);
         Ok(Fetched {
+            last: messages.last().map(Message::fingerprint),
             messages,
             next,
             end,
         })
     }
+
+    /// Checks that nothing else has taken the offset of `read`. The batches must have been fetched from that offset.
+    pub(super) fn verify(mut self, read: Fingerprint) -> Result<(), ReadError> {
+        let offset = read.offset;
+        let Ok((base, batch)) = split_batch(&mut self.bytes) else {
+            if self.end > Some(offset) {
+                return Ok(());
+            }
+            // This proves no loss: the response may be throttled, or a new leader's last stable offset may lag.
+            let reason =
+                format!("the broker did not return offset {offset}, which was read before");
+            return Err(ReadError::Unavailable(reason));
+        };
+        // Compaction has removed the message's whole batch.
+        if base > offset {
+            return Ok(());
+        }
+        let mut decoder = Decoder {
+            aborted: self.aborted,
+            next: offset,
+            ..Decoder::default()
+        };
+        decoder
+            .read_batch(base, batch)
+            .map_err(|error| unreadable(base, &error))?;
+        if !decoder.is_committed || decoder.messages.iter().any(|it| it.replaces(read)) {
+            return Err(ReadError::Diverged { offset });
+        }
+        Ok(())
+    }
+}
+
+fn unreadable(base: u64, error: &io::Error) -> ReadError {
+    ReadError::Unavailable(format!(
+        "the record batch at offset {base} cannot be read: {error}"
+    ))
 }
 
 /// Returns the next batch and its base offset. It fails if no complete batch is left.
@@ -78,6 +115,8 @@ struct Decoder {
     aborted: BTreeSet<(u64, i64)>,
     /// The producers whose current transaction is an aborted one.
     aborting: BTreeSet<i64>,
+    /// Whether the current batch is neither a transaction marker nor a part of an aborted transaction.
+    is_committed: bool,
     messages: Vec<Message>,
     decoded_bytes: usize,
     next: u64,
@@ -102,7 +141,8 @@ impl Decoder {
         let (_producer_epoch, _base_sequence) = (batch.try_get_i16()?, batch.try_get_i32()?);
         let count = batch.try_get_i32()?;
 
-        if self.is_committed_data(attributes, producer, end) && count > 0 {
+        self.is_committed = self.is_committed_data(attributes, producer, end);
+        if self.is_committed && count > 0 {
             let mut records = decompress(attributes & CODEC, batch)?;
             for _ in 0..count {
                 if self.decoded_bytes >= MAX_DECODED_BYTES {

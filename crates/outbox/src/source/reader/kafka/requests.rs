@@ -18,7 +18,7 @@ use rskafka::protocol::messages::{
 use rskafka::protocol::primitives::{CompactString, Int16, Int32, Int64, String_};
 use rskafka::protocol::traits::{ReadError, WriteType as _};
 
-use super::super::{Bounds, FETCH_BYTES, Identity, LONG_POLL};
+use super::super::{Bounds, Identity, LONG_POLL};
 use super::batches::Batches;
 use super::wire::{invalid, skip_compact_string, skip_tagged_fields, take, unsigned_varint};
 use crate::sink::kafka::broker::{Broker, BrokerError};
@@ -42,6 +42,7 @@ struct FetchRequest {
     topic: String_,
     partition: u32,
     offset: u64,
+    max_bytes: usize,
 }
 
 impl RequestBody for FetchRequest {
@@ -56,7 +57,7 @@ impl WriteVersionedType<Vec<u8>> for FetchRequest {
         out.put_i32(NORMAL_CONSUMER.0); // replica_id
         out.put_i32(LONG_POLL.as_millis() as i32); // max_wait_ms
         out.put_i32(1); // min_bytes
-        out.put_i32(FETCH_BYTES as i32); // max_bytes, which the first batch may exceed
+        out.put_i32(self.max_bytes as i32); // max_bytes, which the first batch may exceed
         out.put_i8(1); // isolation_level: read_committed
         out.put_i32(0); // session_id
         out.put_i32(-1); // session_epoch: no session
@@ -67,7 +68,7 @@ impl WriteVersionedType<Vec<u8>> for FetchRequest {
         out.put_i32(-1); // current_leader_epoch
         out.put_u64(self.offset);
         out.put_i64(-1); // log_start_offset
-        out.put_i32(FETCH_BYTES as i32); // partition_max_bytes
+        out.put_i32(self.max_bytes as i32); // partition_max_bytes
         out.put_i32(0); // number of forgotten topics
         Ok(())
     }
@@ -79,12 +80,14 @@ pub(super) async fn fetch(
     topic: &str,
     partition: u32,
     offset: u64,
+    max_bytes: usize,
 ) -> Result<Option<Batches>, BrokerError> {
     let topic = String_(topic.to_owned());
     let request = FetchRequest {
         topic,
         partition,
         offset,
+        max_bytes,
     };
     let response = broker.0.request(request).await?;
     Ok(parse_fetch(response.0)?)

@@ -163,6 +163,32 @@ fn a_throttled_fetch_is_empty_and_reports_no_end() {
 }
 
 #[test]
+fn a_replaced_message_fails_verification_but_a_compacted_one_passes() {
+    let original = batch(10, 0, 1, &record(2, b"a"));
+    let read = decode(std::slice::from_ref(&original), 10)
+        .unwrap()
+        .last
+        .unwrap();
+    let verify = |bytes: Vec<u8>| {
+        let batches = Batches {
+            bytes: Bytes::from(bytes),
+            ..Batches::default()
+        };
+        batches.verify(read)
+    };
+    assert_eq!(verify(original), Ok(()));
+    assert_eq!(verify(batch(10, 0, 1, &record(3, b"b"))), Ok(()));
+    assert_eq!(verify(batch(10, 0, 0, &[])), Ok(()));
+    assert_eq!(verify(batch(20, 0x30, 0, &[])), Ok(()));
+    // These are another body, another timestamp and a transaction marker.
+    for (attributes, body) in [(0, b"b"), (8, b"a"), (0x30, b"a")] {
+        let replaced = batch(10, attributes, 1, &record(2, body));
+        assert_eq!(verify(replaced), Err(ReadError::Diverged { offset: 12 }));
+    }
+    assert!(matches!(verify(Vec::new()), Err(ReadError::Unavailable(_))));
+}
+
+#[test]
 fn the_topic_id_is_read() {
     let id = parse_topic_id(Bytes::from_static(include_bytes!("tests/metadata.bin")));
     assert_eq!(id.unwrap().unwrap(), "d6a1ddf704204d3e988879d81cc20f3b");

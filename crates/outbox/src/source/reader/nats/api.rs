@@ -63,11 +63,19 @@ impl Api {
 
     /// Returns the first message at or after `offset`.
     pub(super) async fn message_from(&self, offset: u64) -> Result<Option<Message>, ReadError> {
+        self.get_message(json!({"seq": offset, "next_by_subj": ">"}))
+            .await
+    }
+
+    pub(super) async fn message_at(&self, offset: u64) -> Result<Option<Message>, ReadError> {
+        self.get_message(json!({"seq": offset})).await
+    }
+
+    async fn get_message(&self, body: Value) -> Result<Option<Message>, ReadError> {
         #[derive(Deserialize)]
         struct Found {
             message: StoredMessage,
         }
-        let body = json!({"seq": offset, "next_by_subj": ">"});
         match self.request::<Found>("STREAM.MSG.GET", body).await? {
             Response::Ok(found) => found.message.decode().map(Some).map_err(unavailable),
             Response::Err { error } if error.error_code() == ErrorCode::NO_MESSAGE_FOUND => {
