@@ -1,6 +1,7 @@
 //! `phalanx sources ...`: inspects and operates the sources that feed inboxes from Kafka and NATS.
 
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -15,6 +16,9 @@ const SOURCE_FIELDS: &[&str] = &[
 ];
 const PARTITION_FIELDS: &[&str] = &["partition", "offset", "end", "lag", "state", "reason"];
 const PARKED_FIELDS: &[&str] = &["id", "parked_at", "reason"];
+/// How long a retry or a skip waits for a node that is not ready, for example just after a deployment.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.")]
@@ -107,7 +111,7 @@ impl Arguments {
         outcome: &str,
     ) -> Result<ExitCode, ExitCode> {
         let name = selection.name.as_str();
-        let attempt = |id: &str| self.post(&[name, "parked", id, action], "");
+        let attempt = |id: &str| self.post_when_ready(&[name, "parked", id, action]);
         if let (Some(id), false) = (&selection.id, selection.all) {
             let answer = self.checked(attempt(id))?;
             let text = format!("{outcome} the message {}\n", output::printable(id));
@@ -115,7 +119,8 @@ impl Arguments {
         }
         let parked = self.get(&[name, "parked"])?;
         let (mut resolved, mut failed) = (Vec::new(), Vec::new());
-        for message in items(&parked["parked"]) {
+        let (messages, mut remaining) = (items(&parked["parked"]), 0);
+        for (index, message) in messages.iter().enumerate() {
             let id = cell(&message["id"]);
             let Err(error) = attempt(&id) else {
                 resolved.push(id);
@@ -126,13 +131,21 @@ impl Arguments {
                 // Another operator has resolved it since it was listed.
                 Some(404) => {}
                 Some(409) => failed.push(json!({"id": id, "reason": problem["detail"]})),
-                _ => return Err(self.refused(&error)),
+                // The other messages would probably get the same error. It goes to standard error even with `--json`,
+                // so that the output stays a single document.
+                _ => {
+                    let _code =
+                        refusal::show(&error, refusal::Subject::Sources(&self.node.url), false);
+                    remaining = messages.len() - index;
+                    break;
+                }
             }
         }
-        let (done, left) = (resolved.len(), failed.len());
+        let (done, left) = (resolved.len(), failed.len() + remaining);
         let reasons = tabulate(&failed, &["id", "reason"], "");
         let text = format!("messages {outcome}: {done}, still parked: {left}\n{reasons}");
-        let code = self.print(&json!({"resolved": resolved, "failed": failed}), &text);
+        let answer = json!({"resolved": resolved, "failed": failed, "remaining": remaining});
+        let code = self.print(&answer, &text);
         Ok(if left == 0 { code } else { ExitCode::FAILURE })
     }
 
@@ -144,6 +157,18 @@ impl Arguments {
     fn post(&self, segments: &[&str], query: &str) -> Result<Vec<u8>, RequestError> {
         let target = path("sources", segments) + query;
         client::post(&self.node.url, &target, "", REQUEST_TIMEOUT)
+    }
+
+    fn post_when_ready(&self, segments: &[&str]) -> Result<Vec<u8>, RequestError> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            let response = self.post(segments, "");
+            let problem = response.as_ref().err().and_then(refusal::problem);
+            if problem.is_none_or(|it| it["code"] != "not-ready") || Instant::now() >= deadline {
+                return response;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 
     fn checked(&self, response: Result<Vec<u8>, RequestError>) -> Result<Value, ExitCode> {

@@ -7,7 +7,7 @@ use harness::erasure::{MARKER, erase_and_start_purge, places, wait_for_only, wai
 use serde_json::json;
 
 use super::bus::Bus;
-use super::{Sources as _, message, plain, post, reading, unmappable};
+use super::{Sources as _, configured, message, plain, post, prepared, reading, unmappable};
 
 #[test]
 fn parked_messages_survive_a_crash_and_are_retried_after_a_fix_or_skipped() {
@@ -57,6 +57,26 @@ fn parked_messages_survive_a_crash_and_are_retried_after_a_fix_or_skipped() {
     bus.send([plain("a", 4)]);
     site.wait_deposits("a", 1..=4);
     assert_eq!(site.wait_caught_up()["parked"], 0);
+}
+
+#[test]
+fn retrying_all_waits_after_a_deployment_and_reports_counts_in_an_outage() {
+    let Some(mut bus) = Bus::nats("retries just after a deployment") else {
+        return;
+    };
+    let site = prepared(configured(3, 2, &bus.source("plain")));
+    // After the fix, the first message maps to a command whose body is invalid.
+    let invalid = message("a", json!({"account": "a", "cents": "1.5"}));
+    bus.send([invalid, unmappable("a", 1)]);
+    site.wait_parked(&["0-1", "0-2"]);
+    site.store_progress();
+    let retry_all = || site.cli(&["sources", "retry", "bank", "--all"]);
+    site.deploy_fix();
+    retry_all().fails(1, "messages handled: 1, still parked: 1");
+    site.wait_deposits("a", [1]);
+
+    bus.server.kill();
+    retry_all().fails(1, "messages handled: 0, still parked: 1");
 }
 
 #[test]
