@@ -37,7 +37,7 @@ fn parked_messages_survive_a_crash_and_are_retried_after_a_fix_or_skipped() {
     let table = site.cli(&["sources", "parked", "bank"]).ok();
     assert!(ids.iter().all(|id| table.contains(id)), "{table}");
     let run = |action: &str, id: &str| site.cli(&["sources", action, "bank", id]);
-    run("retry", "0-4").fails(1, "unknown payer");
+    run("retry", "0-4").fails(1, "the data of the message: unknown payer");
     assert_problem(
         &site.send(&post("parked/0-1/retry")),
         409,

@@ -125,7 +125,7 @@ impl Mapper<'_> {
     fn unmapped(&self, event: &Event, error: MappingError) -> Problem {
         let event_type = &event.attributes.event_type;
         let subject = match event.form {
-            Form::Plain => "the webhook".to_owned(),
+            Form::Plain => "the message".to_owned(),
             _ => format!("`{event_type}`"),
         };
         let (code, within) = match &error {
