@@ -50,7 +50,7 @@ export default {
             const total_cents = lines.reduce((sum, { quantity, price_cents }) => sum + quantity * price_cents, 0);
             rows.put({ id: meta.id, customer_id, total_cents, issued_at: meta.time, paid_at: null });
           },
-          Paid: (_data, meta, rows) => rows.put({ ...rows.get(meta.id), paid_at: meta.time }),
+          Paid: (_data, meta, rows) => rows.put({ ...rows.get(meta.id), paid_at: meta.occurredAt ?? meta.time }),
         },
       },
     },
