@@ -7,6 +7,7 @@ mod directory;
 mod outage;
 mod refusal;
 mod s3;
+mod sas_expiry;
 mod version_list;
 mod web_identity;
 

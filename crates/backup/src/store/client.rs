@@ -16,6 +16,7 @@ use phalanx_base::settings::BackupSettings;
 use phalanx_net::http_client::{self, HttpClientError};
 
 use super::refusal::{AZURE_ERROR_CODE, Refusal};
+use super::sas_expiry::SasExpiry;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The read timeout. It applies separately to the response head and to each body frame, because many downloads may
@@ -51,6 +52,7 @@ impl Client {
         request
             .headers_mut()
             .insert(http::header::USER_AGENT, agent);
+        let sas_expiry = SasExpiry::of(request.uri());
         let response = with_timeout(self.0.request(request))
             .await?
             .map_err(|error| {
@@ -61,7 +63,10 @@ impl Client {
                 };
                 HttpError::new(kind, error)
             })?;
-        let (head, mut body) = response.into_parts();
+        let (mut head, mut body) = response.into_parts();
+        if let Some(expiry) = sas_expiry {
+            head.extensions.insert(expiry);
+        }
         let mut parts = Vec::new();
         while let Some(frame) = with_timeout(body.frame()).await? {
             let frame = frame.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;

@@ -5,7 +5,10 @@ use std::fmt;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use jiff::Timestamp;
 use serde::Deserialize;
+
+use super::sas_expiry::SasExpiry;
 
 /// The header in which Azure sends the error code, even after `HEAD`.
 pub(super) const AZURE_ERROR_CODE: &str = "x-ms-error-code";
@@ -28,6 +31,8 @@ pub(super) struct Refusal {
     message: String,
     /// The bucket's region, if the request was redirected.
     region: Option<String>,
+    /// When the SAS token expired, if that explains the refusal.
+    sas_expired_at: Option<Timestamp>,
 }
 
 /// S3 and Azure have the fields at the top, and STS inside `<Error>`.
@@ -68,11 +73,14 @@ impl Refusal {
         let status = response.status();
         let region = response.headers().get("x-amz-bucket-region");
         let region = region.filter(|_| status.is_redirection());
+        let sas_expiry = response.extensions().get::<SasExpiry>().map(|it| it.0);
         Self {
             status,
             code: one_line(&body.code),
             message: one_line(&body.message),
             region: region.and_then(|value| value.to_str().ok()).map(one_line),
+            sas_expired_at: sas_expiry
+                .filter(|at| status == StatusCode::FORBIDDEN && *at <= Timestamp::now()),
         }
     }
 
@@ -95,6 +103,13 @@ impl fmt::Display for Refusal {
         match self.code() {
             "" => write!(f, "{}", self.status)?,
             code => write!(f, "{} {code}", self.status.as_u16())?,
+        }
+        if let Some(at) = self.sas_expired_at {
+            // Azure's own message blames the Authorization header, which a request with a SAS token does not have.
+            return write!(
+                f,
+                ": the SAS token expired at {at}; put a new one in the credentials file"
+            );
         }
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;

@@ -198,6 +198,29 @@ fn no_error_shows_the_signature_of_a_sas_token() {
 }
 
 #[test]
+fn a_refusal_says_when_the_sas_token_expired() {
+    let site = BackupSite::new();
+    let file = site.directory.path().join("sas");
+    let body = "<Error><Message>Bad header</Message></Error>";
+    let expired = "the SAS token expired at 2020-01-02T00:00:00Z";
+    for (status, expiry, words) in [
+        (403, "se=2020-01-02T00%3A00%3A00Z", expired),
+        (403, "se=2020-01-02T01:00%2B01:00", expired),
+        (403, "se=2020-01-02", expired),
+        (403, "se=2999-01-01&ske=2020-01-02", expired),
+        (403, "se=2999-01-01", "Bad header"),
+        (403, "se=soon", "Bad header"),
+        (400, "se=2020-01-02", "Bad header"),
+    ] {
+        fs::write(&file, format!("sp=rl&{expiry}&sig=a")).unwrap();
+        let mock = Server::start(move |_| Reply::new(status, body));
+        let setup =
+            with_endpoint(&site, mock.address).set("BACKUP__CREDENTIALS_FILE", file.display());
+        restore(&setup, CONTAINER, &[]).fails(1, words);
+    }
+}
+
+#[test]
 fn nothing_is_written_to_a_hierarchical_namespace_or_an_immutable_container() {
     let site = BackupSite::new();
     let store = TestStore::serve_as(Cloud::Azure, &site.store);
