@@ -4,7 +4,7 @@ mod across_nodes;
 
 use std::fs;
 
-use harness::authority::{Authority, Wish};
+use harness::authority::{Authority, CertificateSpec};
 use harness::cluster::SOON;
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
@@ -194,7 +194,7 @@ fn variables_are_read_as_specified_or_named_as_ignored() {
 #[test]
 fn the_variable_for_a_certificate_names_the_collectors_ca() {
     let (directory, other) = (temp_dir(), temp_dir());
-    let files = Authority::new("private").issue(other.path(), &Wish::name("127.0.0.1"));
+    let files = Authority::new("private").issue(other.path(), &CertificateSpec::name("127.0.0.1"));
     let collector = NodeSetup::new(other.path())
         .set("HTTP__TLS__CERTIFICATE_FILE", files.certificate.display())
         .set("HTTP__TLS__PRIVATE_KEY_FILE", files.private_key.display())

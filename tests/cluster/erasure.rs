@@ -24,7 +24,7 @@ use harness::views::{check_accounts, histories, rows};
 use harness::workload::{Workload, open_accounts};
 use harness::{seeded, skipped, temp_dir, wait};
 
-const TELLER_PAUSE: Duration = Duration::from_millis(50);
+const WRITER_PAUSE: Duration = Duration::from_millis(50);
 
 /// Three nodes that are not started yet, with a backup in `backup` below the directory.
 fn backed_up(directory: &Path) -> Cluster {
@@ -71,8 +71,8 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
     wait_found(&backup, ".segment (decompressed)");
 
     let (mut rng, addresses) = (seeded("a purge of three nodes"), cluster.addresses());
-    let mut tellers = Workload::start_paced(2, &addresses, &accounts, TELLER_PAUSE, &mut rng);
-    tellers.progress(10);
+    let mut writers = Workload::start_paced(2, &addresses, &accounts, WRITER_PAUSE, &mut rng);
+    writers.progress(10);
     let mut http = cluster.anywhere();
     erase_and_start_purge(&mut http, &PERSON);
     wait_for_only(&mut http, &PERSON, &[]);
@@ -83,8 +83,8 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
     // This also covers the nodes' log output.
     assert_purged(directory.path());
 
-    tellers.progress(10);
-    audit_by(cluster.anywhere(), &accounts, &tellers.stop());
+    writers.progress(10);
+    audit_by(cluster.anywhere(), &accounts, &writers.stop());
     let histories = histories(&mut http, &accounts);
     for address in addresses {
         assert_erased(&mut Client::new(address));

@@ -31,18 +31,18 @@ use serde_json::Value;
 
 const SHARDS: usize = 4;
 const ACCOUNTS: usize = 12;
-const TELLERS: i64 = 3;
+const WRITERS: i64 = 3;
 /// The guarantee is 60 s; the rest allows for a busy machine.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(120);
 /// The node whose files are damaged.
 const ILL: u64 = 3;
-/// An account that no teller uses, with old events.
+/// An account that no writer uses, with old events.
 const QUIET: &str = "quiet-account";
 
 struct LoadedCluster {
     cluster: Cluster,
     accounts: Arc<[String]>,
-    tellers: Workload,
+    writers: Workload,
 }
 
 impl LoadedCluster {
@@ -70,13 +70,13 @@ impl LoadedCluster {
         let accounts: Arc<[String]> = opened.into_iter().map(|(id, _)| id).collect();
         let pace = Duration::from_millis(4);
         let addresses = cluster.addresses();
-        let mut tellers =
-            Workload::start_on_damaged_files(TELLERS, &addresses, &accounts, pace, rng);
-        tellers.progress(400);
+        let mut writers =
+            Workload::start_on_damaged_files(WRITERS, &addresses, &accounts, pace, rng);
+        writers.progress(400);
         Self {
             cluster,
             accounts,
-            tellers,
+            writers,
         }
     }
 
@@ -108,10 +108,10 @@ impl LoadedCluster {
 
     /// Checks that every node has every acknowledged command.
     fn audit(mut self) {
-        self.tellers.progress(200);
-        let books = self.tellers.stop();
-        let checked = audit_by(self.cluster.anywhere(), &self.accounts, &books);
-        assert!(checked.promises > 400, "too little happened: {checked:?}");
+        self.writers.progress(200);
+        let reply_logs = self.writers.stop();
+        let checked = audit_by(self.cluster.anywhere(), &self.accounts, &reply_logs);
+        assert!(checked.acks > 400, "too little happened: {checked:?}");
         self.cluster.wait_same_logs();
         let quiet = [QUIET.to_owned()];
         let told = self.accounts.iter().chain(&quiet);
@@ -267,7 +267,7 @@ fn a_copy_that_is_found_damaged_at_the_start_is_built_again() {
     let directory = temp_dir();
     let mut site = LoadedCluster::start(directory.path(), &mut seeded("repairs at the start"));
     site.stop_ill();
-    site.tellers.progress(200);
+    site.writers.progress(200);
     let data = site.cluster.setups[2].data_dir.clone();
     let blocks = log_blocks(&data);
     damage(&newest(&blocks, 1));
@@ -286,7 +286,7 @@ fn copies_of_all_shards_that_are_damaged_at_once_are_built_again() {
     let directory = temp_dir();
     let mut site = LoadedCluster::start(directory.path(), &mut seeded("repairs of all shards"));
     site.stop_ill();
-    site.tellers.progress(200);
+    site.writers.progress(200);
     let blocks = log_blocks(&site.cluster.setups[2].data_dir);
     for shard in 0..4 {
         damage(&newest(&blocks, shard));
@@ -379,7 +379,7 @@ fn killed_at_each_step_of_a_repair_it_goes_on_at_the_next_start() {
             !blank,
             "{step}:\n{log}"
         );
-        site.tellers.check();
+        site.writers.check();
     }
     site.audit();
 }
@@ -389,7 +389,7 @@ fn nothing_is_thrown_away_while_the_others_are_no_majority() {
     let directory = temp_dir();
     let mut site = LoadedCluster::start(directory.path(), &mut seeded("no majority for a repair"));
     site.stop_ill();
-    site.tellers.progress(100);
+    site.writers.progress(100);
     let blocks = log_blocks(&site.cluster.setups[2].data_dir);
     damage(&newest(&blocks, 0));
     site.cluster.kill(2);

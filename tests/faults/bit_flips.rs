@@ -5,8 +5,8 @@
 //! Every kind of file gets its share of the places. `PHALANX_FLIPS` changes their number (default
 //! 500); `PHALANX_SEED` repeats a run.
 
+mod expected_data;
 mod image;
-mod truth;
 mod views;
 
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use std::time::Duration;
 use harness::node::{Node, NodeSetup, NotReady};
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
 
+use expected_data::{CheckResult, ExpectedData};
 use image::{Flip, copy_with_flip, places};
-use truth::{CheckResult, ExpectedData};
 
 /// The default number of flips. Far fewer may all miss the bytes of the read models that are in use.
 const FLIPS: u64 = 500;

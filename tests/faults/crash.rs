@@ -36,7 +36,7 @@ const FAILPOINTS: [&str; 11] = [
     "projection::after_commit",
 ];
 
-const TELLERS: i64 = 8;
+const WRITERS: i64 = 8;
 const ACCOUNTS: usize = 16;
 /// With fewer acknowledged commands per kill, the node was too idle to prove anything.
 const LEAST_COMMANDS_PER_KILL: usize = 10;
@@ -59,7 +59,7 @@ fn busy_node(directory: &Path) -> NodeSetup {
         .set("JOURNAL__INDEX_WRITE_BUFFER_BYTES", 1024 * 1024)
 }
 
-/// Runs tellers through this many rounds, each of which ends with the death of the node; then lets
+/// Runs writers through this many rounds, each of which ends with the death of the node; then lets
 /// every command be answered, kills once more and audits.
 fn survive(
     name: &str,
@@ -71,25 +71,22 @@ fn survive(
     let setup = busy_node(directory.path());
     let mut node = setup.start();
     let accounts = open_accounts(node.address, ACCOUNTS);
-    let mut tellers = Workload::start(TELLERS, node.address, &accounts, &mut rng);
-    tellers.progress(COMMANDS_BEFORE_A_KILL);
+    let mut writers = Workload::start(WRITERS, node.address, &accounts, &mut rng);
+    writers.progress(COMMANDS_BEFORE_A_KILL);
     node.kill();
     for _ in 0..rounds {
-        round(&setup, &mut rng, &mut tellers);
-        tellers.check();
+        round(&setup, &mut rng, &mut writers);
+        writers.check();
     }
     let mut node = setup.start();
-    tellers.progress(COMMANDS_BEFORE_A_KILL);
-    let books = tellers.stop();
+    writers.progress(COMMANDS_BEFORE_A_KILL);
+    let reply_logs = writers.stop();
     node.kill();
     let node = setup.start();
-    let checked = audit(node.address, &accounts, &books);
+    let checked = audit(node.address, &accounts, &reply_logs);
     measured(name, format!("{rounds} kills, {checked:?}"));
     let least = usize::try_from(rounds).expect("fits") * LEAST_COMMANDS_PER_KILL;
-    assert!(
-        checked.promises >= least,
-        "too little happened: {checked:?}"
-    );
+    assert!(checked.acks >= least, "too little happened: {checked:?}");
     checked
 }
 
@@ -101,11 +98,11 @@ fn killed_at_random_moments_nothing_acknowledged_is_lost_and_nothing_happens_twi
     } else {
         kills()
     };
-    let checked = survive("random kills", rounds, |setup, rng, tellers| {
+    let checked = survive("random kills", rounds, |setup, rng, writers| {
         let mut node = setup.spawn();
         // Sometimes before it is ready, mostly in the middle of work.
         if rng.random_range(0..4) > 0 {
-            tellers.progress(COMMANDS_BEFORE_A_KILL);
+            writers.progress(COMMANDS_BEFORE_A_KILL);
         }
         wait::let_pass(Duration::from_millis(rng.random_range(0..250)));
         let status = node.kill();

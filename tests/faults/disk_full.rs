@@ -83,8 +83,8 @@ fn a_full_disk_refuses_commands_and_answers_reads_until_there_is_space_again() {
     let accounts = open_accounts(node.address, 4);
     client::expect_success(&mut http, &client::open("own"));
     let mut rng = seeded("a full disk");
-    let mut tellers = Workload::start(4, node.address, &accounts, &mut rng);
-    tellers.progress(20);
+    let mut writers = Workload::start(4, node.address, &accounts, &mut rng);
+    writers.progress(20);
 
     let ballast = disk.path().join("ballast");
     fill(&disk, &ballast);
@@ -111,9 +111,9 @@ fn a_full_disk_refuses_commands_and_answers_reads_until_there_is_space_again() {
         (response.status == 201).then_some(())
     });
     assert_eq!(node.status(), None, "the node was not restarted");
-    let books = tellers.stop();
-    let checked = audit(node.address, &accounts, &books);
-    assert!(checked.promises > 0, "{checked:?}");
+    let reply_logs = writers.stop();
+    let checked = audit(node.address, &accounts, &reply_logs);
+    assert!(checked.acks > 0, "{checked:?}");
     node.stop();
 }
 

@@ -19,7 +19,7 @@ use rand::Rng as _;
 
 const TEST: &str = "power cuts";
 const DISK_BYTES: u64 = 256 * 1024 * 1024;
-const TELLERS: i64 = 8;
+const WRITERS: i64 = 8;
 const ACCOUNTS: usize = 16;
 const LEAST_COMMANDS_PER_CUT: u64 = 20;
 
@@ -59,13 +59,13 @@ fn after_a_power_cut_everything_acknowledged_is_there_once() {
     let setup = on(&disk, NodeSetup::new(directory.path()));
     let mut node = setup.start();
     let accounts = open_accounts(node.address, ACCOUNTS);
-    let mut tellers = Workload::start_on_failing_disk(TELLERS, node.address, &accounts, &mut rng);
+    let mut writers = Workload::start_on_failing_disk(WRITERS, node.address, &accounts, &mut rng);
     let mut ended = 0;
     for cut in 1..=cuts {
-        tellers.progress(LEAST_COMMANDS_PER_CUT);
+        writers.progress(LEAST_COMMANDS_PER_CUT);
         wait::let_pass(Duration::from_millis(rng.random_range(0..400)));
-        tellers.check();
-        tellers.switch_power();
+        writers.check();
+        writers.switch_power();
         cut_power(&[disk.path()]).expect("the power can be cut");
         match node.wait_end(Duration::from_secs(20)) {
             Some(status) => {
@@ -77,11 +77,11 @@ fn after_a_power_cut_everything_acknowledged_is_there_once() {
         }
         disk.unmount().expect("nobody uses the disk any more");
         disk.mount().expect("the disk comes back");
-        tellers.switch_power();
+        writers.switch_power();
         node = setup.start();
     }
-    let books = tellers.stop();
-    let checked = audit(node.address, &accounts, &books);
+    let reply_logs = writers.stop();
+    let checked = audit(node.address, &accounts, &reply_logs);
     measured(TEST, format!("{cuts} cuts, {checked:?}"));
     measured(
         "nodes that ended by themselves when their disk failed",
@@ -92,9 +92,6 @@ fn after_a_power_cut_everything_acknowledged_is_there_once() {
         "a node whose writes fail must end by itself: {ended} of {cuts}"
     );
     let least = usize::try_from(cuts * LEAST_COMMANDS_PER_CUT).expect("fits");
-    assert!(
-        checked.promises >= least,
-        "too little happened: {checked:?}"
-    );
+    assert!(checked.acks >= least, "too little happened: {checked:?}");
     node.kill();
 }

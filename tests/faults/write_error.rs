@@ -14,7 +14,7 @@ use harness::{build, measured, number_from_env, seeded, skipped, temp_dir};
 use rand::Rng as _;
 
 const TEST: &str = "sync errors";
-const TELLERS: i64 = 4;
+const WRITERS: i64 = 4;
 const ACCOUNTS: usize = 8;
 
 /// Whether a process can be traced and its system calls made to fail.
@@ -35,7 +35,7 @@ fn a_failed_read_of_the_log_ends_the_node_with_a_message_and_loses_nothing_ackno
     let setup = NodeSetup::new(directory.path());
     let node = setup.start();
     let accounts = open_accounts(node.address, ACCOUNTS);
-    let mut tellers = Workload::start_on_failing_disk(TELLERS, node.address, &accounts, &mut rng);
+    let mut writers = Workload::start_on_failing_disk(WRITERS, node.address, &accounts, &mut rng);
     drop(node);
     let fails = "replication::read_log=300*off->1*return->off";
     let mut node = setup.clone().variable("FAILPOINTS", fails).spawn();
@@ -45,10 +45,10 @@ fn a_failed_read_of_the_log_ends_the_node_with_a_message_and_loses_nothing_ackno
     let says_why = log.contains("the journal cannot be read") && log.contains("a failpoint");
     assert!(says_why, "{log}");
     let node = setup.start();
-    tellers.check();
-    let books = tellers.stop();
-    let checked = audit(node.address, &accounts, &books);
-    assert!(checked.promises > 0, "too little happened: {checked:?}");
+    writers.check();
+    let reply_logs = writers.stop();
+    let checked = audit(node.address, &accounts, &reply_logs);
+    assert!(checked.acks > 0, "too little happened: {checked:?}");
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_failed_sync_ends_the_node_with_a_message_and_loses_nothing_acknowledged() {
     let setup = NodeSetup::new(directory.path());
     let node = setup.start();
     let accounts = open_accounts(node.address, ACCOUNTS);
-    let mut tellers = Workload::start_on_failing_disk(TELLERS, node.address, &accounts, &mut rng);
+    let mut writers = Workload::start_on_failing_disk(WRITERS, node.address, &accounts, &mut rng);
     drop(node);
     for _ in 0..rounds {
         let when = rng.random_range(5..150);
@@ -88,11 +88,11 @@ fn a_failed_sync_ends_the_node_with_a_message_and_loses_nothing_acknowledged() {
             says_why,
             "sync {when} failed, but the log does not say so:\n{log}"
         );
-        tellers.check();
+        writers.check();
     }
     let node = setup.start();
-    let books = tellers.stop();
-    let checked = audit(node.address, &accounts, &books);
+    let reply_logs = writers.stop();
+    let checked = audit(node.address, &accounts, &reply_logs);
     measured(TEST, format!("{rounds} errors, {checked:?}"));
-    assert!(checked.promises > 0, "too little happened: {checked:?}");
+    assert!(checked.acks > 0, "too little happened: {checked:?}");
 }

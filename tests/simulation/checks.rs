@@ -16,8 +16,8 @@ use phalanx_actors::ports::{Journal as _, JournalError};
 use phalanx_actors::record::{Record, hash_key};
 use phalanx_actors::request::Precondition;
 
-use crate::chance::Trace;
 use crate::clients::{Action, Operation, Outcome};
+use crate::seeded_rng::Trace;
 use crate::{effects, erasure, model, transactions, unique};
 use phalanx::cluster::members::Members;
 use phalanx_actors::Aggregate as _;

@@ -15,8 +15,8 @@ use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition}
 use phalanx::cluster::NodeId;
 use tokio::time::Instant;
 
-use crate::chance::{SeededRng, Trace};
 use crate::node::Endpoint;
+use crate::seeded_rng::{SeededRng, Trace};
 
 /// What a client wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

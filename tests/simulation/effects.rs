@@ -20,10 +20,10 @@ use phalanx_actors::request::{Answer, CommandRequest, Precondition};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::chance::SeededRng;
 use crate::checks::{read_log, records};
 use crate::clients::ClientContext;
 use crate::node::SimulatedClock;
+use crate::seeded_rng::SeededRng;
 use crate::world::World;
 
 const DAY_S: i64 = 86_400;

@@ -26,10 +26,10 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use self::person::{Person, Step};
-use crate::chance::{SeededRng, Trace};
 use crate::clients::{ClientContext, is_not_applied};
 use crate::effects::{request, schedule_body};
 use crate::node::{Node, SimulatedClock};
+use crate::seeded_rng::{SeededRng, Trace};
 use crate::world::World;
 
 /// The person who talks to all others, and is never erased.

@@ -10,10 +10,10 @@
     reason = "a test fails by panicking, and a seed is replayed by reading what it prints"
 )]
 
-mod chance;
 mod checks;
 mod clients;
 mod connection;
+mod damage_tracker;
 mod effects;
 mod erasure;
 mod faults;
@@ -22,12 +22,12 @@ mod model;
 mod network;
 mod node;
 mod plots;
+mod seeded_rng;
 mod siege;
 mod transactions;
 mod unique;
 mod watch;
 mod world;
-mod wounds;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

@@ -10,8 +10,8 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::request::Precondition;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
-use crate::chance::Trace;
 use crate::clients::{Action, Operation, Outcome};
+use crate::seeded_rng::Trace;
 
 /// How many requests of each history are checked.
 const MOST_REQUESTS: usize = 16;

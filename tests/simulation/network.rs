@@ -17,8 +17,8 @@ use phalanx::cluster::transport::{CallError, CallKind, Calls, Lane, PeerState, P
 use phalanx::settings::TransportSettings;
 use tokio::sync::oneshot;
 
-use crate::chance::{SeededRng, Trace};
 use crate::connection::Connection;
+use crate::seeded_rng::{SeededRng, Trace};
 
 /// How the network of a run behaves.
 #[derive(Debug, Clone, Copy)]

@@ -28,13 +28,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::chance::{SeededRng, Trace};
+use crate::damage_tracker::DamageTracker;
 use crate::effects::alarm::Alarm;
 use crate::erasure::person::Person;
 use crate::network::Network;
+use crate::seeded_rng::{SeededRng, Trace};
 use crate::unique::profile::{self, Build};
 use crate::watch::Terms;
-use crate::wounds::DamageTracker;
 
 /// The true time at the start of a run.
 pub(crate) const START_US: i64 = 1_700_000_000_000_000;

@@ -16,8 +16,8 @@ use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use tokio::time::{Instant, sleep};
 
 use self::request::{AttemptOutcome, Form, Leg, Outcome, Request, Step};
-use crate::chance::SeededRng;
 use crate::clients::ClientContext;
+use crate::seeded_rng::SeededRng;
 use crate::world::World;
 
 const PARTITIONS: [&str; 2] = ["north", "south"];

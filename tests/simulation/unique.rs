@@ -25,10 +25,10 @@ use phalanx_actors::unique::VALUE_TAKEN;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::chance::{SeededRng, Trace};
 use crate::checks::records;
 use crate::clients::{ClientContext, is_not_applied};
 use crate::effects::request;
+use crate::seeded_rng::{SeededRng, Trace};
 use crate::world::World;
 
 const NAMES: [&str; 4] = ["ada", "alan", "edsger", "grace"];

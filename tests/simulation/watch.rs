@@ -16,7 +16,7 @@ use phalanx_actors::names::ShardId;
 use phalanx_actors::shard::ShardHandle;
 use tokio::task::JoinHandle;
 
-use crate::chance::Trace;
+use crate::seeded_rng::Trace;
 
 /// Who served which shard in which term.
 #[derive(Debug)]

@@ -17,19 +17,19 @@ use phalanx_actors::record::Record;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::chance::{SeededRng, Trace};
 use crate::checks::{self, Copy};
 use crate::clients::{Action, Behaviour, Client, ClientContext, Endpoints, Outcome};
+use crate::damage_tracker::{DamageTracker, Tally};
 use crate::effects::{self, checks::EffectTally};
 use crate::erasure::{self, Register, checks::ErasureTally};
 use crate::faults::{self, FaultCounts};
 use crate::network::{LinkConditions, Network};
 use crate::node::{DISK_US, Node, START_US, SimulatedClock};
+use crate::seeded_rng::{SeededRng, Trace};
 use crate::siege;
 use crate::transactions::{self, TransactionLog, checks::TransactionTally};
 use crate::unique::{self, UniqueHistory, stages::StageTally};
 use crate::watch::Terms;
-use crate::wounds::{DamageTracker, Tally};
 
 /// Once all faults have ended, every shard must answer on every node within this time.
 const RECOVERY: Duration = Duration::from_secs(12);

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::Command;
 
-use harness::authority::{Authority, Wish};
+use harness::authority::{Authority, CertificateSpec};
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::{measured, number_from_env, skipped, temp_dir, tools, wait};
@@ -30,7 +30,8 @@ impl Https {
             return None;
         }
         let directory = temp_dir();
-        let files = Authority::new("first").issue(directory.path(), &Wish::name("127.0.0.1"));
+        let files =
+            Authority::new("first").issue(directory.path(), &CertificateSpec::name("127.0.0.1"));
         let setup = NodeSetup::new(directory.path())
             .set(
                 "AUTH__POLICY_FILE",
@@ -151,17 +152,17 @@ fn curl_speaks_both_protocols_and_gets_a_renewed_certificate() {
     );
 
     let directory = https.directory.path();
-    let (_, foreign_key) = Authority::new("other").sign(&Wish::name("127.0.0.1"));
+    let (_, foreign_key) = Authority::new("other").sign(&CertificateSpec::name("127.0.0.1"));
     fs::write(directory.join("node.key"), foreign_key).unwrap();
     wait::until("the key is refused", SOON, || {
         https.node.log().contains("is not the key of").then_some(())
     });
     assert!(https.curl("/livez", &[]).is_some());
-    let wish = Wish::name("127.0.0.1");
-    Authority::new("second").issue(directory, &wish);
+    let spec = CertificateSpec::name("127.0.0.1");
+    Authority::new("second").issue(directory, &spec);
     let expiry = format!(
         "certificate_expiry_timestamp_seconds {}",
-        wish.until.as_secs()
+        spec.until.as_secs()
     );
     wait::until("the new certificate is shown", SOON, || {
         https

@@ -6,7 +6,7 @@ use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use harness::authority::{Authority, Wish};
+use harness::authority::{Authority, CertificateSpec};
 use harness::{build, repository};
 use serde_json::Value;
 
@@ -360,7 +360,8 @@ fn every_file_of_a_certificate_that_cannot_be_used_is_named_where_it_was_set() {
 #[test]
 fn a_certificate_that_others_would_refuse_is_a_mistake_of_its_line() {
     let directory = tempfile::tempdir().unwrap();
-    let files = Authority::new("ca").issue(directory.path(), &Wish::name("node-9.phalanx"));
+    let files =
+        Authority::new("ca").issue(directory.path(), &CertificateSpec::name("node-9.phalanx"));
     let file = directory.path().join("node.toml");
     let text = format!(
         "[transport.tls]\ncertificate_file = {:?}\nprivate_key_file = {:?}\nca_file = {:?}\n",

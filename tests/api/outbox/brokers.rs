@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 
 use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, stream};
-use harness::authority::{Authority, Files, Wish};
+use harness::authority::{Authority, CertificateSpec, Files};
 use harness::{build, ports, repository, skipped, temp_dir, tools, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -64,7 +64,7 @@ impl Drop for Server {
 
 /// A loopback certificate, and the sink settings to trust it and log in.
 fn credentials(directory: &Path) -> (Files, String) {
-    let files = Authority::new("brokers").issue(directory, &Wish::name("127.0.0.1"));
+    let files = Authority::new("brokers").issue(directory, &CertificateSpec::name("127.0.0.1"));
     let password = directory.join("password");
     fs::write(&password, format!("{PASSWORD}\n")).unwrap();
     let keys = format!(

@@ -19,14 +19,14 @@ fn a_node_that_is_told_to_stop_under_load_ends_with_code_0_and_loses_nothing() {
     let mut fixture = Fixture::new();
     let accounts = open_accounts(fixture.node.address, 8);
     let mut rng = seeded("stops under load");
-    let mut tellers = Workload::start(6, fixture.node.address, &accounts, &mut rng);
+    let mut writers = Workload::start(6, fixture.node.address, &accounts, &mut rng);
     for _ in 0..5 {
-        tellers.progress(20);
+        writers.progress(20);
         fixture.stop_and_restart();
     }
-    let books = tellers.stop();
-    let checked = audit(fixture.node.address, &accounts, &books);
-    assert!(checked.promises > 50, "too little happened: {checked:?}");
+    let reply_logs = writers.stop();
+    let checked = audit(fixture.node.address, &accounts, &reply_logs);
+    assert!(checked.acks > 50, "too little happened: {checked:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use harness::authority::{self, Authority, Wish};
+use harness::authority::{self, Authority, CertificateSpec};
 use harness::backup::Ran;
 use harness::clock::FakeClock;
 use harness::cluster::{Cluster, SOON, tls};
@@ -45,10 +45,10 @@ fn another_members_clock_and_certificate() {
     finds(cluster.address(1), &[]);
 
     clock.set(-600);
-    let mut wish = Wish::node(3);
-    wish.until = authority::now() + Duration::from_hours(72);
+    let mut spec = CertificateSpec::node(3);
+    spec.until = authority::now() + Duration::from_hours(72);
     let files = tls::files_of(directory.path(), 3);
-    ca.issue(files.certificate.parent().unwrap(), &wish);
+    ca.issue(files.certificate.parent().unwrap(), &spec);
     let found = finds(cluster.address(1), &["certificate-expiring", "clock-skew"]);
     assert_eq!(
         [&found[0]["nodes"], &found[1]["nodes"]],

@@ -1,5 +1,5 @@
 //! Everything at once: nodes die, freeze, are restarted, drained, added and removed, and leaders are moved,
-//! in no order, while tellers write through whichever node they come upon.
+//! in no order, while clients write through random nodes.
 //!
 //! At most one node is down at a time, so that a majority remains, except when all are killed together.
 //! Invariant: a process is stopped for good only after its node has left the cluster.
@@ -25,7 +25,7 @@ use tempfile::TempDir;
 
 use crate::members::{CHANGE, SHARDS, everything, member, newcomer_setup, start_newcomer};
 
-const TELLERS: i64 = 6;
+const WRITERS: i64 = 6;
 const ACCOUNTS: usize = 16;
 /// Each client's pause between requests, which leaves CPU time for the nodes.
 const PACE: Duration = Duration::from_millis(2);
@@ -63,7 +63,7 @@ struct FaultyCluster {
     cluster: Cluster,
     directory: TempDir,
     /// The HTTP address of each node, including future ones.
-    doors: Vec<SocketAddr>,
+    http_addresses: Vec<SocketAddr>,
     members: BTreeSet<u64>,
     /// The node that was asked to leave.
     leaving: Option<u64>,
@@ -80,11 +80,11 @@ impl FaultyCluster {
         let cluster =
             Cluster::started_with(directory.path(), |setup| member(setup).production_timers());
         let later = (0..newcomers).map(|_| ports::free_address());
-        let doors = cluster.addresses().into_iter().chain(later).collect();
+        let http_addresses = cluster.addresses().into_iter().chain(later).collect();
         Self {
             cluster,
             directory,
-            doors,
+            http_addresses,
             members: BTreeSet::from([1, 2, 3]),
             leaving: None,
             dead: None,
@@ -183,13 +183,13 @@ impl FaultyCluster {
 
     /// Adds a node, if a reserved address is left.
     fn join(&mut self, rng: &mut StdRng) -> bool {
-        let Some(door) = self.doors.get(self.cluster.setups.len()) else {
+        let Some(http_address) = self.http_addresses.get(self.cluster.setups.len()) else {
             return false;
         };
-        let door = *door;
+        let http_address = *http_address;
         let known: Vec<u64> = self.members.iter().copied().collect();
         let (id, mut setup) = newcomer_setup(&self.cluster, self.directory.path(), &known);
-        setup.address = door;
+        setup.address = http_address;
         let address = setup.cluster_address;
         start_newcomer(&mut self.cluster, id, setup.production_timers());
         let body = json!({"id": id, "address": address.to_string()}).to_string();
@@ -278,9 +278,10 @@ fn whatever_happens_in_whatever_order_every_promise_is_kept() {
     let mut site = FaultyCluster::start(newcomers);
     let opened = site.cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.into_iter().map(|(id, _)| id).collect();
-    let mut tellers = Workload::start_everywhere(TELLERS, &site.doors, &accounts, PACE, &mut rng);
+    let mut writers =
+        Workload::start_everywhere(WRITERS, &site.http_addresses, &accounts, PACE, &mut rng);
     for _ in 0..harms {
-        tellers.progress(LEAST_BETWEEN);
+        writers.progress(LEAST_BETWEEN);
         site.fault(choose(&mut rng), &mut rng);
         wait::let_pass(Duration::from_millis(rng.random_range(0..1_500)));
         site.assert_alive();
@@ -291,12 +292,12 @@ fn whatever_happens_in_whatever_order_every_promise_is_kept() {
     }
     site.wait_whole(&mut rng);
     site.assert_alive();
-    tellers.progress(LEAST_BETWEEN);
-    let books = tellers.stop();
+    writers.progress(LEAST_BETWEEN);
+    let reply_logs = writers.stop();
     let mut checked = None;
     for node in &site.members {
         let http = Client::new(site.cluster.address(*node)).patient_for(Duration::from_secs(60));
-        checked = Some(audit_by(http, &accounts, &books));
+        checked = Some(audit_by(http, &accounts, &reply_logs));
     }
     measured(
         "mischief of every kind",

@@ -12,7 +12,7 @@ use harness::workload::Workload;
 use harness::{measured, number_from_env, seeded, temp_dir, wait};
 use rand::Rng as _;
 
-const TELLERS: i64 = 8;
+const WRITERS: i64 = 8;
 const ACCOUNTS: usize = 16;
 /// The guarantee of 2 s is checked in `tests/faults/network`. This limit allows for a busy or stalled machine.
 const WRITABLE_WITHIN: Duration = Duration::from_secs(30);
@@ -45,10 +45,10 @@ fn killed_leaders_lose_nothing_and_are_replaced_soon() {
     let mut cluster = Cluster::started_with(directory.path(), NodeSetup::production_timers);
     let opened = cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.iter().map(|(id, _)| id.clone()).collect();
-    let mut tellers = Workload::start_anywhere(TELLERS, &cluster.addresses(), &accounts, &mut rng);
+    let mut writers = Workload::start_anywhere(WRITERS, &cluster.addresses(), &accounts, &mut rng);
     let mut gaps = Vec::new();
     for kill in 0..kills {
-        tellers.progress(DEPOSITS_BEFORE_A_KILL);
+        writers.progress(DEPOSITS_BEFORE_A_KILL);
         let (id, position) = &opened[rng.random_range(0..ACCOUNTS)];
         let victim = cluster
             .served_by(&mut cluster.anywhere(), id, position)
@@ -58,10 +58,10 @@ fn killed_leaders_lose_nothing_and_are_replaced_soon() {
         gaps.push(writable_after(&cluster, victim, id, kill));
         cluster.start(victim);
         cluster.wait_ready(victim);
-        tellers.check();
+        writers.check();
     }
-    let books = tellers.stop();
-    let checked = audit_by(cluster.anywhere(), &accounts, &books);
+    let reply_logs = writers.stop();
+    let checked = audit_by(cluster.anywhere(), &accounts, &reply_logs);
     gaps.sort_unstable();
     let (least, most) = (gaps[0], gaps[gaps.len() - 1]);
     let median = gaps[gaps.len() / 2];
@@ -72,7 +72,7 @@ fn killed_leaders_lose_nothing_and_are_replaced_soon() {
     measured("cluster kills, audit", format!("{checked:?}"));
     assert!(most < WRITABLE_WITHIN, "{gaps:?}");
     assert!(
-        checked.promises > 50 * usize::try_from(kills).expect("fits"),
+        checked.acks > 50 * usize::try_from(kills).expect("fits"),
         "too little happened: {checked:?}"
     );
 }

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use harness::authority::{Authority, Files, Wish, now};
+use harness::authority::{Authority, CertificateSpec, Files, now};
 use harness::client;
 use harness::cluster::tls::{files_of, members, state, wait_connected};
 use harness::cluster::{Cluster, SOON};
@@ -52,7 +52,7 @@ fn three_nodes_with_certificates_serve_and_survive_a_killed_leader() {
     let ca = Authority::new("ca");
     let mut cluster = members(directory.path(), &ca);
     // Node 3 gets a certificate that expires in an hour, and the most verbose logging.
-    let mut soon = Wish::node(3);
+    let mut soon = CertificateSpec::node(3);
     (soon.since, soon.until) = (
         Duration::from_secs(90 * 24 * 3600),
         now() + Duration::from_secs(3600),
@@ -164,7 +164,7 @@ fn a_node_without_tls_is_refused_by_those_that_have_it() {
 #[test]
 fn a_node_with_a_certificate_of_a_foreign_ca_is_refused() {
     third_is_refused(
-        |_, directory| Some(Authority::new("foreign").issue(directory, &Wish::node(3))),
+        |_, directory| Some(Authority::new("foreign").issue(directory, &CertificateSpec::node(3))),
         "node 3 presents a certificate that is not signed by any CA",
         "presents a certificate that is not signed by any CA",
     );
@@ -173,7 +173,7 @@ fn a_node_with_a_certificate_of_a_foreign_ca_is_refused() {
 #[test]
 fn a_node_with_an_expired_certificate_is_refused() {
     third_is_refused(
-        |ca, directory| Some(ca.issue(directory, &Wish::node(3).expired())),
+        |ca, directory| Some(ca.issue(directory, &CertificateSpec::node(3).expired())),
         "node 3 presents a certificate that expired at",
         "refuses the certificate of this node: it has expired",
     );
@@ -183,7 +183,7 @@ fn a_node_with_an_expired_certificate_is_refused() {
 fn a_node_with_the_certificate_of_another_one_is_refused() {
     let words = "certificate of node 3 has node-2.phalanx but needs node-3.phalanx";
     third_is_refused(
-        |ca, directory| Some(ca.issue(directory, &Wish::node(2))),
+        |ca, directory| Some(ca.issue(directory, &CertificateSpec::node(2))),
         words,
         words,
     );
@@ -279,9 +279,12 @@ fn changed_files_are_used_by_new_connections_and_broken_ones_are_not() {
     let cut = fs::read_to_string(&own.certificate).expect("a file");
 
     // A file that is cut short, then one that would be refused: neither is used.
-    for (number, broken) in [cut[..cut.len() / 2].to_owned(), ca.sign(&Wish::node(1)).0]
-        .into_iter()
-        .enumerate()
+    for (number, broken) in [
+        cut[..cut.len() / 2].to_owned(),
+        ca.sign(&CertificateSpec::node(1)).0,
+    ]
+    .into_iter()
+    .enumerate()
     {
         fs::write(&own.certificate, broken).expect("a file can be written");
         wait::until("the change is refused", SOON, || {
@@ -297,12 +300,12 @@ fn changed_files_are_used_by_new_connections_and_broken_ones_are_not() {
     assert_eq!(expiry(cluster.node(1)), Some(before));
     assert_eq!(shown(address, &other, "node-1.phalanx"), first);
 
-    let mut wish = Wish::node(1);
-    wish.until += Duration::from_secs(24 * 3600);
-    ca.issue(&directory.path().join("tls-1"), &wish);
+    let mut spec = CertificateSpec::node(1);
+    spec.until += Duration::from_secs(24 * 3600);
+    ca.issue(&directory.path().join("tls-1"), &spec);
     wait::until("the new certificate is in use", SOON, || {
         let until = expiry(cluster.node(1))?;
-        (until.as_secs() == wish.until.as_secs()).then_some(())
+        (until.as_secs() == spec.until.as_secs()).then_some(())
     });
     let second = shown(address, &other, "node-1.phalanx");
     assert_ne!(second, first);

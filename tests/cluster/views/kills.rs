@@ -107,8 +107,8 @@ fn kill_over_and_over(name: &str, kills: u64, store: &str) {
         .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 16);
     let mut node = setup.start();
     let accounts = open_accounts(node.address, 16);
-    let mut tellers = Workload::start(8, node.address, &accounts, &mut rng);
-    tellers.progress(20);
+    let mut writers = Workload::start(8, node.address, &accounts, &mut rng);
+    writers.progress(20);
     node.kill();
     let mut fired = [0; 2];
     for round in 0..kills {
@@ -136,16 +136,16 @@ fn kill_over_and_over(name: &str, kills: u64, store: &str) {
                     let begun = node.send(&rebuild);
                     assert!(matches!(begun.status, 200 | 409), "{}", begun.text());
                 }
-                tellers.progress(20);
+                writers.progress(20);
                 wait::let_pass(Duration::from_millis(rng.random_range(0..400)));
                 let status = node.kill();
                 assert!(was_killed(status), "{status}\n{}", node.log());
             }
         }
-        tellers.check();
+        writers.check();
     }
     let mut node = setup.start();
-    drop(tellers.stop());
+    drop(writers.stop());
     let expected = histories(&mut node.client(), &accounts);
     let total = check_accounts(&mut node.client(), &expected);
     // And once more from what is on disk.

@@ -55,7 +55,7 @@ pub(super) const FAILPOINTS: [&[&str]; 4] = [
     ],
 ];
 
-const TELLER_PAUSE: Duration = Duration::from_millis(50);
+const WRITER_PAUSE: Duration = Duration::from_millis(50);
 
 #[test]
 fn killed_at_each_step_of_a_purge_it_ends_after_the_restart_and_nothing_else_is_lost() {
@@ -108,8 +108,8 @@ fn survive(failpoint: &str, rng: &mut StdRng) {
         let mut files = log_files(&setup.data_dir).into_iter();
         files.find(|(path, _)| places(path, MARKER).concat().contains(log_file))
     });
-    let mut tellers = Workload::start_paced(2, &[setup.address], &accounts, TELLER_PAUSE, rng);
-    tellers.progress(5);
+    let mut writers = Workload::start_paced(2, &[setup.address], &accounts, WRITER_PAUSE, rng);
+    writers.progress(5);
     let requests: Vec<Request> = (PERSON.into_iter().map(erase_request))
         .chain([purge_request()])
         .collect();
@@ -133,8 +133,8 @@ fn survive(failpoint: &str, rng: &mut StdRng) {
     assert_purged(directory.path());
 
     assert_erased(&mut http);
-    tellers.progress(5);
-    audit(setup.address, &accounts, &tellers.stop());
+    writers.progress(5);
+    audit(setup.address, &accounts, &writers.stop());
     let histories = histories(&mut http, &accounts);
     check_accounts(&mut http, &histories);
     point(&mut http, "purged");

@@ -18,7 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::net::NODES;
-use super::sentries::{Observation, ProbeResult, Probers, Report};
+use super::probers::{Observation, ProbeResult, Probers, Report};
 use super::testbed::{SHARDS, Testbed};
 
 const TEST: &str = "clock jumps";
@@ -224,7 +224,7 @@ fn jump(
     witness.assert_remembered(testbed, when);
     let to = Instant::now();
     let after = terms(testbed);
-    let calm = testbed.calm.held(from, to);
+    let calm = testbed.stall_detector.held(from, to);
     if after != before {
         if !calm {
             skipped(TEST, "a leader was lost while the machine stood still");

@@ -22,7 +22,7 @@ use harness::views::{check_accounts, histories};
 use harness::{measured, ports, skipped, wait};
 
 use super::net::{NODES, Net};
-use super::sentries::Observation;
+use super::probers::Observation;
 use super::testbed::{Load, Testbed, percentile};
 
 mod changes;
@@ -280,7 +280,7 @@ impl Base {
                 percentile(&times, 99),
             ),
         );
-        let (least_rate, least_share) = match self.testbed.calm.held(before, ended) {
+        let (least_rate, least_share) = match self.testbed.stall_detector.held(before, ended) {
             true => (LEAST_RATE, LEAST_SHARE),
             false => LEAST_OF_A_BUSY_MACHINE,
         };

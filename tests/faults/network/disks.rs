@@ -13,7 +13,7 @@ use harness::scratch_disk::{LoopDisk, MemoryDisk};
 use harness::{client, measured, skipped, temp_dir, wait};
 
 use super::net::NODES;
-use super::sentries::{Observation, ProbeResult};
+use super::probers::{Observation, ProbeResult};
 use super::testbed::{FaultTime, Load, SHARDS, Testbed, assert_short, assert_within, spread};
 
 /// The node with the faulty disk.

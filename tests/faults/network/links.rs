@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use harness::authority::{Authority, Wish};
+use harness::authority::{Authority, CertificateSpec};
 use harness::http::Request;
 use harness::{measured, skipped, temp_dir, wait};
 use serde_json::json;
@@ -172,10 +172,10 @@ fn so_is_one_that_drops_the_certificates() {
     let _alone = crate::exclusive();
     let (test, directory, ca) = ("wrong MTU with TLS", temp_dir(), Authority::new("ca"));
     let testbed = Testbed::start_with(test, |node, setup| {
-        let mut wish = Wish::node(node);
-        wish.names
+        let mut spec = CertificateSpec::node(node);
+        spec.names
             .extend((0..100).map(|more| format!("makes-it-large-{more}.test")));
-        setup.using(&ca.issue(&directory.path().join(node.to_string()), &wish))
+        setup.using(&ca.issue(&directory.path().join(node.to_string()), &spec))
     });
     if let Some(testbed) = testbed {
         drop_large_packets(test, testbed, true);

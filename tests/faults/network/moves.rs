@@ -61,7 +61,7 @@ fn planned_moves_are_hardly_noticed() {
     let load = Load::start(
         CLIENTS,
         &testbed.cluster.addresses(),
-        &testbed.tellers_accounts(),
+        &testbed.writers_accounts(),
     );
     wait::let_pass(Duration::from_millis(500));
     let began = Instant::now();
@@ -75,7 +75,7 @@ fn planned_moves_are_hardly_noticed() {
     }
     load.goes_on();
     let moved = Instant::now();
-    let calm = testbed.calm.held(began, moved);
+    let calm = testbed.stall_detector.held(began, moved);
     wait::let_pass(Duration::from_millis(500));
     let restarting = Instant::now();
     for node in NODES {
@@ -87,8 +87,8 @@ fn planned_moves_are_hardly_noticed() {
     }
     load.goes_on();
     let restarted = Instant::now();
-    let calm_restarts =
-        testbed.calm.held(began, moving) && testbed.calm.held(restarting, restarted);
+    let calm_restarts = testbed.stall_detector.held(began, moving)
+        && testbed.stall_detector.held(restarting, restarted);
     let deposits = load.stop_after(300);
     assert_unharmed(&deposits, 300);
     assert_went_on(&deposits, moving, moved);

@@ -8,7 +8,7 @@ use harness::sse::Stream;
 use harness::{client, measured, skipped, wait};
 
 use super::net::{LinkFault, NODES};
-use super::sentries::{Observation, ProbeResult};
+use super::probers::{Observation, ProbeResult};
 use super::testbed::{
     FaultTime, Load, SHARDS, Testbed, assert_short, percentile, shard_of, spread,
 };
@@ -83,7 +83,7 @@ fn assert_refused(testbed: &Testbed, asked: &[Observation], cut: Instant) {
         format!("{known:?}"),
     );
     measured("and then answers 503 within", spread(&times));
-    if !testbed.calm.held(cut, Instant::now()) {
+    if !testbed.stall_detector.held(cut, Instant::now()) {
         skipped("how soon a cut off node refuses", "the machine stood still");
     } else {
         assert!(known < KNOWN_WITHIN, "{asked:?}");

@@ -114,7 +114,7 @@ fn a_node_that_is_cut_off_is_not_ready_and_the_others_are_all_the_while() {
         let own = own.stop(began);
         let others = probes.into_iter().map(|(_, probe)| probe.stop(began));
         let others: Vec<Vec<u16>> = others.collect();
-        if !testbed.calm.held(began, Instant::now()) {
+        if !testbed.stall_detector.held(began, Instant::now()) {
             // A stall expires leases and connections on all nodes.
             skipped("readiness, all the while", "the machine stood still");
             continue;
@@ -149,7 +149,7 @@ fn a_node_that_is_cut_off_does_not_call_its_views_up_to_date() {
     assert_eq!(testbed.cluster.send_once(1, &bounded).code(), "view-behind");
     wait_says(&testbed, 1, 503, SAID_WITHIN);
     let (since, said) = (cut.elapsed(), lag());
-    if testbed.calm.held(cut, Instant::now()) {
+    if testbed.stall_detector.held(cut, Instant::now()) {
         assert!(said >= since, "{said:?}, and cut off for {since:?}");
     } else {
         skipped(
@@ -188,7 +188,7 @@ fn the_others_stay_ready_while_one_dies_or_is_restarted() {
             testbed.cluster.start(victim);
             wait_says(&testbed, victim, 200, SOON);
             wait::let_pass(Duration::from_millis(500));
-            let calm = testbed.calm.held(began, Instant::now());
+            let calm = testbed.stall_detector.held(began, Instant::now());
             for (node, probe) in probes {
                 let said = probe.stop(began);
                 if !calm {

@@ -18,12 +18,12 @@ use rand::rngs::StdRng;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::calm::StallDetector;
 use super::net::{NODES, Net};
-use super::sentries::{Probers, Report};
+use super::probers::{Probers, Report};
+use super::stall_detector::StallDetector;
 
 pub(crate) const SHARDS: usize = 4;
-const TELLERS: i64 = 4;
+const WRITERS: i64 = 4;
 const ACCOUNTS: usize = 12;
 const PACE: Duration = Duration::from_millis(8);
 /// The minimum of acknowledged commands per second for a valid run. Even a busy machine does far more.
@@ -37,9 +37,9 @@ const FOLLOWS: u64 = 64;
 pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) net: Net,
-    pub(crate) calm: StallDetector,
+    pub(crate) stall_detector: StallDetector,
     test: String,
-    /// The tellers' accounts, with their shards.
+    /// The writers' accounts, with their shards.
     accounts: Vec<(String, usize)>,
     /// An account of each shard for the probers.
     pub(crate) posts: Vec<String>,
@@ -50,8 +50,8 @@ pub(crate) struct Testbed {
 /// The clients of a testbed.
 #[derive(Debug)]
 pub(crate) struct Load {
-    tellers: Workload,
-    /// The tellers' accounts.
+    writers: Workload,
+    /// The writers' accounts.
     accounts: Arc<[String]>,
     pub(crate) probers: Probers,
     began: Instant,
@@ -88,7 +88,7 @@ impl Testbed {
         let mut testbed = Self {
             cluster,
             net,
-            calm: StallDetector::start(),
+            stall_detector: StallDetector::start(),
             test: test.to_owned(),
             accounts: Vec::new(),
             posts: Vec::new(),
@@ -112,7 +112,7 @@ impl Testbed {
         self.load_on(&(0..SHARDS).collect::<Vec<_>>())
     }
 
-    /// Like `load`, but the tellers use only these shards.
+    /// Like `load`, but the writers use only these shards.
     pub(crate) fn load_on(&mut self, shards: &[usize]) -> Load {
         let used = self
             .accounts
@@ -123,14 +123,14 @@ impl Testbed {
         let rng = &mut self.rng;
         let nodes: Vec<(u64, SocketAddr)> = NODES.into_iter().zip(addresses.clone()).collect();
         Load {
-            tellers: Workload::start_paced(TELLERS, &addresses, &accounts, PACE, rng),
+            writers: Workload::start_paced(WRITERS, &addresses, &accounts, PACE, rng),
             accounts,
             probers: Probers::start(&nodes, &self.posts),
             began: Instant::now(),
         }
     }
 
-    pub(crate) fn tellers_accounts(&self) -> Vec<String> {
+    pub(crate) fn writers_accounts(&self) -> Vec<String> {
         self.accounts.iter().map(|(id, _)| id.clone()).collect()
     }
 
@@ -264,7 +264,7 @@ impl Testbed {
             });
             Outage {
                 lasted: writable - harm.began,
-                counts: self.calm.held(harm.began, writable),
+                counts: self.stall_detector.held(harm.began, writable),
             }
         };
         shards.iter().map(outage).collect()
@@ -289,18 +289,18 @@ impl Testbed {
     /// Like `finish`, and calls `look` once the writes have stopped.
     pub(crate) fn finish_and(self, load: Load, look: impl FnOnce(&Self)) -> Report {
         let lasted = load.began.elapsed();
-        let books = load.tellers.stop();
+        let reply_logs = load.writers.stop();
         let report = load.probers.stop();
-        let promises: usize = books.iter().map(|books| books.promises.len()).sum();
-        let rate = (promises + report.writes()) as f64 / lasted.as_secs_f64();
+        let acks: usize = reply_logs.iter().map(|log| log.acks.len()).sum();
+        let rate = (acks + report.writes()) as f64 / lasted.as_secs_f64();
         self.wait_whole();
         self.cluster.wait_same_logs();
         look(&self);
-        let checked = audit_by(self.cluster.anywhere(), &load.accounts, &books);
+        let checked = audit_by(self.cluster.anywhere(), &load.accounts, &reply_logs);
         report.audit(&mut self.cluster.anywhere());
         measured(
             &format!("{}, acknowledged commands", self.test),
-            format!("{rate:.0}/s; of tellers {checked:?}"),
+            format!("{rate:.0}/s; of writers {checked:?}"),
         );
         measured(&format!("{}, probers", self.test), report.summary());
         assert!(
@@ -321,7 +321,7 @@ impl Testbed {
 impl Load {
     /// Panics when a client had to give up, so that a long run ends early.
     pub(crate) fn check(&mut self) {
-        self.tellers.check();
+        self.writers.check();
     }
 }
 

@@ -19,9 +19,9 @@ use tempfile::TempDir;
 
 const TEST: &str = "power cuts of a whole cluster";
 const SHARDS: usize = harness::node::SHARDS as usize;
-const TELLERS: i64 = 8;
+const WRITERS: i64 = 8;
 const ACCOUNTS: usize = 16;
-/// The pause between requests of a teller.
+/// The pause between requests of a writer.
 const PACE: Duration = Duration::from_millis(2);
 /// Answers to wait for before each power cut, so that it hits a busy cluster.
 const LEAST_COMMANDS_PER_CUT: u64 = 100;
@@ -75,7 +75,7 @@ impl PoweredCluster {
     }
 
     /// Cuts the power of all, and gives it back when no process is left.
-    fn cut(&mut self, tellers: &Workload) {
+    fn cut(&mut self, writers: &Workload) {
         self.cuts += 1;
         // If this unsynced file survives, the cut lost nothing on that disk.
         let unsynced = format!("unsynced-{}", self.cuts);
@@ -83,7 +83,7 @@ impl PoweredCluster {
         for path in &paths {
             fs::write(path.join(&unsynced), "nobody syncs this").expect("a disk takes a file");
         }
-        tellers.switch_power();
+        writers.switch_power();
         cut_power(&paths).expect("the power can be cut");
         for node in &mut self.cluster.nodes {
             node.take().expect("it was started").kill();
@@ -95,7 +95,7 @@ impl PoweredCluster {
             let kept = fs::read(disk.path().join(&unsynced)).unwrap_or_default();
             self.forgot += usize::from(kept.is_empty());
         }
-        tellers.switch_power();
+        writers.switch_power();
     }
 }
 
@@ -114,24 +114,24 @@ fn after_a_power_cut_of_all_nodes_everything_acknowledged_is_there_once() {
     let opened = powered.cluster.open_accounts(ACCOUNTS);
     let accounts: Arc<[String]> = opened.into_iter().map(|(id, _)| id).collect();
     let addresses = powered.cluster.addresses();
-    let mut tellers = Workload::start_everywhere(TELLERS, &addresses, &accounts, PACE, &mut rng);
+    let mut writers = Workload::start_everywhere(WRITERS, &addresses, &accounts, PACE, &mut rng);
     for cut in 1..=cuts {
-        tellers.progress(LEAST_COMMANDS_PER_CUT);
+        writers.progress(LEAST_COMMANDS_PER_CUT);
         wait::let_pass(Duration::from_millis(rng.random_range(0..400)));
-        tellers.check();
-        powered.cut(&tellers);
+        writers.check();
+        powered.cut(&writers);
         powered.spawn();
         if cut % TWICE_EVERY == 0 {
             wait::let_pass(Duration::from_millis(rng.random_range(0..1_500)));
-            powered.cut(&tellers);
+            powered.cut(&writers);
             powered.spawn();
         }
         powered.wait_ready();
     }
-    tellers.progress(LEAST_COMMANDS_PER_CUT);
-    let books = tellers.stop();
+    writers.progress(LEAST_COMMANDS_PER_CUT);
+    let reply_logs = writers.stop();
     powered.cluster.wait_same_logs();
-    let checked = audit_by(powered.cluster.anywhere(), &accounts, &books);
+    let checked = audit_by(powered.cluster.anywhere(), &accounts, &reply_logs);
     powered.cluster.assert_copies_agree(SHARDS, accounts.iter());
     let (all, forgot, lasted) = (powered.cuts, powered.forgot, began.elapsed());
     measured(TEST, format!("{all} in {lasted:.0?}, {checked:?}"));
@@ -143,7 +143,7 @@ fn after_a_power_cut_of_all_nodes_everything_acknowledged_is_there_once() {
     );
     let least = usize::try_from(cuts * LEAST_COMMANDS_PER_CUT / 2).expect("fits");
     assert!(
-        checked.promises >= least && checked.replays > 0,
+        checked.acks >= least && checked.replays > 0,
         "too little happened: {checked:?}"
     );
 }

@@ -1,4 +1,4 @@
-//! Checks the stored histories against the replies that the clients (`Teller`s) recorded.
+//! Checks the stored histories against the replies that the clients (`Writer`s) recorded.
 //!
 //! Every acknowledged command must be stored exactly once, at its acknowledged sequence number, and every
 //! balance shown must have existed.
@@ -10,60 +10,60 @@ use std::time::Duration;
 use crate::client::{self, Entry};
 use crate::http::{Client, Response};
 use crate::wait;
-use crate::workload::{AMOUNTS_PER_TELLER, Books, Promise, Sighting};
+use crate::workload::{AMOUNTS_PER_WRITER, Ack, Observation, ReplyLog};
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Checked {
     /// Acknowledged commands, each found once.
-    pub promises: usize,
+    pub acks: usize,
     /// Events in all histories.
     pub events: usize,
     /// Balances that were shown and found in a history.
-    pub sightings: usize,
+    pub observations: usize,
     /// Attempts that got an idempotent replay.
     pub replays: u64,
     /// Attempts that had to be repeated.
     pub retries: u64,
 }
 
-/// Checks the replies recorded in `books` against these accounts' histories.
+/// Checks the replies recorded in `reply_logs` against these accounts' histories.
 ///
 /// # Panics
 /// At the first violation.
-pub fn audit(address: SocketAddr, accounts: &[String], books: &[Books]) -> Checked {
-    audit_by(Client::new(address), accounts, books)
+pub fn audit(address: SocketAddr, accounts: &[String], reply_logs: &[ReplyLog]) -> Checked {
+    audit_by(Client::new(address), accounts, reply_logs)
 }
 
 /// Like `audit`, through the given client.
 ///
 /// # Panics
 /// At the first violation.
-pub fn audit_by(mut http: Client, accounts: &[String], books: &[Books]) -> Checked {
+pub fn audit_by(mut http: Client, accounts: &[String], reply_logs: &[ReplyLog]) -> Checked {
     let mut checked = Checked::default();
     for (account, id) in accounts.iter().enumerate() {
         let entries = client::history(&mut http, id)
             .unwrap_or_else(|refused| panic!("history of {id}: {}", refused.text()));
         check_order(id, &entries);
         check_state(&mut http, id, &entries);
-        check_deposits(id, account, &entries, books);
+        check_deposits(id, account, &entries, reply_logs);
         let balances = client::balances(&entries);
-        for sighting in all_sightings(books).filter(|seen| seen.account == account) {
-            check_sighting(id, &balances, sighting);
-            checked.sightings += 1;
+        for observation in all_observations(reply_logs).filter(|seen| seen.account == account) {
+            check_observation(id, &balances, observation);
+            checked.observations += 1;
         }
         checked.events += entries.len();
     }
-    for promise in books.iter().flat_map(|books| &books.promises) {
-        check_replay(&mut http, &accounts[promise.account], promise);
-        checked.promises += 1;
+    for ack in reply_logs.iter().flat_map(|log| &log.acks) {
+        check_replay(&mut http, &accounts[ack.account], ack);
+        checked.acks += 1;
     }
-    checked.replays = books.iter().map(|books| books.replays).sum();
-    checked.retries = books.iter().map(|books| books.retries).sum();
+    checked.replays = reply_logs.iter().map(|log| log.replays).sum();
+    checked.retries = reply_logs.iter().map(|log| log.retries).sum();
     checked
 }
 
-fn all_sightings(books: &[Books]) -> impl Iterator<Item = &Sighting> {
-    books.iter().flat_map(|books| &books.sightings)
+fn all_observations(reply_logs: &[ReplyLog]) -> impl Iterator<Item = &Observation> {
+    reply_logs.iter().flat_map(|log| &log.observations)
 }
 
 /// Sequence numbers must count up from 1, and positions must grow within one shard.
@@ -118,7 +118,7 @@ fn check_state(http: &mut Client, id: &str, entries: &[Entry]) {
 
 /// Every event belongs to an issued command, no command took effect twice, and acknowledged commands have
 /// the sequence number in their reply.
-fn check_deposits(id: &str, account: usize, entries: &[Entry], books: &[Books]) {
+fn check_deposits(id: &str, account: usize, entries: &[Entry], reply_logs: &[ReplyLog]) {
     let deposits = client::deposits(entries);
     for (amount, sequences) in &deposits {
         assert_eq!(
@@ -126,32 +126,34 @@ fn check_deposits(id: &str, account: usize, entries: &[Entry], books: &[Books]) 
             1,
             "{id}: {amount} was paid in twice: {sequences:?}"
         );
-        let (teller, n) = (amount / AMOUNTS_PER_TELLER, amount % AMOUNTS_PER_TELLER);
-        let issued = books
+        let (writer, n) = (amount / AMOUNTS_PER_WRITER, amount % AMOUNTS_PER_WRITER);
+        let issued = reply_logs
             .iter()
-            .any(|books| books.teller == teller && n >= 1 && n <= books.issued);
+            .any(|log| log.writer == writer && n >= 1 && n <= log.issued);
         assert!(issued, "{id}: nobody ever paid in {amount}");
     }
-    let mut promised = HashSet::new();
-    for promise in books
+    let mut acknowledged = HashSet::new();
+    for ack in reply_logs
         .iter()
-        .flat_map(|books| &books.promises)
-        .filter(|promise| promise.account == account)
+        .flat_map(|log| &log.acks)
+        .filter(|ack| ack.account == account)
     {
-        let found = deposits.get(&promise.amount);
+        let found = deposits.get(&ack.amount);
         assert_eq!(
             found,
-            Some(&vec![promise.sequence]),
-            "{id}: an acknowledged deposit is lost or moved: {promise:?}"
+            Some(&vec![ack.sequence]),
+            "{id}: an acknowledged deposit is lost or moved: {ack:?}"
         );
-        promised.insert(promise.amount);
+        acknowledged.insert(ack.amount);
     }
-    let unasked = deposits.keys().find(|amount| !promised.contains(amount));
-    assert_eq!(unasked, None, "{id}: tellers retry until they are answered");
+    let unasked = deposits
+        .keys()
+        .find(|amount| !acknowledged.contains(amount));
+    assert_eq!(unasked, None, "{id}: writers retry until they are answered");
 }
 
 /// A balance that was shown existed, and was not older than what its reader knew.
-fn check_sighting(id: &str, balances: &[i64], seen: &Sighting) {
+fn check_observation(id: &str, balances: &[i64], seen: &Observation) {
     let known = usize::try_from(seen.known).expect("fits");
     match seen.sequence {
         Some(sequence) => {
@@ -174,14 +176,14 @@ fn check_sighting(id: &str, balances: &[i64], seen: &Sighting) {
 }
 
 /// A retry must get the original reply, byte for byte.
-fn check_replay(http: &mut Client, id: &str, promise: &Promise) {
-    let request = client::deposit(id, promise.amount).key(&promise.key);
+fn check_replay(http: &mut Client, id: &str, ack: &Ack) {
+    let request = client::deposit(id, ack.amount).key(&ack.key);
     // A node without a replica may retry its forward internally, and then cannot tell that the reply is a
     // replay. So ask again.
-    let what = format!("{id}: a reply that says it is a replay: {promise:?}");
+    let what = format!("{id}: a reply that says it is a replay: {ack:?}");
     wait::until(&what, Duration::from_secs(20), || {
         let again = http.send(&request);
-        assert_same_reply(&promise.reply, &again);
+        assert_same_reply(&ack.reply, &again);
         (again.header("Idempotent-Replay") == Some("true")).then_some(())
     });
 }

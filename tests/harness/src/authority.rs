@@ -21,7 +21,7 @@ pub struct Authority {
 
 /// The contents of a certificate to issue.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct CertificateSpec {
     /// Its DNS names.
     pub names: Vec<String>,
     /// The common name, which verifiers must ignore.
@@ -36,7 +36,7 @@ pub struct Wish {
     pub for_clients: bool,
 }
 
-impl Wish {
+impl CertificateSpec {
     /// A valid certificate for one DNS name.
     pub fn name(name: impl Into<String>) -> Self {
         Self {
@@ -105,15 +105,15 @@ impl Authority {
     }
 
     /// A certificate and its key, in PEM.
-    pub fn sign(&self, wish: &Wish) -> (String, String) {
-        let mut params = CertificateParams::new(wish.names.clone()).expect("names that can be");
-        let name = wish.common_name.as_str();
+    pub fn sign(&self, spec: &CertificateSpec) -> (String, String) {
+        let mut params = CertificateParams::new(spec.names.clone()).expect("names that can be");
+        let name = spec.common_name.as_str();
         params.distinguished_name.push(DnType::CommonName, name);
         let epoch = date_time_ymd(1970, 1, 1);
-        params.not_before = epoch + (now() - wish.since) + wish.begins_in;
-        params.not_after = epoch + wish.until;
+        params.not_before = epoch + (now() - spec.since) + spec.begins_in;
+        params.not_after = epoch + spec.until;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        if wish.for_clients {
+        if spec.for_clients {
             let clients = ExtendedKeyUsagePurpose::ClientAuth;
             params.extended_key_usages.push(clients);
         }
@@ -124,10 +124,10 @@ impl Authority {
     }
 
     /// Signs, and writes the three files of a node into a directory.
-    pub fn issue(&self, directory: &Path, wish: &Wish) -> Files {
+    pub fn issue(&self, directory: &Path, spec: &CertificateSpec) -> Files {
         fs::create_dir_all(directory).expect("a directory can be made");
         let files = Files::within(directory);
-        let (certificate, key) = self.sign(wish);
+        let (certificate, key) = self.sign(spec);
         fs::write(&files.certificate, certificate).expect("a file can be written");
         fs::write(&files.private_key, key).expect("a file can be written");
         fs::write(&files.ca, self.pem()).expect("a file can be written");

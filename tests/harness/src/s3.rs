@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::authority::{Authority, Wish};
+use crate::authority::{Authority, CertificateSpec};
 use crate::http::{Client, Request};
 use crate::node::NodeSetup;
 use crate::{conda, ports, temp_dir, wait};
@@ -44,7 +44,7 @@ impl S3 {
         fs::write(home.join("s3.json"), identity.to_string())?;
         let (address, filer) = (ports::free_address(), ports::free_address());
         let https = ports::free_address();
-        Authority::new("S3").issue(home, &Wish::name("127.0.0.1"));
+        Authority::new("S3").issue(home, &CertificateSpec::name("127.0.0.1"));
         let mut command = Command::new(weed);
         // Its default address is the machine's public one, and its default ports are fixed.
         command.args([

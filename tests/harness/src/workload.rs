@@ -1,4 +1,4 @@
-//! Tellers: clients that deposit money, retry each command with its idempotency key until it is
+//! Writers: clients that deposit money, retry each command with its idempotency key until it is
 //! answered, and record the replies.
 //!
 //! Each amount is unique in a run, so a history shows which commands took effect and how often. Only
@@ -18,12 +18,12 @@ use crate::client;
 use crate::http::{Client, Request, Response};
 use crate::wait;
 
-/// Amounts are `teller * AMOUNTS_PER_TELLER + n`.
-pub const AMOUNTS_PER_TELLER: i64 = 10_000_000;
+/// Amounts are `writer * AMOUNTS_PER_WRITER + n`.
+pub const AMOUNTS_PER_WRITER: i64 = 10_000_000;
 
 /// An acknowledged command.
 #[derive(Debug, Clone)]
-pub struct Promise {
+pub struct Ack {
     pub account: usize,
     pub amount: i64,
     pub key: String,
@@ -33,7 +33,7 @@ pub struct Promise {
 
 /// A balance that a node showed, in a fresh read or in a rejection.
 #[derive(Debug, Clone)]
-pub struct Sighting {
+pub struct Observation {
     pub account: usize,
     /// The sequence number it was shown for; a rejection does not say.
     pub sequence: Option<u64>,
@@ -42,14 +42,14 @@ pub struct Sighting {
     pub balance: i64,
 }
 
-/// The replies that one `Teller` recorded.
+/// The replies that one `Writer` recorded.
 #[derive(Debug, Clone, Default)]
-pub struct Books {
-    pub teller: i64,
+pub struct ReplyLog {
+    pub writer: i64,
     /// How many commands were issued: amounts 1 to this.
     pub issued: i64,
-    pub promises: Vec<Promise>,
-    pub sightings: Vec<Sighting>,
+    pub acks: Vec<Ack>,
+    pub observations: Vec<Observation>,
     /// Attempts that got no answer or a retryable refusal.
     pub retries: u64,
     /// Answers that were marked as the stored reply of an earlier attempt.
@@ -59,9 +59,9 @@ pub struct Books {
 /// Each account's highest sequence number seen by any client. Later requests must not see an older
 /// state.
 #[derive(Debug, Clone)]
-pub struct Known(Arc<[AtomicU64]>);
+pub struct KnownSequences(Arc<[AtomicU64]>);
 
-impl Known {
+impl KnownSequences {
     /// Starts every account at 0.
     pub fn new(accounts: usize) -> Self {
         Self((0..accounts).map(|_| AtomicU64::new(0)).collect())
@@ -79,49 +79,49 @@ impl Known {
 }
 
 #[derive(Debug)]
-pub struct Teller {
+pub struct Writer {
     /// Each attempt picks one at random.
     nodes: Vec<Client>,
     rng: StdRng,
     accounts: Arc<[String]>,
-    known: Known,
-    patience: Duration,
+    known: KnownSequences,
+    retry_timeout: Duration,
     /// The pause between requests.
     pace: Duration,
     /// Whether the node's disk will fail, so that `internal` errors are expected.
     disk_fails: bool,
     /// How often the node's power was switched; it is off when this is odd.
     switched: Arc<AtomicU64>,
-    /// How many commands of all tellers were answered.
+    /// How many commands of all writers were answered.
     answered: Arc<AtomicU64>,
     /// Set when the `Workload` is dropped.
     abandoned: Arc<AtomicBool>,
-    books: Books,
+    log: ReplyLog,
 }
 
-impl Teller {
-    /// `number` starts at 1 and selects the teller's range of amounts.
+impl Writer {
+    /// `number` starts at 1 and selects the writer's range of amounts.
     pub fn new(number: i64, address: SocketAddr, accounts: Arc<[String]>, seed: u64) -> Self {
         assert!(number >= 1);
         Self {
             nodes: vec![Client::new(address)],
             rng: StdRng::seed_from_u64(seed),
-            known: Known::new(accounts.len()),
+            known: KnownSequences::new(accounts.len()),
             accounts,
-            patience: Duration::from_secs(180),
+            retry_timeout: Duration::from_secs(180),
             pace: Duration::ZERO,
             disk_fails: false,
             switched: Arc::default(),
             answered: Arc::default(),
             abandoned: Arc::default(),
-            books: Books {
-                teller: number,
-                ..Books::default()
+            log: ReplyLog {
+                writer: number,
+                ..ReplyLog::default()
             },
         }
     }
 
-    /// A teller that uses any node that can serve it, and pauses for `pace` between requests.
+    /// A writer that uses any node that can serve it, and pauses for `pace` between requests.
     fn anywhere(
         number: i64,
         addresses: &[SocketAddr],
@@ -138,7 +138,7 @@ impl Teller {
 
     /// Works in a thread of its own until told to stop; its last command is answered before it
     /// ends.
-    pub fn work(mut self, stop: Arc<AtomicBool>) -> JoinHandle<Books> {
+    pub fn work(mut self, stop: Arc<AtomicBool>) -> JoinHandle<ReplyLog> {
         std::thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 match self.rng.random_range(0..10) {
@@ -150,25 +150,25 @@ impl Teller {
                     wait::let_pass(self.pace);
                 }
             }
-            self.books
+            self.log
         })
     }
 
     fn deposit(&mut self) {
         let account = self.rng.random_range(0..self.accounts.len());
-        self.books.issued += 1;
-        let amount = self.books.teller * AMOUNTS_PER_TELLER + self.books.issued;
-        let key = format!("teller-{}-{}", self.books.teller, self.books.issued);
+        self.log.issued += 1;
+        let amount = self.log.writer * AMOUNTS_PER_WRITER + self.log.issued;
+        let key = format!("writer-{}-{}", self.log.writer, self.log.issued);
         let request = client::deposit(&self.accounts[account], amount).key(&key);
         let reply = self.until_answered(&request);
         if reply.header("Idempotent-Replay") == Some("true") {
-            self.books.replays += 1;
+            self.log.replays += 1;
         }
         let sequence = reply.json()["sequence_number"]
             .as_u64()
             .expect("a success has a sequence number");
         self.known.learn(account, sequence);
-        self.books.promises.push(Promise {
+        self.log.acks.push(Ack {
             account,
             amount,
             key,
@@ -192,7 +192,7 @@ impl Teller {
     }
 
     fn until_answered(&mut self, request: &Request) -> Response {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.retry_timeout;
         loop {
             let answer = self.ask(request);
             match &answer {
@@ -208,14 +208,14 @@ impl Teller {
             assert!(
                 Instant::now() < deadline,
                 "{request:?} had no answer in {:?}; the last attempt: {answer:?}",
-                self.patience
+                self.retry_timeout
             );
             // The nodes of another test may have these addresses by now.
             assert!(
                 !self.abandoned.load(Ordering::Relaxed),
                 "the test has failed"
             );
-            self.books.retries += 1;
+            self.log.retries += 1;
             wait::let_pass(Duration::from_millis(3));
         }
     }
@@ -266,7 +266,7 @@ impl Teller {
         if let Some(sequence) = sequence {
             self.known.learn(account, sequence);
         }
-        self.books.sightings.push(Sighting {
+        self.log.observations.push(Observation {
             account,
             sequence,
             known,
@@ -275,14 +275,14 @@ impl Teller {
     }
 }
 
-/// Several tellers at work on the same accounts.
+/// Several writers at work on the same accounts.
 #[derive(Debug)]
 pub struct Workload {
     stop: Arc<AtomicBool>,
     switched: Arc<AtomicU64>,
     answered: Arc<AtomicU64>,
     abandoned: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<Books>>,
+    threads: Vec<JoinHandle<ReplyLog>>,
 }
 
 impl Workload {
@@ -294,7 +294,7 @@ impl Workload {
         rng: &mut StdRng,
     ) -> Self {
         Self::start_each(count, rng, |number, seed| {
-            Teller::new(number, address, Arc::clone(accounts), seed)
+            Writer::new(number, address, Arc::clone(accounts), seed)
         })
     }
 
@@ -305,9 +305,9 @@ impl Workload {
         accounts: &Arc<[String]>,
         rng: &mut StdRng,
     ) -> Self {
-        Self::start_each(count, rng, |number, seed| Teller {
+        Self::start_each(count, rng, |number, seed| Writer {
             disk_fails: true,
-            ..Teller::new(number, address, Arc::clone(accounts), seed)
+            ..Writer::new(number, address, Arc::clone(accounts), seed)
         })
     }
 
@@ -319,9 +319,9 @@ impl Workload {
         pace: Duration,
         rng: &mut StdRng,
     ) -> Self {
-        Self::start_each(count, rng, |number, seed| Teller {
+        Self::start_each(count, rng, |number, seed| Writer {
             disk_fails: true,
-            ..Teller::anywhere(number, addresses, accounts, pace, seed)
+            ..Writer::anywhere(number, addresses, accounts, pace, seed)
         })
     }
 
@@ -344,7 +344,7 @@ impl Workload {
         rng: &mut StdRng,
     ) -> Self {
         Self::start_each(count, rng, |number, seed| {
-            Teller::anywhere(number, addresses, accounts, pace, seed)
+            Writer::anywhere(number, addresses, accounts, pace, seed)
         })
     }
 
@@ -358,26 +358,26 @@ impl Workload {
     ) -> Self {
         Self::start_each(count, rng, |number, seed| {
             let patient = |address| Client::new(address).patient_for(Duration::from_secs(5));
-            Teller {
+            Writer {
                 nodes: addresses.iter().copied().map(patient).collect(),
                 pace,
-                ..Teller::new(number, addresses[0], Arc::clone(accounts), seed)
+                ..Writer::new(number, addresses[0], Arc::clone(accounts), seed)
             }
         })
     }
 
-    fn start_each(count: i64, rng: &mut StdRng, teller: impl Fn(i64, u64) -> Teller) -> Self {
+    fn start_each(count: i64, rng: &mut StdRng, writer: impl Fn(i64, u64) -> Writer) -> Self {
         let (stop, switched, answered) = (Arc::default(), Arc::default(), Arc::default());
         let abandoned = Arc::default();
         let mut known = None;
         let threads = (1..=count)
             .map(|number| {
-                let mut teller = teller(number, rng.random());
-                teller.switched = Arc::clone(&switched);
-                teller.answered = Arc::clone(&answered);
-                teller.abandoned = Arc::clone(&abandoned);
-                teller.known = known.get_or_insert_with(|| teller.known.clone()).clone();
-                teller.work(Arc::clone(&stop))
+                let mut writer = writer(number, rng.random());
+                writer.switched = Arc::clone(&switched);
+                writer.answered = Arc::clone(&answered);
+                writer.abandoned = Arc::clone(&abandoned);
+                writer.known = known.get_or_insert_with(|| writer.known.clone()).clone();
+                writer.work(Arc::clone(&stop))
             })
             .collect();
         Self {
@@ -392,7 +392,7 @@ impl Workload {
     /// Waits for `more` further answers, so that faults hit a busy node even on a slow machine.
     pub fn progress(&mut self, more: u64) {
         let goal = self.answered.load(Ordering::Relaxed) + more;
-        wait::until("tellers are answered", Duration::from_secs(180), || {
+        wait::until("writers are answered", Duration::from_secs(180), || {
             self.check();
             (self.answered.load(Ordering::Relaxed) >= goal).then_some(())
         });
@@ -403,16 +403,16 @@ impl Workload {
         self.switched.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Panics if a teller has given up, so that a long run fails early.
+    /// Panics if a writer has given up, so that a long run fails early.
     pub fn check(&mut self) {
         if let Some(at) = self.threads.iter().position(JoinHandle::is_finished) {
             drop(join(self.threads.swap_remove(at)));
-            panic!("a teller stopped before its time");
+            panic!("a writer stopped before its time");
         }
     }
 
-    /// Lets each teller finish its command, and returns the recorded replies.
-    pub fn stop(mut self) -> Vec<Books> {
+    /// Lets each writer finish its command, and returns the recorded replies.
+    pub fn stop(mut self) -> Vec<ReplyLog> {
         self.stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).map(join).collect()
     }
@@ -425,9 +425,9 @@ impl Drop for Workload {
     }
 }
 
-fn join(thread: JoinHandle<Books>) -> Books {
+fn join(thread: JoinHandle<ReplyLog>) -> ReplyLog {
     match thread.join() {
-        Ok(books) => books,
+        Ok(log) => log,
         Err(panic) => std::panic::resume_unwind(panic),
     }
 }

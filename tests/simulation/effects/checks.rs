@@ -20,8 +20,8 @@ use phalanx_actors::record::{Record, RecordView, hash_key};
 
 use super::alarm::{Alarm, Step};
 use super::{DAY_S, owns};
-use crate::chance::Trace;
 use crate::checks::records;
+use crate::seeded_rng::Trace;
 
 /// Counts of what a run exercised.
 #[derive(Debug, Default, Clone, Copy)]

@@ -13,8 +13,8 @@ use phalanx_actors::record::{Record, RecordView, hash_key};
 
 use super::person::{Person, Step};
 use super::{Register, State, Stored, WITNESS, person_named, schedule_of};
-use crate::chance::Trace;
 use crate::checks::records;
+use crate::seeded_rng::Trace;
 use crate::unique;
 
 /// Counts of what a run exercised.

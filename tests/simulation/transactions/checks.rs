@@ -16,7 +16,7 @@ use phalanx_actors::record::{Record, RecordView};
 
 use super::request::{AccountAt, Form, Leg, MISMATCH, OUTSIDE, Outcome, Rejection, Step};
 use super::{ACCOUNTS, Operation, PARTITIONS, TransactionLog, owns};
-use crate::chance::Trace;
+use crate::seeded_rng::Trace;
 
 /// Counts of what a run exercised.
 #[derive(Debug, Default, Clone, Copy)]

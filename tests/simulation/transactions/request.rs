@@ -6,9 +6,9 @@ use phalanx_actors::runtime::transaction::TransactionAnswer;
 use serde_json::{Value, json};
 
 use super::PARTITIONS;
-use crate::chance::Trace;
 use crate::clients::is_not_applied;
 use crate::effects;
+use crate::seeded_rng::Trace;
 
 /// The reference of a deposit whose money comes from outside its partition.
 pub(super) const OUTSIDE: &str = "outside";

@@ -16,8 +16,8 @@ use serde_json::json;
 
 use super::stages::Logs;
 use super::{SKIP_CUT, profile};
-use crate::chance::SeededRng;
 use crate::checks::records;
+use crate::seeded_rng::SeededRng;
 
 /// The new log of each shard.
 pub(super) fn restore(rng: &SeededRng, logs: &Logs, earliest_ends: &[u64]) -> Vec<Vec<Record>> {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::*;
 
-use harness::authority::{self, Authority, Files, Wish};
+use harness::authority::{self, Authority, CertificateSpec, Files};
 
 impl From<Files> for TlsFiles {
     fn from(files: Files) -> Self {
@@ -22,16 +22,16 @@ pub(crate) fn secured(node: NodeId, files: Files) -> Security {
     Security::Tls(Tls::load(node, "phalanx", files.into()).unwrap())
 }
 
-fn judged(ca: &Authority, wish: &Wish) -> Result<(), String> {
+fn judged(ca: &Authority, spec: &CertificateSpec) -> Result<(), String> {
     let dir = tempfile::tempdir().unwrap();
-    let files = ca.issue(dir.path(), wish).into();
+    let files = ca.issue(dir.path(), spec).into();
     Tls::check(2, "phalanx", &files).map_err(|error| error.to_string())
 }
 
 #[test]
 fn files_may_begin_with_a_byte_order_mark() {
     let dir = tempfile::tempdir().unwrap();
-    let files = Authority::new("ca").issue(dir.path(), &Wish::node(2));
+    let files = Authority::new("ca").issue(dir.path(), &CertificateSpec::node(2));
     for file in [&files.certificate, &files.private_key, &files.ca] {
         let text = fs::read_to_string(file).unwrap();
         fs::write(file, format!("\u{feff}{text}")).unwrap();
@@ -42,8 +42,8 @@ fn files_may_begin_with_a_byte_order_mark() {
 #[test]
 fn only_the_exact_name_of_the_node_fits() {
     let ca = Authority::new("ca");
-    judged(&ca, &Wish::node(2)).unwrap();
-    let mut two_names = Wish::name("host.example");
+    judged(&ca, &CertificateSpec::node(2)).unwrap();
+    let mut two_names = CertificateSpec::name("host.example");
     two_names.names.push("node-2.phalanx".to_owned());
     judged(&ca, &two_names).unwrap();
     for other in [
@@ -58,7 +58,7 @@ fn only_the_exact_name_of_the_node_fits() {
         "Node-2.phalanx",
         "node-02.phalanx",
     ] {
-        let error = judged(&ca, &Wish::name(other)).unwrap_err();
+        let error = judged(&ca, &CertificateSpec::name(other)).unwrap_err();
         assert!(
             error.contains("but needs node-2.phalanx"),
             "{other}: {error}"
@@ -67,7 +67,7 @@ fn only_the_exact_name_of_the_node_fits() {
         let told = error.contains("wildcard");
         assert_eq!(told, other.contains('*'), "{error}");
     }
-    let mut by_common_name = Wish::node(2);
+    let mut by_common_name = CertificateSpec::node(2);
     by_common_name.names.clear();
     by_common_name.common_name = "node-2.phalanx".to_owned();
     let error = judged(&ca, &by_common_name).unwrap_err();
@@ -77,19 +77,19 @@ fn only_the_exact_name_of_the_node_fits() {
 #[test]
 fn what_others_would_refuse_is_named_with_its_remedy() {
     let (ca, foreign) = (Authority::new("ca"), Authority::new("ca"));
-    let error = judged(&ca, &Wish::node(2).expired()).unwrap_err();
+    let error = judged(&ca, &CertificateSpec::node(2).expired()).unwrap_err();
     assert!(error.contains("expired at 2"), "{error}");
     assert!(
         error.contains("`transport.tls.certificate_file`"),
         "{error}"
     );
-    let mut wish = Wish::node(2);
-    wish.for_clients = false;
-    let error = judged(&ca, &wish).unwrap_err();
+    let mut spec = CertificateSpec::node(2);
+    spec.for_clients = false;
+    let error = judged(&ca, &spec).unwrap_err();
     assert!(error.contains("serverAuth and clientAuth"), "{error}");
 
     let dir = tempfile::tempdir().unwrap();
-    let files = ca.issue(dir.path(), &Wish::node(2));
+    let files = ca.issue(dir.path(), &CertificateSpec::node(2));
     fs::write(&files.ca, foreign.pem()).unwrap();
     let error = Tls::check(2, "phalanx", &files.clone().into()).unwrap_err();
     assert!(
@@ -105,7 +105,7 @@ fn what_others_would_refuse_is_named_with_its_remedy() {
 fn complaint(change: impl FnOnce(&Files, &Path)) -> String {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new("ca");
-    let files = ca.issue(dir.path(), &Wish::node(2));
+    let files = ca.issue(dir.path(), &CertificateSpec::node(2));
     let secret = fs::read_to_string(&files.private_key).unwrap();
     change(&files, dir.path());
     let error = Tls::load(2, "phalanx", files.into()).unwrap_err();
@@ -139,7 +139,7 @@ fn files_that_cannot_be_used_are_named_by_their_key_and_not_shown() {
     assert!(error.contains("holds no private key"), "{error}");
     // The key of another certificate.
     let error = complaint(|files, dir| {
-        let other = Authority::new("ca").issue(&dir.join("other"), &Wish::node(2));
+        let other = Authority::new("ca").issue(&dir.join("other"), &CertificateSpec::node(2));
         fs::copy(other.private_key, &files.private_key).unwrap();
     });
     assert!(
@@ -172,7 +172,7 @@ fn files_that_cannot_be_used_are_named_by_their_key_and_not_shown() {
 #[test]
 fn debug_shows_paths_and_nothing_of_what_is_in_the_files() {
     let dir = tempfile::tempdir().unwrap();
-    let files = Authority::new("ca").issue(dir.path(), &Wish::node(2));
+    let files = Authority::new("ca").issue(dir.path(), &CertificateSpec::node(2));
     let texts = [&files.certificate, &files.private_key, &files.ca].map(|file| {
         let text = fs::read_to_string(file).unwrap();
         text.lines().nth(1).unwrap().to_owned()
@@ -188,12 +188,12 @@ fn debug_shows_paths_and_nothing_of_what_is_in_the_files() {
 #[test]
 fn the_dates_of_a_certificate_are_read() {
     let dir = tempfile::tempdir().unwrap();
-    let wish = Wish::node(2);
-    let files = Authority::new("ca").issue(dir.path(), &wish);
+    let spec = CertificateSpec::node(2);
+    let files = Authority::new("ca").issue(dir.path(), &spec);
     let tls = Tls::load(2, "phalanx", files.into()).unwrap();
-    assert_eq!(tls.current().not_after, wish.until.as_secs());
+    assert_eq!(tls.current().not_after, spec.until.as_secs());
     let age = authority::now().as_secs() - tls.current().not_before;
-    assert!(age.abs_diff(wish.since.as_secs()) < 60, "{age}");
+    assert!(age.abs_diff(spec.since.as_secs()) < 60, "{age}");
 }
 
 /// As after a renewal by an authority whose clock is ahead.
@@ -201,13 +201,13 @@ fn the_dates_of_a_certificate_are_read() {
 async fn a_certificate_is_taken_when_its_time_comes() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new("ca");
-    let files = authority.issue(dir.path(), &Wish::node(2));
+    let files = authority.issue(dir.path(), &CertificateSpec::node(2));
     let tls = Tls::load(2, "phalanx", files.into()).unwrap();
-    let early = Wish {
+    let early = CertificateSpec {
         since: Duration::ZERO,
         begins_in: Duration::from_secs(6),
         until: authority::now() + Duration::from_secs(3_600),
-        ..Wish::node(2)
+        ..CertificateSpec::node(2)
     };
     authority.issue(dir.path(), &early);
     let watching = tokio::spawn(Arc::clone(&tls).watch());

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use harness::authority::{Authority, Files, Wish};
+use harness::authority::{Authority, CertificateSpec, Files};
 use harness::temp_dir;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -43,7 +43,8 @@ impl Site {
     /// The scheme is `http` or `https`.
     pub(crate) fn start(scheme: &str) -> Self {
         let directory = temp_dir();
-        let files = Authority::new("issuers").issue(directory.path(), &Wish::name("127.0.0.1"));
+        let files =
+            Authority::new("issuers").issue(directory.path(), &CertificateSpec::name("127.0.0.1"));
         let tls = (scheme == "https").then(|| Arc::new(tls_config(&files)));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

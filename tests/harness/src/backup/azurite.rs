@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::Ran;
-use crate::authority::{Authority, Wish};
+use crate::authority::{Authority, CertificateSpec};
 use crate::node::NodeSetup;
 use crate::{ports, repository, temp_dir, tools, wait};
 
@@ -57,7 +57,7 @@ impl Azurite {
     pub(super) fn start_with_scheme(test: &str, scheme: &'static str) -> Option<Self> {
         let modules = install(test)?;
         let (directory, address) = (temp_dir(), ports::free_address());
-        Authority::new("Azurite").issue(directory.path(), &Wish::name("127.0.0.1"));
+        Authority::new("Azurite").issue(directory.path(), &CertificateSpec::name("127.0.0.1"));
         let log_file = directory.path().join("azurite.log");
         let log = File::create(&log_file).expect("a log file");
         let mut command = node_in(directory.path());

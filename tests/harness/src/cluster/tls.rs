@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Cluster, SOON};
-use crate::authority::{Authority, Files, Wish};
+use crate::authority::{Authority, CertificateSpec, Files};
 use crate::http::Request;
 use crate::wait;
 
@@ -15,8 +15,8 @@ pub fn files_of(directory: &Path, node: u64) -> Files {
 pub fn members(directory: &Path, ca: &Authority) -> Cluster {
     let mut cluster = Cluster::new(directory);
     for (node, setup) in (1..).zip(&mut cluster.setups) {
-        let wish = Wish::node(node);
-        let files = ca.issue(&directory.join(format!("tls-{node}")), &wish);
+        let spec = CertificateSpec::node(node);
+        let files = ca.issue(&directory.join(format!("tls-{node}")), &spec);
         *setup = setup.clone().using(&files);
     }
     cluster

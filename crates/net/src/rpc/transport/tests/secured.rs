@@ -1,6 +1,6 @@
 //! Two transports with valid and invalid certificates.
 
-use harness::authority::{Authority, Wish};
+use harness::authority::{Authority, CertificateSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -12,14 +12,14 @@ use super::*;
 use crate::tls::tests::secured;
 
 /// A node's TLS configuration with this certificate; the directory holds its files.
-fn security(ca: &Authority, node: NodeId, wish: &Wish) -> (Security, tempfile::TempDir) {
+fn security(ca: &Authority, node: NodeId, spec: &CertificateSpec) -> (Security, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    let files = ca.issue(dir.path(), wish);
+    let files = ca.issue(dir.path(), spec);
     (secured(node, files), dir)
 }
 
 fn good(ca: &Authority, node: NodeId) -> Security {
-    security(ca, node, &Wish::node(node)).0
+    security(ca, node, &CertificateSpec::node(node)).0
 }
 
 async fn pair_of(first: Security, second: Security) -> (Side, Side) {
@@ -87,7 +87,7 @@ async fn a_foreign_ca_is_refused_on_both_sides() {
 async fn a_certificate_of_a_foreign_ca_is_refused_also_where_only_one_side_minds() {
     let (ca, foreign) = (Authority::new("ca"), Authority::new("foreign"));
     let dir = tempfile::tempdir().unwrap();
-    let files = foreign.issue(dir.path(), &Wish::node(2));
+    let files = foreign.issue(dir.path(), &CertificateSpec::node(2));
     std::fs::write(&files.ca, ca.pem()).unwrap();
     let (one, two) = pair_of(good(&ca, 1), secured(2, files)).await;
     let words = [
@@ -100,7 +100,7 @@ async fn a_certificate_of_a_foreign_ca_is_refused_also_where_only_one_side_minds
 #[tokio::test]
 async fn an_expired_certificate_is_refused_on_both_sides() {
     let ca = Authority::new("ca");
-    let (expired, _dir) = security(&ca, 2, &Wish::node(2).expired());
+    let (expired, _dir) = security(&ca, 2, &CertificateSpec::node(2).expired());
     let (one, two) = pair_of(good(&ca, 1), expired).await;
     let words = [
         "presents a certificate that expired at",
@@ -112,9 +112,9 @@ async fn an_expired_certificate_is_refused_on_both_sides() {
 #[tokio::test]
 async fn a_certificate_that_is_not_for_both_roles_is_refused() {
     let ca = Authority::new("ca");
-    let mut wish = Wish::node(2);
-    wish.for_clients = false;
-    let (one, two) = pair_of(good(&ca, 1), security(&ca, 2, &wish).0).await;
+    let mut spec = CertificateSpec::node(2);
+    spec.for_clients = false;
+    let (one, two) = pair_of(good(&ca, 1), security(&ca, 2, &spec).0).await;
     // Node 2's certificate works as a server's, but not as a client's.
     until("refused", || refused(&two, 1).is_some()).await;
     let reason = refused(&two, 1).unwrap();
@@ -126,7 +126,7 @@ async fn a_certificate_that_is_not_for_both_roles_is_refused() {
 async fn a_certificate_of_another_node_is_refused_on_both_sides() {
     let ca = Authority::new("ca");
     for other in ["node-3.phalanx", "*.phalanx", "node-2.other", "*.a.phalanx"] {
-        let (wrong, _dir) = security(&ca, 2, &Wish::name(other));
+        let (wrong, _dir) = security(&ca, 2, &CertificateSpec::name(other));
         let (one, two) = pair_of(good(&ca, 1), wrong).await;
         let words = format!("certificate of node 2 has {other} but needs node-2.phalanx");
         refuse(&one, &two, [&words, &words]).await;
@@ -136,7 +136,7 @@ async fn a_certificate_of_another_node_is_refused_on_both_sides() {
 #[tokio::test]
 async fn whoever_says_another_id_than_its_certificate_is_refused_and_not_remembered() {
     let ca = Authority::new("ca");
-    let (liar, _dir) = security(&ca, 2, &Wish::node(2));
+    let (liar, _dir) = security(&ca, 2, &CertificateSpec::node(2));
     let (a, b) = (listener().await, listener().await);
     let at = a.local_addr().unwrap().to_string();
     let bt = b.local_addr().unwrap().to_string();

@@ -15,7 +15,7 @@ use phalanx::node::core::Core;
 use phalanx_actors::names::ShardId;
 use tokio::task::JoinHandle;
 
-use crate::chance::Trace;
+use crate::seeded_rng::Trace;
 
 /// The polling interval. It is shorter than any refusal of a replica.
 const LOOK: Duration = Duration::from_millis(10);

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use harness::client;
 use harness::http::{Client, Request, Response};
 use harness::wait;
-use harness::workload::Known;
+use harness::workload::KnownSequences;
 
 /// The pause between requests of one prober.
 const PACE: Duration = Duration::from_millis(25);
@@ -95,7 +95,7 @@ impl Probers {
     /// `accounts` has one otherwise unused account per shard.
     pub(crate) fn start(nodes: &[(u64, SocketAddr)], accounts: &[String]) -> Self {
         let (log, stop) = (Log::default(), Arc::<AtomicBool>::default());
-        let known = Known::new(accounts.len());
+        let known = KnownSequences::new(accounts.len());
         let mut threads = Vec::new();
         for (node, address) in nodes {
             for (shard, account) in accounts.iter().enumerate() {
@@ -174,7 +174,7 @@ struct Prober {
     shard: usize,
     account: String,
     http: Client,
-    known: Known,
+    known: KnownSequences,
     log: Log,
 }
 
