@@ -139,6 +139,30 @@ fn values_are_taken_swapped_and_freed_across_shards() {
 }
 
 #[test]
+fn a_transaction_that_occupies_every_actor_can_claim_its_values() {
+    let node = TestNode::start_with(program::<true>(), |settings| {
+        settings.actors.max_resident = 1;
+        settings.actors.max_concurrent_activations = 1;
+    });
+    let http = &mut http(&node);
+    let both = [("t!ada", fields("a@x", "")), ("t!bob", fields("b@x", ""))];
+    expect_success(http, &set_together(&both));
+    assert_taken(http, &set("eve", &fields("a@x", "")), "email");
+}
+
+#[test]
+fn a_command_that_holds_the_last_permit_can_claim_values_and_ask_their_holders() {
+    let node = TestNode::start_with(program::<true>(), |settings| {
+        settings.actors.max_in_flight = 1;
+        settings.actors.max_in_flight_per_shard = 1;
+        settings.actors.max_in_flight_per_aggregate = 1;
+    });
+    let http = &mut http(&node);
+    expect_success(http, &set("ada", &fields("a@x", "abc")));
+    assert_taken(http, &set("bob", &fields("a@x", "")), "email");
+}
+
+#[test]
 fn the_first_event_gains_a_value_that_the_default_state_has() {
     let node = TestNode::start(program::<true>());
     let http = &mut http(&node);

@@ -41,9 +41,21 @@ use world::Report;
 const SEEDS: u64 = 240;
 /// Seeds that once found a bug; see `tests/README.md`. Code changes alter what a seed does, so each
 /// bug also has its own test.
-const FAILED_ONCE: [u64; 13] = [
-    11, 50, 86, 141, 2_612, 3_063, 2_000_021, 8_100_177, 8_200_385, 9_200_659, 10_011_115,
-    10_013_695, 53,
+const FAILED_ONCE: [u64; 14] = [
+    11,
+    50,
+    86,
+    141,
+    2_612,
+    3_063,
+    2_000_021,
+    8_100_177,
+    8_200_385,
+    9_200_659,
+    10_011_115,
+    10_013_695,
+    53,
+    1_798_947_583,
 ];
 /// The minimum average of acknowledged commands per run. About 300 is typical.
 const FLOOR_ON_AVERAGE: u64 = 100;

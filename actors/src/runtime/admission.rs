@@ -17,6 +17,10 @@ use crate::replay::rules::DynState;
 /// State replies up to this size are not charged: the request limit already bounds their memory.
 const SMALL_STATE_BYTES: usize = 16 * 1024;
 
+/// How far the requests that enforce unique values may exceed the limits of the node and of a shard.
+const RESERVE_REQUESTS: usize = 1024;
+const RESERVE_BYTES: usize = 4 * 1024 * 1024;
+
 /// How much may be in flight.
 #[derive(Debug, Clone, Copy)]
 pub struct AdmissionLimits {
@@ -90,15 +94,32 @@ impl Admission {
     /// # Errors
     /// The bound that is reached.
     pub fn admit(self: &Arc<Self>, shard: &Arc<Gauge>, bytes: usize) -> Result<Permit, Exhausted> {
-        let bytes = bytes.min(self.limits.node_bytes);
-        if !self.requests.try_add(1, self.limits.node_requests) {
+        self.admit_with(shard, bytes, false)
+    }
+
+    /// Like [`Self::admit`], but `may_use_reserve` raises the limits. Commands keep their permits while their unique
+    /// values are claimed, so the claims need permits that commands cannot take.
+    pub(crate) fn admit_with(
+        self: &Arc<Self>,
+        shard: &Arc<Gauge>,
+        bytes: usize,
+        may_use_reserve: bool,
+    ) -> Result<Permit, Exhausted> {
+        let mut limits = self.limits;
+        let bytes = bytes.min(limits.node_bytes);
+        if may_use_reserve {
+            limits.node_requests = limits.node_requests.saturating_add(RESERVE_REQUESTS);
+            limits.shard_requests = limits.shard_requests.saturating_add(RESERVE_REQUESTS);
+            limits.node_bytes = limits.node_bytes.saturating_add(RESERVE_BYTES);
+        }
+        if !self.requests.try_add(1, limits.node_requests) {
             return Err(Exhausted::NodeRequests);
         }
-        if !self.bytes.try_add(bytes, self.limits.node_bytes) {
+        if !self.bytes.try_add(bytes, limits.node_bytes) {
             self.requests.sub(1);
             return Err(Exhausted::NodeBytes);
         }
-        if !shard.try_add(1, self.limits.shard_requests) {
+        if !shard.try_add(1, limits.shard_requests) {
             self.requests.sub(1);
             self.bytes.sub(bytes);
             return Err(Exhausted::Shard);
@@ -400,6 +421,17 @@ mod tests {
         assert_eq!(node.admit(&shard, 101).unwrap_err(), Exhausted::NodeBytes);
         drop(light);
         assert_eq!(node.bytes.get(), 0);
+    }
+
+    #[test]
+    fn the_reserve_extends_the_node_and_shard_limits_and_is_bounded() {
+        let (node, shard) = admission(WIDE);
+        let mut permits: Vec<Permit> = (0..20).flat_map(|_| node.admit(&shard, 10)).collect();
+        assert_eq!(permits.len(), 10);
+        permits.extend((0..2 * RESERVE_REQUESTS).flat_map(|_| node.admit_with(&shard, 10, true)));
+        assert_eq!(permits.len(), 10 + RESERVE_REQUESTS);
+        drop(permits);
+        assert_eq!((node.in_flight(), shard.get(), node.bytes.get()), (0, 0, 0));
     }
 
     #[test]

@@ -124,7 +124,25 @@ impl Leadership {
     /// # Errors
     /// When the term has ended or the node is overloaded.
     pub async fn barrier(&self) -> Result<(), Failure> {
-        let (reply, receiver) = self.reply(0)?;
+        self.barrier_with(false).await
+    }
+
+    /// Like [`Self::barrier`], but may use the permits that are reserved for enforcing unique values.
+    ///
+    /// # Errors
+    /// When the term has ended or the reserve is exhausted too.
+    #[doc(hidden)]
+    pub async fn reserved_barrier(&self) -> Result<(), Failure> {
+        self.barrier_with(true).await
+    }
+
+    async fn barrier_with(&self, may_use_reserve: bool) -> Result<(), Failure> {
+        let services = self.term.services();
+        let permit = services
+            .admission
+            .admit_with(&self.load, 0, may_use_reserve)
+            .map_err(|e| overloaded(services, e))?;
+        let (reply, receiver) = Reply::new(permit);
         self.term.sequencer().answer_after_all(reply);
         self.indexed_after(receiver).await
     }

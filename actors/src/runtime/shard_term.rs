@@ -237,7 +237,8 @@ impl Services {
     }
 
     /// The hard limit on aggregates in memory, slightly above `max_resident`. At this limit, loading an aggregate
-    /// waits until another is passivated.
+    /// waits until another is passivated. The hidden aggregates that enforce unique values do not wait: the limits on
+    /// requests in flight bound how many of them are in use.
     pub fn hard_bound(&self) -> usize {
         self.limits.max_resident + self.limits.max_resident / 16 + 1
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::{CommandModel, shutting_down};
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
+use crate::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
 use crate::runtime::activations::queue::ActivationPermit;
 use crate::runtime::actor::room::check_partition_gate;
 use crate::runtime::admission::Permit;
@@ -19,6 +20,13 @@ use crate::runtime::types::{AnswerReceiver, ErasedType, unknown_type};
 
 /// How long a request waits for passivation to make room.
 const PASSIVATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Whether the stream is a unique value's claim or the backfill's progress. Commands wait for these streams while they
+/// hold their own actors and permits, so a limit that commands can exhaust must not block them.
+fn enforces_uniqueness(stream: &StreamName) -> bool {
+    // Check the first byte before splitting the name, because this runs for every request.
+    stream.as_str().starts_with('_') && matches!(stream.aggregate_type(), UNIQUE_TYPE | PASSES_TYPE)
+}
 
 /// A request that may enter its aggregate's mailbox.
 pub(super) struct Admitted<'a> {
@@ -51,7 +59,11 @@ impl CommandModel {
         let services = &self.0.services;
         services
             .admission
-            .admit(self.handle(stream)?.load(), bytes)
+            .admit_with(
+                self.handle(stream)?.load(),
+                bytes,
+                enforces_uniqueness(stream),
+            )
             .and_then(|mut permit| permit.enter_elsewhere(stream).map(|()| permit))
             .map_err(|exhausted| overloaded(services, exhausted))
     }
@@ -108,7 +120,7 @@ impl CommandModel {
         let services = &self.0.services;
         let permit = services
             .admission
-            .admit(handle.load(), bytes)
+            .admit_with(handle.load(), bytes, enforces_uniqueness(stream))
             .map_err(|exhausted| overloaded(services, exhausted))?;
         Ok((shard_term, permit))
     }
@@ -116,8 +128,9 @@ impl CommandModel {
     /// Whether a request must [wait for room](Self::wait_for_room), or queue after others that do.
     pub(super) fn must_queue(&self, shard_term: &ShardTerm, stream: &StreamName) -> bool {
         let services = &self.0.services;
-        let has_room =
-            services.resident() < services.hard_bound() || shard_term.is_resident(stream);
+        let has_room = services.resident() < services.hard_bound()
+            || shard_term.is_resident(stream)
+            || enforces_uniqueness(stream);
         !has_room || services.turns.is_taken(stream)
     }
 

@@ -71,7 +71,7 @@ async fn committed(
     aggregate: &StreamName,
     claim: &StreamName,
 ) -> Result<Holding, Failure> {
-    leadership.barrier().await?;
+    leadership.reserved_barrier().await?;
     let stored = Box::pin(leadership.unique_values().stored(aggregate)).await;
     // Drop the error: it may reveal the holder's id to the client.
     let stored = stored.map_err(|_| {

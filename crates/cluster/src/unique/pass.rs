@@ -178,7 +178,7 @@ impl Runner<'_> {
             .unique_values()
             .replaced_code_drained(kind)
             .await;
-        self.leadership.barrier().await?;
+        self.leadership.reserved_barrier().await?;
         let limit = MIN_PAGE.max(CONCURRENT_AGGREGATES / self.service.progress.shards() as usize);
         let (began, mut lacked_claim) = (Instant::now(), false);
         while !pass.is_done && began.elapsed() < STEP_DURATION {
