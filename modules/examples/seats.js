@@ -24,7 +24,7 @@ export default {
     seat: {
       description: "A seat that one guest at a time can hold.",
       initial: { guest: null },
-      // Reasons to read the current state, each with its reads per second.
+      // The reasons that clients may give for reading the current state, each with a limit in reads per second.
       justifications: { operator: 50 },
       rejections: { "seat-taken": object({ guest: text }) },
       commands: {
@@ -67,7 +67,7 @@ export default {
 
   publications: {
     holds: {
-      description: "Every hold, without its guest.",
+      description: "Announces each seat that is held, without naming the guest.",
       events: { "seat.held": object({ seat: text }) },
       on: { seat: { Held: (_data, meta) => ({ type: "seat.held", data: { seat: meta.id } }) } },
     },

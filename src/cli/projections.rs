@@ -418,7 +418,7 @@ impl Letter {
         }
         named.node.show(&answer, |retried: &Retried| {
             format!(
-                "{} events were applied; the view processes the aggregate's events again\n",
+                "{} events were applied; the view has resumed processing this aggregate's events\n",
                 retried.handled
             )
         })
@@ -428,8 +428,9 @@ impl Letter {
 fn warn_if_local(is_local: bool) {
     if is_local {
         crate::cli::settings::warn(
-            "a member may still run an older release, so this retry or skip applies only to the rows that this \
-             node uses, and only until they are rebuilt",
+            "this retry or skip applies only to the copy of the view that this node uses, and a rebuild will not \
+             repeat it. It could not be recorded for the whole cluster, because a member may still run an older \
+             release",
         );
     }
 }
@@ -556,7 +557,7 @@ fn letter_table(letters: &DeadLetters, named: &Named) -> String {
         // Writing to a string cannot fail.
         writeln!(
             text,
-            "\nthere may be more: phalanx projections dead-letters {name} --after {last} {node_flags}"
+            "\nthere may be more dead letters: phalanx projections dead-letters {name} --after {last} {node_flags}"
         )
         .ok();
     }

@@ -42,11 +42,12 @@ pub(crate) enum RecoveryError {
     NoDataDir(PathBuf),
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("{} belongs to another cluster, shard count or timeline", .0.display())]
+    #[error("the data directory {} belongs to another cluster, or has a different shard count or timeline",
+        .0.display())]
     Foreign(PathBuf),
     #[error(
-        "node {0} cannot hold replicas: it lacks the role `command`, or was told to leave. Recover another \
-         survivor, and pass this data directory with --from"
+        "node {0} cannot hold replicas: it lacks the role `command`, or was told to leave the cluster. Run the \
+         recovery on another surviving node, and pass this data directory with --from"
     )]
     CannotHoldReplicas(NodeId),
     #[error(
@@ -55,8 +56,8 @@ pub(crate) enum RecoveryError {
     )]
     Missing(Vec<ShardId>),
     #[error(
-        "node {node} accepts connections at {address}. If it is healthy, the quorum may not be lost; \
-         otherwise stop it first"
+        "node {node} accepts connections at {address}. If it is healthy, the cluster may still have a quorum and \
+         need no recovery; otherwise stop it first"
     )]
     Alive { node: NodeId, address: String },
     #[error(

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use self::builds::{built_as, command};
 
 const EXIT_WITHIN: Duration = Duration::from_secs(60);
-const WIDENED: &str = "`capacity` is stored as u32, but this build declares i64";
+const WIDENED: &str = "`capacity` is stored as u32, but the code now declares i64";
 
 fn opened() -> Value {
     json!({"Opened": {"title": "Rust", "body": "Ownership", "capacity": 30}})

@@ -1,4 +1,5 @@
-//! The ids of scheduled commands, which put a schedule into the shard of its target.
+//! The ids of scheduled commands. They are built so that a scheduled command is stored in the same shard as its target
+//! aggregate.
 //!
 //! An id is `<the hash of the target's name, 16 hex digits>-<rest>`, and that hash stands in for the hash of
 //! the schedule's own name. So both are in one shard whatever the number of shards. This is format 3; an id of

@@ -187,8 +187,10 @@ fn fields_that_are_stored_by_name_are_compared_by_their_schema() {
     let paid = |brand: Option<&str>| json!({"Paid": {"by": {"kind": "Card", "holder": "ada", "brand": brand}}});
     let catalog = &mut Catalog::default();
     let _first = start::<First>(catalog).unwrap();
-    assert!(refusal::<Renamed>(catalog).contains("`by.Card.holder` is stored"));
-    assert!(refusal::<Required>(catalog).contains("`by.Card.digits` is not stored"));
+    assert!(refusal::<Renamed>(catalog).contains("stored events have `by.Card.holder`"));
+    assert!(
+        refusal::<Required>(catalog).contains("`by.Card.digits` is missing from stored events")
+    );
 
     let _second = start::<Second>(catalog).unwrap();
     assert_eq!(read::<Second>(&store::<First>(&paid(None))), Ok(paid(None)));
@@ -270,7 +272,7 @@ fn a_type_that_is_encoded_alike_but_holds_other_values_is_refused() {
     for (refusal, words) in [
         (
             edit!(Vec<String> => BTreeSet<String>),
-            "`it` is stored as Vec<String>, but this build declares Set<String>",
+            "`it` is stored as Vec<String>, but the code now declares Set<String>",
         ),
         (edit!(u32 => NonZeroU32), "declares NonZero<u32>"),
         (
@@ -279,11 +281,11 @@ fn a_type_that_is_encoded_alike_but_holds_other_values_is_refused() {
         ),
         (
             edit!(#[schemars(skip)] DateTime => Date),
-            "stored as DateTime, but this build declares Date",
+            "stored as DateTime, but the code now declares Date",
         ),
         (
             edit!(Option<String> => Option<Filled>),
-            "`it` may be stored with values that this build refuses",
+            "`it` now has a stricter type",
         ),
         (
             edit!(Tagged<Vec<u8>> => Tagged<BTreeSet<u8>>),
@@ -426,7 +428,7 @@ fn an_upcaster_cannot_read_through_the_edited_enum_that_it_shares_with_current_e
     let record = store::<First>(&event);
     let refused = refusal::<Shared>(catalog);
     assert!(
-        refused.contains("`proof.Signed.note` is stored"),
+        refused.contains("stored events have `proof.Signed.note`"),
         "{refused}"
     );
     drop(start::<Unedited>(&mut catalog.clone()).unwrap());

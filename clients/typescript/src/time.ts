@@ -67,7 +67,7 @@ export function checkAtLeast(least: number, options: Record<string, number | und
   }
 }
 
-/** A duration as the node reads it. */
+/** Formats a duration in the server's syntax, such as `250ms`. */
 export function duration(ms: number | undefined): string | undefined {
   return ms === undefined ? undefined : `${Math.ceil(ms)}ms`;
 }

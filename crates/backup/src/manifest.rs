@@ -10,8 +10,8 @@ use super::error::BackupError;
 use super::objects::{self, ShardFolder, TIMELINE_PREFIX};
 use super::store::Store;
 
-/// A new timeline's format, which every release reads. Raised by the first pack, partition, transaction, erasure or
-/// compressed object.
+/// The backup format in which a new timeline starts. Every release can read it. A timeline moves to a later format
+/// when it first contains merged segments (a pack), a partition, a transaction, an erasure or a compressed object.
 pub(super) const FORMAT: u32 = 1;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! Fills an empty data directory from a backup, as a single-node cluster on a new timeline.
 //!
 //! ```text
-//! same layout:       | the cut, at its positions | gap | erasures | pauses | new events
-//! another one:       | gap over all old positions | the cut, rehashed | gap | erasures | pauses | new events
+//! same layout:       | restored records, at their old positions | gap | erasures | pauses | new events
+//! new layout:        | gap over all old positions | resharded records | gap | erasures | pauses | new events
 //! ```
 //!
 //! With the same layout, short gaps replace omitted records, so later records keep their positions. Effects and
@@ -67,7 +67,7 @@ pub enum RestoreError {
     Shards { stored: u32, configured: u32 },
     #[error(
         "the backup has the boundaries {stored}, but cluster.boundaries is {configured}; set it to match the backup, \
-         or change the boundaries with --shards {shards}"
+         or pass --shards {shards} to restore into the configured boundaries"
     )]
     Boundaries {
         stored: String,
@@ -100,9 +100,9 @@ pub struct Restored {
     pub events: u64,
     /// The time of the backup's newest event, if that is before the target's time.
     pub ends_at: Option<Timestamp>,
-    /// Indexed by the backup's shards.
+    /// How far each of the backup's shards was restored, indexed by shard.
     pub cut: Vec<ShardCut>,
-    /// Empty if everything up to the target is there.
+    /// The records up to the restore target that could not be restored.
     pub left_out: Vec<LeftOut>,
     /// Transactions without a common partition or boundary, which the new layout has turned into single commands.
     pub split_transactions: u64,
@@ -354,8 +354,8 @@ impl NewLog {
                 self.split_transactions += 1;
                 return Ok(());
             }
-            // A purge record has no effect updates, so nothing is written for it. The new cluster purges the erased
-            // streams again.
+            // Purge records also end up here. They contain no effect updates, so they are dropped, and the new cluster
+            // purges the erased streams again.
             Placement::Updates(updates) => {
                 return Box::pin(self.split_updates(record.time_us, updates)).await;
             }
@@ -374,7 +374,8 @@ impl NewLog {
     async fn keep_erased(&mut self, erased: &ErasedAggregates) -> Result<(), RestoreError> {
         let now_us = self.now.as_microsecond();
         for record in erased.records(now_us) {
-            // The tombstone may come from a timeline with different boundaries, so its calls may need to be relocated.
+            // The tombstone may come from a timeline with different boundaries. The hidden streams of the aggregate's
+            // external calls may then have to move to its current shard.
             let record = self.follow_aggregate(record?)?;
             let shard = record.stream.shard_in(&self.layout);
             let moved = rewrite::moved(&record, self.directory.last_position(shard) + 1);

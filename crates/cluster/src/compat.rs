@@ -1,4 +1,4 @@
-//! Released methods that have been renamed.
+//! The old names of renamed methods, kept because they were public in earlier releases.
 
 use std::sync::Arc;
 use std::time::Duration;

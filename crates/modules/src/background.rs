@@ -1,8 +1,8 @@
 //! The background check: after a deployment, every aggregate and view is compared under the former and the new code.
 //!
-//! Each shard's leader compares its streams (`streams`). The leader of the shard with the modules' head stream
-//! collects their results, compares the views with shared rows (`shared_rows`), has the views that differ rebuilt,
-//! and stores the result.
+//! Each shard's leader compares its streams (`streams`). The leader of the shard that records the newest revision
+//! collects their results, and checks the views whose rows are shared between aggregates (`shared_rows`). It triggers
+//! a rebuild of the views that differ, and stores the result.
 //!
 //! Invariant: the index lists every revision whose rows have not been compared with a later one, as a *baseline*. So
 //! a check that is interrupted, even by a deployment, simply begins again.
@@ -118,7 +118,7 @@ impl Modules {
             tokio::select! {
                 () = replaced => backoff.reset(),
                 Err(failure) = attempt => {
-                    phalanx_base::debug!(%failure, "restarting the background check");
+                    phalanx_base::debug!(%failure, "the background check of a deployment failed; restarting it");
                     tokio::time::sleep(backoff.next()).await;
                 }
             }
@@ -180,8 +180,8 @@ impl Modules {
                 keeps_rows,
             });
         }
-        // A difference from any earlier revision may be caused by this deployment. So if this deployment keeps the
-        // views' rows, none of the pending comparisons may trigger a rebuild.
+        // If this deployment asks to keep the views' rows, apply that to the pending comparisons with earlier
+        // revisions too. They would otherwise detect this deployment's changes and trigger a rebuild.
         baselines
             .iter_mut()
             .for_each(|it| it.keeps_rows |= keeps_rows);
@@ -208,7 +208,8 @@ impl Modules {
         }
     }
 
-    /// On the head stream's leader: collects the shards' results, compares shared rows, and stores the report.
+    /// Collects all shards' results, checks the views whose rows are shared between aggregates, and stores the report.
+    /// Runs on the leader of the shard that records the newest module revision.
     async fn finish_check(&self, mut due: PendingCheck, feed: &dyn Feed) -> Result<(), Failure> {
         let (revision, mut backoff) = (due.active.index.deployed(), BACKOFF);
         let (mut sum, ends) = loop {

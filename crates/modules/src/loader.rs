@@ -1,4 +1,5 @@
-//! Loads modules from an index and its texts, and connects them to engines.
+//! Loads the modules of a revision from their stored source code and manifests, and connects them to the JavaScript
+//! engines.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -47,10 +48,10 @@ impl Default for EngineOptions {
 #[derive(Debug, Default)]
 pub struct Installed {
     pub index: Index,
-    /// The hash of the index.
+    /// The hash of the serialized `index`.
     pub(super) sha256: String,
     pub(super) active: BTreeMap<String, Arc<Module>>,
-    /// The index, and the active sources and manifests.
+    /// The serialized `index`, and the source code and manifests of the active modules, keyed by hash.
     pub(super) texts: Texts,
     /// The contents for [`Index::former_texts`], where available.
     pub(super) former_texts: Texts,
@@ -110,7 +111,8 @@ impl Installed {
         &self.index.modules[module]
     }
 
-    /// The newest revision that activated the module of a view or of one of its sources.
+    /// The last revision in which a view's code may have changed. This considers the view's own module, and the
+    /// modules that define the aggregate types it reads.
     pub(super) fn view_code_revision(&self, name: &str) -> u64 {
         let Some((module, view)) = self.views().find(|(_, it)| it.reader.name == name) else {
             return 0;
@@ -136,7 +138,7 @@ impl Installed {
     }
 }
 
-/// A source that has been evaluated.
+/// A module version to deploy. Its source code has already been run to obtain its manifest.
 #[derive(Debug)]
 pub(super) struct NewVersion {
     pub(super) name: String,
@@ -183,7 +185,8 @@ impl Loader {
         }
     }
 
-    /// A loader for checks, whose modules neither log nor count their failures. They must not be installed.
+    /// Returns a loader for deployment checks. The modules that it loads neither log nor count their failures, so they
+    /// must not be used to serve requests.
     pub(super) fn quiet(&self) -> Self {
         Self {
             is_quiet: true,
@@ -246,8 +249,8 @@ impl Loader {
         let mut index = before
             .index
             .activating(revision, &modules, self.is_development);
-        // If an aggregate type moves to another module, carry over the last revision that deliberately changed its
-        // states.
+        // `refolded` is the last revision that changed aggregate states on purpose. It is tracked per module, so carry
+        // it over when an aggregate type moves to another module.
         for module in &modules {
             let owners = module
                 .manifest
@@ -425,7 +428,7 @@ impl Script for EngineScript {
             .is_some_and(Deadline::refuses_calls)
         {
             return Err(ScriptError::Unavailable(
-                "the check has run out of time".to_owned(),
+                "the deployment check has run out of time".to_owned(),
             ));
         }
         let ScriptCall {

@@ -1,4 +1,5 @@
-//! Tries a candidate on a shard's leader, against sampled streams and pending commands.
+//! Tests new module code (the *candidate*) before it is deployed. Each shard's leader runs it against sampled streams
+//! and pending commands.
 //!
 //! A failure counts only if the active version succeeds, so that one broken stream cannot block every deployment.
 
@@ -37,13 +38,13 @@ use super::loader::Installed;
 use super::schemas::{self, fields};
 use super::service::INSTALL_TIMEOUT;
 
-/// How many streams per type are also compared after each of their first records.
+/// For this many streams per type, the old and new code's states are also compared record by record.
 const DETAILED_STREAMS: usize = 16;
-/// How many initial records are compared, and have their upcast events checked.
+/// How many records at the start of a stream are compared one by one, and have their upcast events validated.
 const DETAILED_RECORDS: usize = 256;
 /// How far a chunk of records, a page of effects or the per-record comparison may exceed the time budget.
 const MAX_OVERRUN: Duration = Duration::from_secs(1);
-/// Streams among this many newest events are sampled first.
+/// Sampling starts with the streams that occur in this many of the shard's newest events.
 const NEWEST_EVENTS: u64 = 256;
 const NEWEST_BYTES: usize = 1 << 20;
 /// How many streams per type are listed for random sampling.
@@ -55,14 +56,14 @@ const MAX_COUNTED: usize = 1024;
 const ESTIMATE_PAGES: u64 = 32;
 const ESTIMATE_PAGE_BYTES: usize = 8 << 10;
 
-/// A candidate and its sampling budget.
+/// A request to test new module code (the candidate) on one shard, with limits on sample size and time.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Trial {
     /// The module's name, sent for release 0.3.0, which deploys one module at a time.
     pub(super) module: String,
     /// The revision that the candidate is based on.
     pub(super) base: u64,
-    /// The hash of its index.
+    /// The hash of the candidate's module index.
     pub(super) index: String,
     /// The index, sources and manifests that `base` lacks.
     pub(super) texts: Texts,
@@ -123,7 +124,7 @@ impl Modules {
                 found: Findings::default(),
                 survey: Survey::default(),
             };
-            // Check pending commands first; this is free unless one has changed.
+            // Check pending commands first. This takes no time unless the deployment changes a command's definition.
             let changed = compatibility::changed_commands(&before, &next);
             sampler.check_pending(&changed, began + trial.time / 2)?;
             for (_, new) in next
@@ -160,7 +161,8 @@ impl Modules {
     }
 }
 
-/// The types that a rebuild may have to read. An unchanged view may still need a rebuild from an earlier deployment.
+/// The aggregate types that a view rebuild may have to read. This includes the sources of unchanged views, because an
+/// earlier deployment may still require them to be rebuilt.
 fn sources_of_views(next: &Installed) -> BTreeSet<&str> {
     let sources = next.views().flat_map(|(_, it)| &it.reader.sources);
     sources.map(|it| it.name.as_str()).collect()
@@ -192,7 +194,8 @@ impl Sampler<'_> {
             .pop()
         {
             let detail = format!(
-                "other code has stored events of the type `{kind}`, for example in {stream}"
+                "the new aggregate type `{kind}` already has stored events that were written by different code, for \
+                 example in {stream}"
             );
             self.found
                 .reasons
@@ -346,7 +349,7 @@ impl Sampler<'_> {
         if let Some((sequence, reason)) = verdict.failure {
             self.refuse_replay(
                 kind,
-                format!("{stream} does not replay: event {sequence} cannot be folded: {reason}"),
+                format!("{stream} cannot be replayed by the new code: applying event {sequence} failed: {reason}"),
             );
             return Ok(());
         }
@@ -358,7 +361,7 @@ impl Sampler<'_> {
         }
         if let Some(failure) = verdict.shared_failure {
             let warning = format!(
-                "{stream} does not replay under either the active or the new version: {failure}"
+                "{stream} cannot be replayed by either the active or the new module version: {failure}"
             );
             self.survey.warnings.insert(kind.to_owned(), warning);
         }
@@ -386,7 +389,8 @@ impl Sampler<'_> {
             .or_insert(reason);
     }
 
-    /// The sequence numbers, names and data of a record's upcast events. Empty if that fails, which the replay reports.
+    /// Upcasts a record's events, and returns their sequence numbers, names and data. Returns no events if upcasting
+    /// fails, because the replay reports that failure.
     fn events(
         &self,
         types: &TypeRegistry,
@@ -426,7 +430,7 @@ impl Sampler<'_> {
                 };
                 if let Some(misfit) = schemas::misfit(&declared.schema, data) {
                     self.refuse_replay(kind, format!(
-                        "event {sequence} of {stream} does not fit the schema of `{name}` after its `upcast`: {misfit}"
+                        "event {sequence} of {stream} does not match the schema of `{name}` after upcasting: {misfit}"
                     ));
                     return Ok(());
                 }
@@ -452,7 +456,10 @@ impl Sampler<'_> {
                         || edited.is_some_and(|(old, new)| is_blank(new) && !is_blank(old));
                     if !is_lost {
                         if let Some((old, new)) = edited {
-                            let subject = format!("`{path}` of the stored event `{name}` changes");
+                            let subject = format!(
+                                "the new upcaster changes the value of `{path}` in stored `{name}` \
+                                events"
+                            );
                             let warning = format!(
                                 "{subject}, for example in event {sequence} of {stream}: {} -> {}",
                                 shown(old),
@@ -481,8 +488,8 @@ impl Sampler<'_> {
         Ok(())
     }
 
-    /// Verifies a stream's recorded state hashes. Stops at `until`, or at `self.deadline` within the first
-    /// `DETAILED_RECORDS`.
+    /// Verifies a stream's recorded state hashes. The time limit is `self.deadline` for the first `DETAILED_RECORDS`
+    /// records, and `until` after that.
     fn verify(
         &self,
         types: &TypeRegistry,
@@ -500,7 +507,8 @@ impl Sampler<'_> {
         Ok(check.transpose().map_err(not_ready)?.unwrap_or_default())
     }
 
-    /// Whether a state differs at `sequence` only because the active version diverged from the recorded states.
+    /// Whether the new code fixes a replay bug: it reproduces the stream's recorded state hashes at least up to
+    /// `sequence`, while the active version does not reproduce them.
     fn restores_recorded(
         &self,
         stream: &StreamName,

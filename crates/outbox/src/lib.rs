@@ -141,7 +141,7 @@ impl Outbox {
             _ => None,
         };
         if let Some(Err(error)) = &sources {
-            phalanx_base::error!(%error, "failed to load the sources");
+            phalanx_base::error!(%error, "failed to load the stored state of the Kafka and NATS sources");
         }
         led.run(&self.breakers, writes, workers).await;
     }

@@ -81,8 +81,8 @@ pub struct GroupOptions {
     pub reads: ReadMode,
     /// Decides which follower's appends are batched; shared by a node's groups.
     pub pace: Arc<FollowerBatching>,
-    /// Signals when an empty log may be initialized. Set only on founders with a replica of the shard, which must agree
-    /// on the voters; other nodes wait for a leader's entries.
+    /// Signals when an empty log may be initialized. It is set only on the cluster's initial members that hold a
+    /// replica of the shard, and they must all agree on the voters. Other nodes wait for a leader's entries.
     pub bootstrap: Option<watch::Receiver<bool>>,
 }
 
@@ -123,7 +123,7 @@ pub struct Group {
     vote_floor: VoteFloor,
     vote_guard: Arc<VoteGuard>,
     tie_break: Arc<TieBreak>,
-    /// Whether a task waits for this node's turn in an early election.
+    /// Whether a task is already scheduled to start early pre-votes, because the connection to the leader was lost.
     awaits_turn: AtomicBool,
     /// Held while the voters are being changed.
     reshaping: tokio::sync::Mutex<()>,
@@ -132,11 +132,12 @@ pub struct Group {
     /// The first `leader_commit` received since the group started. It covers everything that was committed while
     /// this node was down.
     first_leader_commit: OnceLock<u64>,
-    /// Whether an accepted leader has sent an append since the last heartbeat round.
+    /// Whether a leader has sent an append since the last heartbeat round. Stale leaders do not count.
     heard: AtomicBool,
-    /// Whether an accepted leader has sent an append since the last call to [`Group::take_news`].
+    /// Whether a leader has sent an append since the last call to [`Group::take_news`]. Stale leaders do not count.
     has_news: AtomicBool,
-    /// The latest term in which this leader had no quorum acknowledgement yet, and when that was first seen.
+    /// The term and approximate time of this node's election as leader. It stands in for the time of the last quorum
+    /// acknowledgement until the first one arrives.
     elected: Mutex<(u64, Instant)>,
 }
 
@@ -316,7 +317,8 @@ impl Group {
         }
     }
 
-    /// Waits for the other founders, and lets the preferred leader go first, so that leaders are spread from the start.
+    /// Bootstraps the group once the other initial members agree. It waits for `grace` to let the preferred leader go
+    /// first, so that leaders are spread across the nodes from the start.
     async fn initialize_later(
         self: Arc<Self>,
         mut consent: watch::Receiver<bool>,
@@ -380,8 +382,8 @@ impl Group {
         true
     }
 
-    /// Resumes serving in the same term after a `ShardTerm` has closed itself. No new term would come, because
-    /// openraft starts no election while this node leads.
+    /// Resumes serving in the same Raft term after the shard has stopped serving on its own (its `ShardTerm` closed).
+    /// Waiting for a new term would not work, because openraft starts no election while this node leads.
     ///
     /// Every earlier proposal is in the log by now or was refused, so none can take effect after the log has been
     /// applied.

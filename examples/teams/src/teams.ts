@@ -40,7 +40,8 @@ export default defineModule({
         if (!refund) return [];
         const cents = z.int().positive().safeParse(refund.amount).data;
         if (!cents) return { refuse: "the refund's amount is not a number of cents" };
-        // A webhook can overtake the reply to the charge. The provider then sends it again.
+        // The refund's webhook may arrive before the invoice is marked as paid. With `retryable`, the provider then
+        // gets an error and sends the webhook again.
         return [{ send: "invoice", id: refund.metadata.invoice, command: "Refund", body: { cents }, retryable: ["not-paid"] }];
       },
     },
@@ -48,7 +49,7 @@ export default defineModule({
 
   views: {
     memberships: {
-      description: "The source of the policy's claims.",
+      description: "Who belongs to which team. The access policy reads its claims from this view.",
       store: "access",
       scope: "aggregate",
       key: "id",
@@ -64,7 +65,7 @@ export default defineModule({
     },
     people: { from: "person", key: "id", columns: { id: "text", name: "text" } },
     members: {
-      description: "The names that teammates see. They go with the person's erasure.",
+      description: "The names that teammates see. A name is deleted when its person is erased.",
       scope: "aggregate",
       key: "id",
       columns: { id: "text", person: "text", team: "text", name: "text" },

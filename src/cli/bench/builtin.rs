@@ -128,7 +128,8 @@ pub(crate) fn product_bytes(event_bytes: usize) -> Result<usize, BenchError> {
         }
     }
     refused(format!(
-        "no event is stored in exactly {event_bytes} bytes; try a slightly different --event-bytes"
+        "cannot generate an event whose stored size is exactly {event_bytes} bytes; try a slightly different \
+         --event-bytes"
     ))
 }
 

@@ -37,7 +37,7 @@ impl Logs {
                         }
                     };
                     if logs.truncated {
-                        settings::warn("earlier entries were dropped");
+                        settings::warn("some of the module's earlier log entries are not shown");
                     }
                     let text = match connection.json {
                         true if after.is_none() || !logs.entries.is_empty() => {

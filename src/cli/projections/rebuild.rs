@@ -104,7 +104,7 @@ impl Arguments {
                 return Err(Failed::Incomplete(verbatim(&answer)));
             }
             return Err(Failed::Incomplete(format!(
-                "the rebuild of {name} ended without new rows, and the old rows are still \
+                "the rebuild of {name} did not complete, and the old rows are still \
                  served\nthe node's log says why; fix that and rebuild again"
             )));
         }
@@ -114,7 +114,7 @@ impl Arguments {
         }
         let seconds = started.elapsed().as_secs_f64();
         Ok(format!(
-            "{name} is rebuilt, after {seconds:.1} s; the new rows are served\n"
+            "{name} is rebuilt (waited {seconds:.1} s); queries now use the new rows\n"
         ))
     }
 }

@@ -24,7 +24,10 @@ pub(crate) async fn catch_up(
     peers: Arc<dyn Peers>,
 ) {
     if journal.is_copy() {
-        tracing::info!("the data directory is a copy; its replicas vote once they have caught up");
+        tracing::info!(
+            "the data directory is a copy and may be out of date; its replicas' voting is restricted \
+            until they have caught up"
+        );
         lift_vote_floors(&journal, &groups, &manager, &*peers).await;
         tracing::info!("the copied data directory has caught up");
     }

@@ -81,12 +81,12 @@ pub(super) enum LogError {
     #[error("another node has changed the catalog of event shapes")]
     Outdated,
     #[error(
-        "event shapes are recorded only once every member is known to run a release that reads data format 3"
+        "event shapes (field names and types) cannot be recorded until every member is known to support data format 3"
     )]
     FormatGate,
     #[error(
-        "this standby has not copied the event shapes yet; its source cluster must have recorded this build's \
-         event shapes"
+        "this standby has not copied the event shapes (field names and types) that this binary uses; a standby \
+         cannot record them itself, so its source cluster must record them first"
     )]
     NotCopied,
 }
@@ -106,7 +106,7 @@ pub(crate) fn catalog_of(record: &Record) -> Result<Catalog, CodecError> {
     Ok(serde_json::from_str(json).map_err(unreadable)?)
 }
 
-/// The stream's sequence number and the catalog; 0 and an empty one before the first is recorded.
+/// Reads the catalog and its stream's sequence number. Returns 0 and an empty catalog if none has been recorded yet.
 pub(super) async fn read(router: &Router) -> Result<(u64, Catalog), LogError> {
     let (answer, _) = Box::pin(router.read_fresh(&stream(), REQUEST_TIMEOUT)).await;
     let Answer::State(view) = answer? else {

@@ -248,8 +248,11 @@ fn a_bad_line_is_named_by_its_number_and_nothing_is_left() {
         line("a-1", "MoneyDeposited", more)
     };
     for (bad, words) in [
-        ("17".to_owned(), "it is not a JSON object"),
-        ("{\"specversion\":".to_owned(), "it is not a CloudEvent"),
+        ("17".to_owned(), "the value is not a JSON object"),
+        (
+            "{\"specversion\":".to_owned(),
+            "the value is not a CloudEvent",
+        ),
         (opened("a-1"), "event 1 of account/a-1 comes after event 1"),
         (opened("a b"), "the id in `source`"),
         (

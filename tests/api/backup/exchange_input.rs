@@ -179,7 +179,10 @@ fn the_limit_of_size_is_that_of_an_event_and_not_of_a_batch() {
         Value::from_iter((0..count).map(padded)).to_string()
     };
     let refused = import(&site, &setup, batch(1, 3 << 20).as_bytes());
-    refused.fails(1, "event 1 of the batch: it is larger than 2097152 bytes");
+    refused.fails(
+        1,
+        "event 1 of the batch: the event is larger than 2097152 bytes",
+    );
     let said = import(&site, &setup, batch(50, 100_000).as_bytes()).ok();
     assert!(said.starts_with("imported 50 events"), "{said}");
 }

@@ -56,7 +56,7 @@ fn projections_are_listed_paused_and_rebuilt_from_the_command_line() {
 
     let (code, said, progress) = phalanx(&url, &["rebuild", "accounts", "--wait"]);
     assert_eq!(code, 0, "{progress}");
-    assert!(said.starts_with("accounts is rebuilt, after "), "{said}");
+    assert!(said.starts_with("accounts is rebuilt (waited "), "{said}");
     // Without a terminal, any progress is printed as plain lines.
     assert!(
         !progress.contains('\r') && !progress.contains('#'),
@@ -126,7 +126,7 @@ fn dead_letters_are_shown_and_resolved_from_the_command_line() {
     let (code, out, error) = phalanx(&url, &["skip", "account_totals", &id]);
     assert_eq!(code, 0, "{error}");
     assert!(
-        out.ends_with("processes the aggregate's events again\n"),
+        out.ends_with("has resumed processing this aggregate's events\n"),
         "{out}"
     );
     let (_, none, _) = phalanx(&url, &["dead-letters", "account_totals"]);

@@ -23,7 +23,7 @@ fn a_fourth_node_joins_under_load_and_takes_its_share() {
     let accounts = accounts(&cluster);
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
     let (id, address) = newcomer(&mut cluster, directory.path());
-    cluster.wait_log(id, "waits to be added to the cluster");
+    cluster.wait_log(id, "is waiting to be added to the cluster");
     let why = cluster.send(id, &Request::get("/readyz?verbose"));
     assert_eq!(why.status, 503);
     assert!(
@@ -211,7 +211,7 @@ fn a_cluster_of_one_says_what_it_needs_to_grow_and_then_grows() {
     cluster.wait_ready(1);
     let accounts = accounts(&cluster);
     cluster.start(2);
-    cluster.wait_log(2, "waits to be added to the cluster");
+    cluster.wait_log(2, "is waiting to be added to the cluster");
 
     let address = second.to_string();
     let join = ["join", "--id", "2", "--address", &address];

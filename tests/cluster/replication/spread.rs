@@ -67,7 +67,9 @@ fn a_node_that_can_be_reached_and_reaches_nobody_is_given_nothing_to_lead() {
     let transfer = Request::post("/v1/shards/0/transfer", r#"{"to":3}"#.to_owned());
     wait::until("a transfer is refused", SOON, || {
         let refusal = cluster.send_once(1, &transfer).text();
-        refusal.contains("too few of its voters").then_some(())
+        refusal
+            .contains("too few of the shard's voters")
+            .then_some(())
     });
     let drain = Request::post("/v1/nodes/1/drain", String::new());
     wait::until("node 2 leads everything", SOON, || {

@@ -104,7 +104,7 @@ fn beside_a_member_of_an_older_release_a_skip_says_that_it_is_local_and_scopes_a
     }
     assert_totals(&cluster, 5);
     let skip = ["projections", "skip", "bill_totals", "--all"];
-    Ran::asking(cluster.address(1), &skip).fails(0, "only to the rows that this node uses");
+    Ran::asking(cluster.address(1), &skip).fails(0, "only to the copy of the view");
     let totals = [1, 2].map(|node| rows(&cluster, node, "bill_totals")[0]["total"].clone());
     assert_eq!(totals, [12, 5]);
     let refused = cluster.send_once(1, &put("owned", ""));

@@ -325,7 +325,7 @@ fn a_parked_schedule_says_so() {
     assert_eq!(flags, [false, true, true]);
     let refused = node.request("DELETE", &behind).send();
     assert!(
-        refused.status == 409 && refused.body.contains("parked, and may still run"),
+        refused.status == 409 && refused.body.contains("It may still run"),
         "{}",
         refused.body
     );

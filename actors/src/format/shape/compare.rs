@@ -9,7 +9,7 @@ use super::{Member, Shape};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Mismatch {
     #[error(
-        "{} is stored as {stored}, but this build declares {declared}",
+        "{} is stored as {stored}, but the code now declares {declared}",
         subject(path)
     )]
     Type {
@@ -17,15 +17,17 @@ pub(crate) enum Mismatch {
         stored: String,
         declared: String,
     },
-    #[error("`{0}` is stored, but this build lacks it (if renamed, add `#[serde(alias)]`)")]
+    #[error(
+        "stored events have `{0}`, but the code no longer declares it (if it was renamed, add `#[serde(alias)]`)"
+    )]
     Missing(String),
-    #[error("`{0}` is not stored, and has no `#[serde(default)]`")]
+    #[error("the field `{0}` is missing from stored events, and has no `#[serde(default)]`")]
     Required(String),
-    #[error("{} may be stored with values that this build refuses", subject(.0))]
+    #[error("{} now has a stricter type, which may reject values that are already stored", subject(.0))]
     Stricter(String),
     #[error(
-        "the event's fields have changed, and cannot be checked because they hold a type whose `Deserialize` cannot be \
-         traced"
+        "the event's fields have changed, and compatibility cannot be checked: the structure of one field's type \
+         cannot be determined from its `Deserialize` implementation"
     )]
     Untraceable,
 }
@@ -112,7 +114,7 @@ fn compare(
     }
 }
 
-/// A restricted shape's type name and bit mask of rejected sample values.
+/// For a type that accepts only some values, returns its name and a bit mask of the test values that it rejects.
 fn limits(shape: &Shape) -> (Option<&str>, u16) {
     match shape {
         Shape::Restricted(restriction) => (restriction.name.as_deref(), restriction.refused),

@@ -1,4 +1,5 @@
-//! Field names and types, from the JSON Schema, for the parts of an event that cannot be traced.
+//! Describes the parts of an event whose structure cannot be discovered by tracing their `Deserialize` implementation.
+//! Their field names and types are taken from the JSON Schema instead.
 //!
 //! Those parts are stored with their field names, so order does not matter. But serde ignores a stored field
 //! that a type no longer has, and a renamed `Option` would silently become `None`.
@@ -29,7 +30,8 @@ struct Place {
 }
 
 impl Outline {
-    /// `None` if no part of the shape is opaque. `schema` includes its `$defs`.
+    /// Describes the parts of `shape` that serde tracing could not inspect, or returns `None` if there are none.
+    /// `schema` must include its `$defs`.
     pub(crate) fn of(shape: &Shape, schema: &Value) -> Option<Self> {
         let mut walk = Walk::new(schema, None);
         match shape {
@@ -92,8 +94,8 @@ impl Outline {
     }
 }
 
-/// The schemas of the current events' opaque fields, by Rust type. They reveal edits to types shared with an upcaster's
-/// struct, which has no schema itself.
+/// The JSON Schemas of the event fields that serde tracing cannot inspect, keyed by Rust type. An upcaster's input
+/// struct has no schema of its own. If it uses one of these types, this schema is used to detect changes to that type.
 #[derive(Debug, Default)]
 pub(crate) struct OpaqueTypes {
     schemas: BTreeMap<&'static str, Value>,
@@ -127,7 +129,8 @@ impl OpaqueTypes {
     }
 }
 
-/// Each name of a struct's opaque fields, with the field's Rust type.
+/// Lists the struct's fields that serde tracing cannot inspect, with their Rust types. A field is listed once for its
+/// name and once for each alias.
 fn opaque_fields(shape: &Shape) -> impl Iterator<Item = (&String, &'static str)> {
     let fields = match shape {
         Shape::Struct(fields) => fields.as_slice(),

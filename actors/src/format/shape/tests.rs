@@ -280,7 +280,7 @@ fn a_refusal_names_the_field() {
     for (refusal, words) in [
         (
             refusal::<Old, Order<Priced<i64>>>(),
-            "`lines[].price` is stored as u32, but this build declares i64",
+            "`lines[].price` is stored as u32, but the code now declares i64",
         ),
         (
             refusal::<Old, Order<Priced<Option<u32>>>>(),
@@ -288,16 +288,19 @@ fn a_refusal_names_the_field() {
         ),
         (
             refusal::<Old, Order<Renamed>>(),
-            "`lines[].price` is stored, but this build lacks it",
+            "stored events have `lines[].price`, but the code no longer declares it",
         ),
         (
             refusal::<Old, Order<Taxed>>(),
-            "`lines[].tax` is not stored",
+            "`lines[].tax` is missing from stored events",
         ),
-        (refusal::<new::Unit, old::Unit>(), "`Litre` is stored"),
+        (
+            refusal::<new::Unit, old::Unit>(),
+            "stored events have `Litre`",
+        ),
         (
             refusal::<(old::Line, Iban, u8), (new::Line, Iban, u8)>(),
-            "cannot be traced",
+            "compatibility cannot be checked",
         ),
     ] {
         assert!(refusal.contains(words), "{refusal}");

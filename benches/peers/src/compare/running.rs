@@ -106,7 +106,9 @@ impl Running {
             let shards = self.shards().await.map_err(|error| error.to_string())?;
             if !leaders_are_spread(&shards) {
                 let leaders: Vec<_> = shards.iter().map(|shard| shard.leader).collect();
-                return Err(format!("the shards are led by {leaders:?}"));
+                return Err(format!(
+                    "leadership is not balanced yet; the shards are led by {leaders:?}"
+                ));
             }
         }
         Ok(())
@@ -146,8 +148,8 @@ pub(super) struct Shard {
     voters: Vec<usize>,
 }
 
-/// Whether leadership is balanced, and so stable: each shard's leader leads at most one shard more than any other of
-/// its voters.
+/// Whether leadership is balanced, so that no more leader transfers are expected. Each shard's leader may lead at most
+/// one more shard than any other voter of that shard.
 fn leaders_are_spread(shards: &[Shard]) -> bool {
     let led = |id: usize| shards.iter().filter(|s| s.leader == Some(id)).count();
     let stays = |shard: &Shard| {

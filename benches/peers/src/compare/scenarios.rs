@@ -27,8 +27,8 @@ const CONFLICTS: [&str; 6] = [
 /// The options of the scenarios.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct ScenarioOptions {
-    /// Measure only each node's work under the same load on growing clusters, for `phalanx-3+query-nodes=2` or the
-    /// variants.
+    /// Run only the growth scenario, which measures the work per node at a fixed load and increasing cluster sizes.
+    /// The default variant is `phalanx-3+query-nodes=2`.
     #[arg(long, conflicts_with_all = CONFLICTS)]
     growth: bool,
     /// Cluster sizes for `--growth`; ratios are to the first.
@@ -136,13 +136,13 @@ impl Scenario {
         for variant in named {
             let features = variant.features;
             let why = if variant.contestant != contestant {
-                format!("takes only variants of {}", contestant.name())
+                format!("supports only variants of {}", contestant.name())
             } else if variant.route.is_some() {
                 "does not support +route".to_owned()
             } else if features.sagas.is_some() {
                 "sends no sagas".to_owned()
             } else if features.reader && self != Self::Growth {
-                "has no view reader".to_owned()
+                "does not support variants that read a view".to_owned()
             } else if features.keys && self == Self::ViewWriter {
                 "sends no keys".to_owned()
             } else {
@@ -227,7 +227,7 @@ mod tests {
         for (scenario, text, why) in [
             (Scenario::Growth, "phalanx", "only variants of phalanx-3"),
             (Scenario::Growth, "phalanx-3+sagas", "no sagas"),
-            (Scenario::Failover, "phalanx-3+production", "no view reader"),
+            (Scenario::Failover, "phalanx-3+production", "read a view"),
             (Scenario::ViewWriter, "phalanx+keys", "no keys"),
         ] {
             let error = scenario.variants(&[text.parse().unwrap()]).unwrap_err();

@@ -30,7 +30,7 @@ pub(super) use phalanx::data_dir;
 pub(super) use postgres::{program as postgres_program, streaming_standbys};
 pub(super) use restate::is_installed as restate_is_installed;
 
-/// How long a contestant may take until it is ready.
+/// How long a benchmarked system may take to become ready.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Variant {

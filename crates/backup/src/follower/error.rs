@@ -23,7 +23,7 @@ pub(crate) enum FollowError {
 pub(super) enum CopyError {
     #[error("{}", StandbySettings::rename_keys(.0))]
     Backup(#[from] BackupError),
-    #[error("the store did not answer in time")]
+    #[error("the source's backup store did not answer in time")]
     Timeout,
     #[error("shard {shard} of the standby: {failure}")]
     Leader { shard: ShardId, failure: Failure },
@@ -46,7 +46,8 @@ pub(super) enum CopyError {
     #[error("the source's record at {position} has the unknown type `{kind}`; upgrade the standby")]
     UnknownType { position: Position, kind: String },
     #[error(
-        "the source's record at {0} is not in its aggregate's shard; use `phalanx restore --shards` instead"
+        "the source's record at {0} is not in its aggregate's shard, so a standby cannot copy it; use `phalanx \
+         restore --shards` instead"
     )]
     Misplaced(Position),
     #[error(
@@ -68,7 +69,8 @@ pub(super) enum CopyError {
 }
 
 impl CopyError {
-    /// Whether the store is unreachable or has lost data. An upgrade would not help.
+    /// Whether the backup store is unreachable or has lost data. Errors that upgrading this node could fix do not
+    /// count.
     pub(super) fn is_store_failure(&self) -> bool {
         match self {
             Self::Backup(BackupError::Newer { .. } | BackupError::Codec(_)) => false,

@@ -211,8 +211,9 @@ fn read_mirror(journal: &Journal, shard: ShardId, generation: u64) -> Result<Mir
     Ok(mirror)
 }
 
-/// Translates source positions into this shard's positions, by binary search for the first batch that reaches each one.
-/// Appending batches changes the result only if they cover more of the source log.
+/// Translates positions in the source's log into positions in this standby shard. For each one, a binary search finds
+/// the first copied batch that reaches it. Later batches change the result only if they cover more of the source's
+/// log.
 async fn locate(
     leadership: &Leadership,
     parent: ShardId,

@@ -13,13 +13,15 @@ const READ_BYTES: usize = 1 << 20;
 /// Why the input cannot be split into events.
 #[derive(Debug, thiserror::Error)]
 pub enum SyntaxError {
-    #[error("it is larger than {0} bytes, which is the limit for replication between members")]
+    #[error(
+        "the event is larger than {0} bytes, which is the limit for replication between members"
+    )]
     TooLarge(usize),
     #[error(
-        "it is not a JSON object; the input must be UTF-8, with CloudEvents one after the other or in an array"
+        "the value is not a JSON object; the input must be UTF-8, with CloudEvents one after the other or in an array"
     )]
     NotAnObject,
-    #[error("it is not a CloudEvent: {0}")]
+    #[error("the value is not a CloudEvent: {0}")]
     Json(String),
     #[error("an event in a batch must be followed by `,` or `]`")]
     Separator,
@@ -94,7 +96,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
         self.bytes_read
     }
 
-    /// At least doubles the unread part, so that a large event is parsed only a few times.
+    /// Reads more input. An incomplete event is parsed again after each call, so the amount of buffered input is
+    /// doubled to keep the number of attempts low.
     pub(super) async fn fill(&mut self) -> io::Result<()> {
         self.buffer.drain(..self.start);
         self.start = 0;

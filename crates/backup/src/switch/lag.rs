@@ -11,7 +11,7 @@ use crate::standbys::Shipped;
 pub(super) struct Lag {
     /// The shipping progress that each source shard has reported. Empty until the store has been read.
     pub(super) shipped: Vec<Option<Shipped>>,
-    /// When the most recent copy step that found nothing to apply began.
+    /// The start time of the last poll of the source's backup that found no new records.
     pub(super) empty_step_us: i64,
     /// For each source shard, the time up to which the standby has all of its commits, or 0 if unknown.
     current_us: Vec<i64>,
@@ -35,7 +35,8 @@ impl Lag {
         }
     }
 
-    /// Unlike [`Self::current_as_of_us`], this never assumes that a silent source is idle.
+    /// The time up to which the standby is known to have all of the source's commits. Unlike
+    /// [`Self::current_as_of_us`], this does not assume that a source which reports no progress is idle.
     pub(super) fn complete_until(&self, copied: &Copied) -> Option<Timestamp> {
         let applied = copied.positions.iter().zip(&copied.times_us).enumerate();
         let times_us =

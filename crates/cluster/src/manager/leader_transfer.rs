@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A replica with more unapplied entries is rebuilding its index, and could not serve until that is done.
 const MAX_UNAPPLIED: u64 = 16 * MAX_LAG;
 
-/// How urgent a transfer is, which decides the targets accepted as a last resort.
+/// How urgent a leader transfer is. The more urgent it is, the more kinds of node are acceptable as its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Urgency {
     /// The transfer is optional. The target must have disk space and must not be draining.
@@ -213,7 +213,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// The limit on concurrent transfers. It grows with the shard count, or a drain would outlast the grace period.
+    /// The limit on concurrent leader transfers. It grows with the shard count, so that a node with many shards can
+    /// still hand them all over within the shutdown grace period.
     pub(super) fn moves_at_once(&self) -> usize {
         (self.node.every_shard().len() / SHARDS_PER_TRANSFER).max(CONCURRENT_TRANSFERS)
     }
@@ -263,7 +264,7 @@ impl LeaderTransfer {
         urgency: Urgency,
     ) -> Result<(), &'static str> {
         if !self.is_electable(target, shard) {
-            return Err("reaches too few of its voters to be elected");
+            return Err("is connected to too few of the shard's voters to be elected");
         }
         if let Some(reason) = cannot_serve(target, shard) {
             return Err(reason);
@@ -433,7 +434,8 @@ impl LeaderTransfer {
     }
 }
 
-/// Why a node could not serve a shard if it led it, as far as its status tells.
+/// Checks the status that `target` reported, and returns the reason if it would be unable to serve the shard as
+/// leader.
 fn cannot_serve(target: &NodeView, shard: ShardId) -> Option<&'static str> {
     let replica = target.shards.iter().find(|at| at.shard == shard)?;
     if replica.refusal.is_some() {

@@ -37,14 +37,14 @@ pub enum ChangeError {
         code: String,
         /// The human-readable reason.
         detail: String,
-        /// Its fields.
+        /// The rejection's additional fields.
         fields: Map<String, Value>,
     },
     /// The request failed.
     #[error("{0}")]
     Failed(Failure),
     /// The change is recorded, but reading its progress failed.
-    #[error("the change is recorded, but its progress is unavailable: {0}; try again")]
+    #[error("the membership change is recorded, but reading its progress failed: {0}; try again")]
     Unseen(Failure),
     /// The node was started as a cluster of one, and accepts no peers.
     #[error(
@@ -227,7 +227,7 @@ impl MembersClient {
             }
             let address = self.node.membership.roster.own_address();
             return Err(format!(
-                "node {me} waits to be added to the cluster; run: phalanx cluster join --id {me} --address \
+                "node {me} is waiting to be added to the cluster; run: phalanx cluster join --id {me} --address \
                  {address} --url <http address of a member>"
             ));
         }

@@ -139,7 +139,10 @@ impl MembershipSync {
                 .await
             {
                 Ok(()) => self.members.wake_sync.notify_one(),
-                Err(error) => phalanx_base::warn!(id, %error, "failed to remove a lost member"),
+                Err(error) => {
+                    phalanx_base::warn!(id, %error, "failed to remove a member that `phalanx recover` \
+                    declared lost")
+                }
             }
         }
     }

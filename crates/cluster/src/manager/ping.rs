@@ -1,9 +1,9 @@
 //! Pings peers to detect unresponsive ones, check that this node is reachable, spread membership
 //! updates and compare clocks.
 //!
-//! A cut link looks slow until its keepalive closes it; pings detect it sooner. They also update a node that was
-//! down during a join. That node cannot ask the membership shard's leader if electing one needs its vote for the
-//! new member.
+//! Pings detect a broken connection sooner than its keepalive does. They also tell a node about members that joined
+//! while it was down. It cannot always learn that from the membership shard's leader, because there may be no leader
+//! until it votes for the new member.
 //!
 //! Missed rounds are counted instead of elapsed time, so a node that was itself paused does not
 //! suspect its peers. Invariant: only committed membership is passed on.
@@ -199,8 +199,8 @@ impl Pinger {
         let began = tokio::time::Instant::now();
         while !clock.is_synchronized() {
             self.ping_once(self.node.peers.peers().into_iter()).await;
-            // Keep waiting past the timeout if no peer has replied, since a leader would have no quorum anyway. The
-            // exception is a node that is a shard's only voter.
+            // After the timeout, use the best clock estimate so far. If no peer has replied, keep waiting instead,
+            // because this node could not reach a quorum anyway. That does not apply if it is a shard's only voter.
             let mut shards = self.node.groups.shards().into_iter();
             let is_sole_voter = shards.any(|it| it.voters == [self.node.me()]);
             if began.elapsed() >= CLOCK_SYNC_TIMEOUT && (is_sole_voter || clock.has_heard_a_peer())

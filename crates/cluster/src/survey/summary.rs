@@ -1,5 +1,5 @@
-//! What a survey has found, and the boundaries that follow from it. Its size depends on the number of types, not on
-//! the length of the history.
+//! Summarizes which aggregate types share transactions in the log, and derives `cluster.boundaries` from that. The
+//! summary's size depends on the number of types, not on the length of the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 const RECENT_HOURS: usize = 24;
 const HOUR_US: i64 = 3_600_000_000;
 
-/// The transactions and events of a part of the history, by aggregate type.
+/// Summarizes the transactions and events in a part of the log, by aggregate type.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct TypeSummary {
@@ -35,7 +35,7 @@ impl TypeSummary {
     pub(super) fn add_transaction(&mut self, participants: &[StreamName]) {
         self.transactions += 1;
         let types = participants.iter().map(|it| it.aggregate_type().to_owned());
-        // Whether two aggregates always share a shard is the same for any shard count above one, so use two.
+        // `keeps_together` gives the same result for every shard count above one, so any such count will do.
         let layout = Layout::new(2);
         let mut pairs = participants.windows(2);
         if pairs.any(|pair| !layout.keeps_together(&pair[0], &pair[1])) {
@@ -59,7 +59,7 @@ impl TypeSummary {
         }
     }
 
-    /// Adds another part of the history. The order does not matter.
+    /// Adds the summary of another part of the log. Summaries can be merged in any order.
     pub fn merge(&mut self, other: Self) {
         self.events += other.events;
         self.transactions += other.transactions;

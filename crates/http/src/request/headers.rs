@@ -19,7 +19,7 @@ use crate::response::problem::Problem;
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// Set to `true` on a replayed reply.
 pub(crate) const IDEMPOTENT_REPLAY: HeaderName = HeaderName::from_static("idempotent-replay");
-/// Names the reason of a fresh read.
+/// The client's reason for reading an aggregate's current state.
 pub(crate) const JUSTIFICATION: HeaderName = HeaderName::from_static("phalanx-justification");
 /// The real-world time of the fact that a command reports.
 pub(crate) const OCCURRED_AT: HeaderName = HeaderName::from_static("phalanx-occurred-at");
@@ -90,7 +90,7 @@ impl CommandHeaders {
                 if value.as_bytes().trim_ascii() != b"*" {
                     return Err(Problem::header(
                         "If-None-Match",
-                        "If-None-Match takes only `*` on a command",
+                        "for a command, If-None-Match must be `*`",
                     ));
                 }
                 absent = true;
@@ -138,9 +138,9 @@ pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
 #[derive(Debug, Default)]
 pub(crate) struct ReadHeaders<'a> {
     pub(crate) justification: Option<&'a str>,
-    /// 412 unless one of these is current.
+    /// The response is 412 unless one of these ETags matches the current state.
     pub(crate) if_match: Option<Tags>,
-    /// 304 when one of these is current.
+    /// The response is 304 if one of these ETags matches the current state.
     pub(crate) if_none_match: Option<Tags>,
 }
 

@@ -1,5 +1,5 @@
-//! The journal's disk trait: atomic batches over four ordered tables, a small mark file, and free
-//! space. RocksDB and a simulated disk implement it.
+//! The journal's disk trait. It writes atomic batches to four ordered tables, keeps the high-water mark in a small
+//! file, and reports free space. RocksDB and a simulated disk implement it.
 //!
 //! Invariant: a batch written with [`Durability::Logged`] survives any crash once a later
 //! `sync_log` has returned. A [`Durability::Lazy`] batch may be lost, but only together with all
@@ -20,7 +20,7 @@ use super::rows::LogKey;
 pub(crate) enum Table {
     /// Log entries.
     Log,
-    /// Stream rows, idempotency keys and applied marks.
+    /// The index of each stream's records, idempotency keys, and how far each shard's log has been applied.
     Index,
     /// Snapshots of aggregates.
     Snapshot,
@@ -69,7 +69,7 @@ pub(crate) enum DiskError {
     #[error("the simulated machine crashed")]
     Crashed,
     /// A memory-only read missed the cache.
-    #[error("the read would wait for the device")]
+    #[error("the data is not cached, and this read must not block on disk I/O")]
     WouldBlock,
 }
 
@@ -254,7 +254,7 @@ pub(crate) struct Scan<'a> {
 pub enum ReclaimStep {
     /// There is nothing to do.
     Idle,
-    /// A shard is refused, or a table file is damaged.
+    /// A local replica is out of service, or a table file is damaged.
     Blocked,
     /// Something was done, and more may follow.
     Progress,
@@ -285,7 +285,7 @@ pub enum PurgeStep {
     Writing,
     /// The purge is temporarily blocked.
     Waiting {
-        /// What blocks it.
+        /// What the purge is waiting for.
         reason: &'static str,
     },
     /// The next step needs more free space.
@@ -295,7 +295,7 @@ pub enum PurgeStep {
     },
 }
 
-/// The storage under the journal: four ordered tables and a mark file.
+/// The storage under the journal: four ordered tables, and a file that holds the high-water mark.
 pub(crate) trait Disk: Debug + Send + Sync {
     /// Applies a batch, making it visible to readers.
     fn write(&self, batch: &Batch, durability: Durability) -> Result<(), DiskError>;
@@ -329,7 +329,7 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Makes everything durable, lazy batches included.
     fn flush(&self) -> Result<(), DiskError>;
 
-    /// Called before all rows of a refused shard are deleted. May delete some immediately.
+    /// Called before all rows of a discarded replica are deleted. May delete some of them immediately.
     fn before_discard(&self, _shard: ShardId) {}
 
     /// The name of a known damaged file that discarding this shard would delete.
@@ -337,9 +337,9 @@ pub(crate) trait Disk: Debug + Send + Sync {
         None
     }
 
-    /// Takes one step towards freeing the space of discarded shards, using at most about `room_bytes`.
-    /// `settled_ends` returns the index below which each shard's log rows never change, or `None` while a
-    /// shard is refused.
+    /// Takes one step towards freeing the space of discarded shards, using at most about `room_bytes`. `settled_ends`
+    /// returns the index below which each shard's log rows never change. It returns `None` while any local replica is
+    /// out of service.
     fn reclaim(
         &self,
         _room_bytes: u64,
@@ -360,8 +360,8 @@ pub(crate) trait Disk: Debug + Send + Sync {
         self.flush().map(|()| PurgeStep::Idle)
     }
 
-    /// Scans about one index file, starting at `from`. Removes expired idempotency keys if they justify a
-    /// compaction that fits in `room_bytes`. `None` ends the sweep.
+    /// Scans about one index file for expired idempotency keys, starting at `from`. Compacts them away if there are
+    /// enough of them and the compaction fits in `room_bytes`. Returns `None` when the sweep is complete.
     fn sweep_keys(
         &self,
         _from: &[u8],

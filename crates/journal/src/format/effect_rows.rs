@@ -43,7 +43,7 @@ pub struct EffectCounts {
 }
 
 impl EffectCounts {
-    /// The count of the effect's queue.
+    /// Returns the counter for the queue that `effect` belongs in.
     pub(crate) fn of(&mut self, effect: &PendingEffect) -> &mut u64 {
         match (&effect.parked, &effect.delivery.timer) {
             (Some(_), _) => &mut self.parked,
@@ -106,7 +106,7 @@ impl EffectRange {
         }
     }
 
-    /// The parked effects of the sources whose names begin with `prefix`.
+    /// The parked effects that were caused by aggregates whose stream names begin with `prefix`.
     pub fn parked_under(shard: ShardId, prefix: &str) -> Self {
         let mut from = queue_start(shard, PARKED);
         from.extend_from_slice(prefix.as_bytes());
@@ -167,8 +167,9 @@ fn parked_prefix(shard: ShardId, source: &StreamName, target: &StreamName) -> Ve
     key
 }
 
-/// The time under which a timer is queued: the later of its due time and its creation time. A reader
-/// therefore never has to look further back than the time of the oldest record that it has not seen.
+/// The time under which a timer is queued: the later of its due time and its creation time. A timer that is already
+/// overdue when it is created is thus not queued in the past. So a reader of the queue only has to look back as far as
+/// the oldest record that it has not seen.
 pub fn queued_at_us(effect: &PendingEffect) -> Option<i64> {
     let timer = effect.delivery.timer.as_ref()?;
     Some(timer.due_us.max(effect.time_us))

@@ -1,4 +1,4 @@
-//! Throttles a check's blocking work, so that engines stay available for commands.
+//! Throttles the background check of a deployment, so that the JavaScript engines stay available for commands.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use phalanx_journal::Journal;
 const SLICE: Duration = Duration::from_millis(5);
 /// The ratio of pause to work while requests are in flight. An idle node does not pause.
 const PAUSE_FACTOR: u32 = 9;
-/// Caps the pause: a very long slice was probably blocked, not working.
+/// The longest pause. Pauses grow with the time worked, but a very long step was probably blocked rather than busy.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs blocking `work` with throttling. Between steps, `work` must call the function that it is given. That function

@@ -61,7 +61,8 @@ fn converted<'a>(before: &'a Installed, next: &'a Installed) -> Vec<Converted<'a
 }
 
 impl Modules {
-    /// For each lost field, the query for stored events that have it, and a message.
+    /// Finds the event fields that the new upcasters would drop. For each field, returns a query that finds stored
+    /// events containing it, and a message that describes the loss.
     pub(super) async fn lost_by_upcasters(
         &self,
         before: &Installed,

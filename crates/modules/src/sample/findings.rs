@@ -1,4 +1,4 @@
-//! What a shard's leader reports about a candidate.
+//! What a shard's leader reports after testing new module code before its deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ pub(crate) struct Findings {
     pub(crate) sampled: u64,
     pub(crate) reasons: Vec<Reason>,
     pub(crate) warnings: Vec<String>,
-    /// The views that differ.
+    /// The views for which the new code produces different rows than the active code.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) views: BTreeSet<String>,
     /// The detailed findings. Release 0.4.0 neither sends nor reads this field.
@@ -21,7 +21,8 @@ pub(crate) struct Findings {
     pub(crate) survey: Option<Box<Survey>>,
 }
 
-/// The findings that the deploying node adds up before it judges them.
+/// One shard's detailed findings. The deploying node merges the findings of all shards, and then decides whether to
+/// accept the deployment.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Survey {
@@ -87,7 +88,8 @@ impl Survey {
     }
 }
 
-/// The refusal for undeclared state changes. Only the plan shows the values.
+/// The reason for refusing a deployment that changes aggregate states without declaring it. It names an example, but
+/// the differing values appear only in the deployment plan.
 pub(crate) fn undeclared_change(states: &StateChanges) -> Reason {
     let kind = &states.aggregate_type;
     let example = states.fields.first().and_then(|field| {

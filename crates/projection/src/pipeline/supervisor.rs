@@ -1,10 +1,12 @@
-//! Supervises the projectors of a node, one actor for each build, or for each shard of a scoped one.
+//! Supervises a node's projectors. Each view build (one set of a view's tables) has one projector actor, or one per
+//! shard if the view is scoped by aggregate.
 //!
 //! A failed projector is restarted from the stored offset with exponential backoff. The supervisor
 //! never gives up, since the cause (a full disk, a corrupt shard) may be fixed while the node runs.
 //!
-//! Invariant: no build has two projectors for one shard, nor one for a shard that another node holds. A loan is
-//! recalled when its build is stopped, and before a message goes to one of its shards.
+//! Invariant: a view build has at most one projector per shard, and none for a shard that is delegated to another
+//! node. Delegated shards are taken back when the view build is stopped, and before a message is sent to one of their
+//! projectors.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -30,13 +32,13 @@ const TASK: &str = "projector-supervisor";
 /// The longest pause before a restart; also the pause while the store cannot be read.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
-/// After shards were taken back from other nodes so that a local projector could receive a message, they are not
-/// delegated again for this long, because more messages are likely.
+/// How long to wait before delegating shards to other nodes again, after taking them back to deliver a message to a
+/// local projector. More messages are likely to follow.
 const LEND_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) enum SupervisorMessage {
-    /// Start a build's projectors.
+    /// Start the projectors of a view build.
     Fill {
         build: Arc<Build>,
         paused: watch::Receiver<bool>,
@@ -47,8 +49,8 @@ pub(crate) enum SupervisorMessage {
         shard: ShardId,
         message: ProjectorMessage,
     },
-    /// Take back the shards of a build that other nodes project. Then delegate the shards in `loan`, unless this node
-    /// needs their projectors.
+    /// Take back the view build's shards that are delegated to other nodes. Then delegate the shards in `loan`, unless
+    /// the local projectors are handling a request or have just been sent one.
     Lend {
         build: BuildId,
         loan: Option<Loan>,
@@ -56,12 +58,12 @@ pub(crate) enum SupervisorMessage {
     },
     /// Start the projector of a shard again.
     Restart { job: Job, failures: u32 },
-    /// Stop filling a build; replies once its projectors have stopped.
+    /// Stop the projectors of a view build. Replies once they have stopped.
     StopBuild {
         build: BuildId,
         reply: oneshot::Sender<()>,
     },
-    /// Stop filling all builds; replies once all projectors have stopped.
+    /// Stop all projectors. Replies once they have stopped.
     StopAllBuilds { reply: oneshot::Sender<()> },
 }
 
@@ -104,7 +106,7 @@ struct Running {
     job: Job,
     actor: ActorRef<ProjectorMessage>,
     failures: u32,
-    /// Its progress at start. Any advance resets the failure count.
+    /// The value of `Job::reached` when the projector started. Any progress beyond it resets the failure count.
     started_at: u64,
 }
 
@@ -112,7 +114,8 @@ struct Running {
 pub(crate) struct SupervisorState {
     context: ProjectorContext,
     running: HashMap<ActorId, Running>,
-    /// The builds being projected. A reloaded `Build` counts as different, despite its id.
+    /// The view builds being projected. They are compared by pointer, so a reloaded `Build` with the same id counts as
+    /// a different one.
     filled: Vec<Filled>,
 }
 
@@ -170,7 +173,8 @@ impl SupervisorState {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             SupervisorMessage::Fill { build, paused } => {
-                // The build's code is gone.
+                // Without a definition, this node no longer has the view code for these tables, and cannot update
+                // them.
                 let Some(definition) = build.definition.clone() else {
                     return Ok(());
                 };
@@ -253,7 +257,8 @@ impl SupervisorState {
                 None => self.context.standing.is(StoreRole::Writing),
             };
             if !may_fill {
-                // This node no longer writes. The next writer restarts all projectors.
+                // This node is no longer allowed to write these rows, so do not restart the projector. The node
+                // that takes over starts its own.
                 phalanx_base::debug!(projection = job.build.name, shard = job.shard, %error, "projector exited");
                 return;
             }
@@ -278,7 +283,8 @@ impl SupervisorState {
             .any(|filled| Arc::ptr_eq(&filled.job.build, build))
     }
 
-    /// Whether `job` has a projector. The entire build may have been restarted during a backoff.
+    /// Whether a projector is already running for `job`. While a failed projector waits for its restart, all of the
+    /// view's projectors may have been restarted for another reason.
     fn runs(&self, job: &Job) -> bool {
         let same = |running: &Running| {
             Arc::ptr_eq(&running.job.build, &job.build) && running.job.shard == job.shard
@@ -286,7 +292,7 @@ impl SupervisorState {
         self.running.values().any(same)
     }
 
-    /// The stored offsets of a build; empty when the writer is gone.
+    /// Reads a view build's stored offsets. Returns an empty list if the read fails or the writer task has stopped.
     async fn offsets(&self, build: &Arc<Build>) -> Vec<u64> {
         let asked = self.context.writer.ask(|reply| Control::Offsets {
             build: Arc::clone(build),
@@ -332,7 +338,8 @@ impl SupervisorState {
         self.start_all(myself, &job).await
     }
 
-    /// Returns whether this node had lent the build. A failed recall releases the writer lock.
+    /// Takes back the view build's shards that this node has delegated to other nodes, and returns whether there were
+    /// any. If that fails, this node gives up the writer lock.
     async fn recall(&self, build: &Arc<Build>) -> bool {
         let is_lent = build.sharing.borrowed.is_none() && build.sharing.loan().is_some();
         if is_lent {
@@ -345,7 +352,7 @@ impl SupervisorState {
         is_lent
     }
 
-    /// Starts the projectors that a build lacks on this node.
+    /// Starts the view build's projectors that should run on this node but are not running yet.
     async fn start_all(
         &mut self,
         myself: &ActorRef<SupervisorMessage>,
@@ -407,7 +414,7 @@ impl SupervisorState {
         Ok(())
     }
 
-    /// Stops the projectors of some builds and waits until they have.
+    /// Stops the projectors of the view builds that `is_left` selects, and waits for them to exit.
     async fn stop(&mut self, is_left: impl Fn(BuildId) -> bool) {
         let left: Vec<_> = self
             .running

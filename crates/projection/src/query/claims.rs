@@ -1,10 +1,11 @@
 //! Looks up principals' authorization claims in a view.
 //!
 //! Invariant: rows and dead letters come from one snapshot, and a row whose aggregate has a dead letter grants
-//! nothing, because that letter may be blocking its removal.
+//! nothing, because the dead letter may be holding back the event that removes the row.
 //!
-//! Outdated rows may stand still until their rebuild ends, so a lookup does not wait for them. It replays the
-//! aggregates with missing events under the current code, into an *overlay* that replaces those aggregates' rows.
+//! An outdated view may get no updates until its rebuild ends, so a lookup does not wait for it to catch up. It
+//! replays the aggregates with missing events under the current code, into an *overlay* that replaces those
+//! aggregates' rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,7 +49,8 @@ fn owner_type(definition: &ProjectionDefinition) -> &'static str {
     definition.aggregate_types().next().unwrap_or_default()
 }
 
-/// Whether `live` is outdated, and the changes that it lacks can be computed in memory with the current definition.
+/// Whether the served rows (`live`) are outdated, and the events that they lack can be applied in memory using the
+/// view's current definition (`present`).
 fn takes_overlay(live: &Build, present: &ProjectionDefinition) -> bool {
     live.is_outdated()
         && live.version <= present.version
@@ -77,7 +79,8 @@ impl Views {
             let read = Box::pin(self.claim_at(&entry, source, principals, &fresh.after, until));
             tokio::select! {
                 found = read => return found,
-                // Restart, since a replaced build may never advance. The sender lives as long as `entry`.
+                // The view has switched to rebuilt tables. Start again, because the old tables may never catch up.
+                // `changed` cannot fail, since its sender lives as long as `entry`.
                 _swapped = swaps.changed() => {}
             }
         }
@@ -115,7 +118,8 @@ impl Views {
         Box::pin(self.read_claim(entry, source, principals, fresh(offsets), Some(&*overlay))).await
     }
 
-    /// Brings an overlay up to `heads`. Returns the offsets that the stored rows must have reached.
+    /// Updates the in-memory rows to include all events up to the shard positions in `heads`. Returns the offsets that
+    /// the view's stored rows must have reached before the two can be combined.
     async fn update_overlay(
         &self,
         entry: &Entry,
@@ -235,8 +239,8 @@ impl Views {
         mut fresh: Freshness,
         overlay: Option<&Overlay>,
     ) -> Result<ClaimValues, ViewError> {
-        // Add a dummy position. A lone position would be treated as the client's own write, and the query would fail if
-        // that event were dead-lettered.
+        // Add a dummy position, so that `after` never has exactly one. A single position is treated as a
+        // read-your-writes request, which fails if the event at that position became a dead letter.
         fresh.after.push(Position {
             shard: 0,
             number: 0,

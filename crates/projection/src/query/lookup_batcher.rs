@@ -70,7 +70,7 @@ struct Queue {
 pub(crate) type CachedSql = Option<(BuildId, TableSql)>;
 
 impl LookupBatcher {
-    /// Looks up a key. The read starts after this call.
+    /// Looks up a row by key. The lookup never joins a store query that is already running.
     pub(crate) async fn row(
         &self,
         views: &Views,
@@ -100,7 +100,8 @@ impl LookupBatcher {
     /// Takes the next batch. If it is empty, records that no task is draining the queue any more.
     fn next(&self) -> Vec<PendingLookup> {
         let mut queue = self.queue.lock();
-        // Cancelled lookups would delay the others until those give up too.
+        // Drop cancelled lookups. Under overload, running them would delay the remaining ones until those time out
+        // too.
         queue.waiting.retain(|pending| !pending.reply.is_closed());
         let count = queue.waiting.len().min(MAX_BATCH_ROWS);
         queue.is_served = count > 0;

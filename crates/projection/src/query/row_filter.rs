@@ -151,7 +151,7 @@ impl Predicate {
         self.0.iter().any(holds)
     }
 
-    /// The columns that [`Self::visibility`] needs to have tracked.
+    /// The columns whose old and new values [`Self::visibility`] needs for each change.
     pub(crate) fn tracked_columns(&self) -> Vec<usize> {
         let others = self.0.iter().filter(|condition| !condition.is_key);
         others.map(|condition| condition.column).collect()

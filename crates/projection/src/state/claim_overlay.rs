@@ -1,5 +1,5 @@
-//! Claims computed with the current code, for aggregates whose rows in an outdated view lack events. See
-//! `query::claims`.
+//! In-memory rows for looking up authorization claims while a view is outdated. They are computed with the current
+//! code, and replace the stored rows of aggregates that have newer events. See `query::claims`.
 
 use std::collections::HashMap;
 
@@ -21,7 +21,8 @@ pub(crate) struct Overlay {
     pub(crate) shards: Vec<ShardOverlay>,
 }
 
-/// Invariant: `owners` has every aggregate with an event between the build's offset and `searched`. This holds
+/// One shard's part of an `Overlay`. The log has been searched for changed aggregates up to position `searched`.
+/// Invariant: `owners` lists every aggregate with an event between the view's stored offset and `searched`. This holds
 /// at each `await`, so the next lookup can resume after a timeout.
 #[derive(Debug, Default)]
 pub(crate) struct ShardOverlay {

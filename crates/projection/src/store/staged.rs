@@ -1,9 +1,11 @@
-//! Stores the rows of a bulk load as numbered slices, until they are applied to the build's tables.
+//! Stages the rows of a bulk load in a separate table, until they are applied to the view's tables. The rows are
+//! stored in numbered batches called *slices*.
 //!
 //! Meanwhile the table of slices is listed among the build's tables. So checksums, scrubs and purges cover it, and an
 //! older release sees a mismatch with its definition and drops the build.
 //!
-//! Invariant: slices count only once they are sealed, which happens in the transaction that moves the offsets.
+//! Invariant: slices are applied only if the `SEAL` marker exists. It is written in the transaction that advances the
+//! view's offsets.
 
 use std::fmt::Write as _;
 
@@ -20,14 +22,14 @@ use crate::state::build::Build;
 use crate::state::error::StoreError;
 use crate::state::stored::STAGED_TABLE;
 
-/// The id of the empty slice that marks staging as complete.
+/// The id of the empty marker row that is written once all rows of the bulk load are staged.
 pub(crate) const SEAL: i64 = i64::MAX;
 
 pub(super) fn table() -> Table {
     Table::new(STAGED_TABLE, "id").integer("id").text("slice")
 }
 
-/// Appends a value. Slices are stored in this form.
+/// Appends a value to `out`, in the format in which staged rows are stored.
 pub(crate) fn encode(value: &Value, out: &mut String) {
     // Writing to a string cannot fail.
     let _written = match value {
@@ -92,7 +94,7 @@ impl Decoder<'_> {
 fn unreadable() -> StoreError {
     StoreError::Damaged {
         table: STAGED_TABLE.to_owned(),
-        what: "a batch of rows that a rebuild stored temporarily is unreadable".to_owned(),
+        what: "failed to decode rows that were staged during a view rebuild".to_owned(),
     }
 }
 
@@ -209,7 +211,8 @@ impl StagedTable {
         }))
     }
 
-    /// Drops the empty table, outside a transaction. If a backup locks it, it is dropped with its build.
+    /// Drops the empty staging table. Call this outside a transaction. If the table is locked, for example by a
+    /// database backup, it stays until the view build's other tables are dropped.
     pub(crate) async fn remove(&self, store: &mut Store) {
         let text = format!("DROP TABLE IF EXISTS {}", quoted(&self.stored_as));
         let dropped = match store.is_shared() {

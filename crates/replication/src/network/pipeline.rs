@@ -35,8 +35,8 @@ const DEPTH_BYTES: usize = 2 << 20;
 /// Bytes in flight to a node on the Raft lane, across all shards: 100 ms at 10 Mbit/s. Further entries take the bulk
 /// lane, so that they do not delay heartbeats.
 const RAFT_LANE_BYTES: usize = 128 * 1024;
-/// Entries this far below the commit index also take the bulk lane: no commit waits for them, and thousands more
-/// follow.
+/// Entries this far below the commit index are sent on the bulk connection. The follower is catching up, so no
+/// commit waits for them, and many more will follow.
 const OLD_ENTRIES: u64 = 256;
 /// How long a commit notice may wait to piggyback on entries, counted from the previous notice. This delays only the
 /// followers' apply, which nothing waits for.
@@ -314,7 +314,8 @@ where
         self.link.record_grant(sent.term, sent.at, &answer);
         // An append without a previous entry cannot conflict.
         if answer.is_conflict() && sent.prev.is_none() {
-            let text = "a conflict was reported for an append without a previous entry";
+            let text = "the follower reported a log conflict for an append at the start of the log, where no \
+                conflict is possible";
             let item = self.end(failed(CallError::Refused(text.to_owned())));
             return self.items.push_back(item);
         }
@@ -341,7 +342,8 @@ where
 
     fn end(&mut self, error: RPCError<TypeConfig>) -> Item {
         if self.confirmed.is_some() {
-            // The quorum may now need the delayed follower instead of this one.
+            // Replication to this follower has failed. Stop delaying appends to the other follower, because commits
+            // may now depend on it.
             self.link.batching.suspend();
         }
         self.broken = true;

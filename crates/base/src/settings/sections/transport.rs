@@ -35,9 +35,9 @@ pub struct TransportSettings {
     /// Default 4096, range 16 to 1000000. Larger allows more forwarded requests; smaller limits the memory
     /// that a slow member can tie up.
     pub max_calls_in_flight: usize,
-    /// Maximum size of a message between members, in bytes. The events of one command may total at most 2 MiB
-    /// less. Use the same value on every member: raise it everywhere before raising `http.max_body_bytes`,
-    /// and never lower it below the largest stored command.
+    /// Maximum size of a message between members, in bytes. The events of one command are limited to this size minus 2
+    /// MiB. Use the same value on every member: raise it everywhere before raising `http.max_body_bytes`, and never
+    /// lower it below the largest stored command.
     ///
     /// Default 16777216 (16 MiB), range 4194304 to 1073741824. Larger allows larger batches, histories and
     /// events; smaller limits the memory per connection.

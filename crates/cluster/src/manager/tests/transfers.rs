@@ -200,7 +200,9 @@ async fn a_node_that_could_not_be_elected_gets_no_shard() {
     let mute = vec![2];
     let house = house(Others { mute, ..ALL_THERE }, &[(2, 0), (3, 0)], None);
     let refused = house.manager.transfer(0, 2).await.unwrap_err().to_string();
-    assert!(refused.ends_with("node 2 reaches too few of its voters to be elected"));
+    assert!(
+        refused.ends_with("node 2 is connected to too few of the shard's voters to be elected")
+    );
     house
         .manager
         .balancer

@@ -166,8 +166,8 @@ fn require_one_partition(
     if participants.iter().all(|it| it.partition() == first) {
         return Ok(());
     }
-    let detail = "the caller's permission for this transaction has conditions, so its aggregates must all be in \
-                  the same partition, or all have none";
+    let detail = "the caller's permission for this transaction has conditions, so the transaction's aggregates must \
+        either all be in the same partition or all be unpartitioned";
     Err(refuse(app, parts, detail))
 }
 
@@ -180,7 +180,7 @@ fn unmet_conditions(app: &App, parts: &request::Parts, need: Need<'_>, what: &st
         (caller.principal(), caller.restricted_fields(need))
     });
     let hint = format!(
-        "its roles allow the {what} only with certain values in `{}`; /v1/whoami?permissions=true lists them",
+        "the caller's roles allow the {what} only with certain values in `{}`; /v1/whoami?permissions=true lists them",
         fields.join("` and `")
     );
     Box::new(forbidden(app, principal, need).and(&hint))

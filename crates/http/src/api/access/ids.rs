@@ -48,7 +48,12 @@ pub(super) fn check_events(
     {
         return Ok(());
     }
-    let hint = |problem: Box<Problem>| Box::new(problem.and("or name types in `aggregate_type`"));
+    let hint = |problem: Box<Problem>| {
+        Box::new(problem.and(
+            "alternatively, use `aggregate_type` to request only the \
+        types that the caller may read",
+        ))
+    };
     check(app, caller, Need::Events(None)).map_err(hint)
 }
 

@@ -253,10 +253,10 @@ async fn why_not_pending(app: &App, stream: &StreamName) -> Result<&'static str,
     let state = read(app, stream).await?;
     Ok(match delivery(app, stream, &state).await? {
         Delivery::Parked => {
-            "the command is past its due time and parked, and may still run; only an operator can stop it, by \
-             rejecting its effect"
+            "the command is past its due time, but is parked because it could not be delivered. It may still run; \
+             only an operator can stop it, by rejecting the parked effect"
         }
-        Delivery::Pending => "the command is past its due time and on its way to its target",
+        Delivery::Pending => "the command is past its due time and is already being delivered",
         Delivery::None => "the command has already finished or was cancelled",
     })
 }

@@ -1,5 +1,6 @@
-//! Shard loans in the writer task. The writing node lends, recalls and collects reports; other nodes commit
-//! batches for borrowed shards.
+//! The writer task's part in delegating the projection of shards to other nodes (a *loan*). The node with the writer
+//! lock delegates shards, takes them back, and collects progress reports. The other nodes commit the batches of the
+//! shards delegated to them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,11 +24,12 @@ impl Writer {
                 reply,
             } => {
                 self.ledgers.retain(|build, _| filled.contains(build));
-                // `WriterElection` detects a broken session.
+                // Only log a failure here. If the database session is broken, `WriterElection` detects that.
                 match self.store.offer(&offer).await {
                     Ok(session) => drop(reply.send(session)),
                     Err(error) => {
-                        phalanx_base::debug!(%error, "failed to tell the writing node which views this node can project")
+                        phalanx_base::debug!(%error, "failed to offer this node's help with updating views to the \
+                            node that holds the writer lock")
                     }
                 }
             }
@@ -141,7 +143,8 @@ impl Writer {
             it.build.sharing.is_recalled.load(Ordering::Relaxed)
         }) {
             let error = StoreError::Away(
-                "the writing node has taken back the shard that it had delegated to this node"
+                "this node can no longer update the view for this shard, because the node with the writer lock has \
+                 taken the shard back"
                     .to_owned(),
             );
             let _gone = batch.reply.send(Err(Arc::new(error)));

@@ -14,7 +14,7 @@ use crate::state::error::ViewError;
 
 pub(super) const SELECT: &str = "group[select]";
 
-/// A column of the view or of a linked view that is not hidden.
+/// A visible column of the queried view or of a linked view.
 pub(super) struct Field {
     /// The name that the query and the answer use: `COLUMN` or `LINK.COLUMN`.
     pub(super) name: String,
@@ -91,7 +91,7 @@ impl Function {
     ];
 }
 
-/// A function of a column.
+/// An SQL aggregate function applied to a column, such as `sum:cents`.
 pub(super) struct Measure {
     pub(super) function: Function,
     pub(super) field: Field,

@@ -1,4 +1,4 @@
-//! The statement that reads a page in its order: the sort columns, and then the key, ascending.
+//! Builds the SQL that reads one page of a view. Rows are ordered by the sort columns, and ties by ascending key.
 //!
 //! Indexes end with the key, so a forward scan gives that order. A backward scan reverses ties, making the store read
 //! and sort all of them. So a descending page is a union of subqueries that each read at most one page.
@@ -9,7 +9,8 @@ use super::{Operator, Selection, column_name};
 use crate::state::build::BuildId;
 use crate::store::sql::{placeholders, read_columns};
 
-/// Beyond this offset, sorting the union from `parts` likely costs more than sorting all ties.
+/// The largest page offset for which the union of subqueries (see `parts`) is used. Beyond it, sorting the union
+/// likely costs more than letting the store sort all rows with equal sort values.
 const MAX_PARTED_OFFSET: u32 = 10_000;
 
 impl Selection {

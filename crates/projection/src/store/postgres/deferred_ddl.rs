@@ -20,7 +20,7 @@ use crate::state::error::StoreError;
 use crate::store::sql::shown_columns;
 use crate::store::{Backend, Store};
 
-/// The lock timeout. New readers queue after the lock request meanwhile.
+/// How long DDL waits for its lock. This is short because PostgreSQL blocks new readers while the DDL is waiting.
 const LOCK_TIMEOUT_MS: u32 = 50;
 
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
@@ -87,11 +87,13 @@ impl DeferredDdl {
         match &self.task {
             Task::Show { view, .. } => phalanx_base::warn!(
                 view, %error, detail, remedy,
-                "a view for SQL tools cannot be updated yet and shows old rows; HTTP queries are not affected"
+                "a projection's SQL view cannot be updated yet, so direct SQL queries return old rows; HTTP queries \
+                 are not affected"
             ),
             Task::Hide { view } => phalanx_base::warn!(
                 view, %error, detail, remedy,
-                "the SQL view of an unregistered projection cannot be dropped yet; purges cannot finish until it is"
+                "the SQL view of an unregistered projection cannot be dropped yet, which keeps purges of erased data \
+                 from finishing"
             ),
             Task::Remove { tables, .. } => phalanx_base::warn!(
                 ?tables, %error, detail, remedy,

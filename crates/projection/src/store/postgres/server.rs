@@ -2,10 +2,9 @@
 //! lock.
 //!
 //! One node at a time holds the writer lock, an advisory lock on the same session that it writes
-//! through, so a node that loses the session can neither commit nor keep the lock. It may lend the
-//! shards of scoped builds to other nodes (`loans.rs`).
-//! Offsets also move by compare-and-set in the same transaction, so even two nodes
-//! that both believe they hold the lock cannot apply an event twice.
+//! through, so a node that loses the session can neither commit nor keep the lock. For views that are scoped by
+//! aggregate, it may delegate shards to other nodes (`loans.rs`). Offsets also move by compare-and-set in the same
+//! transaction, so even two nodes that both believe they hold the lock cannot apply an event twice.
 //!
 //! A database whose read models belong to another cluster or history is rejected and never emptied,
 //! since it may be someone else's. Invariant: a password never appears in an error or a log.
@@ -61,8 +60,9 @@ pub(crate) struct ShardEnd {
 }
 
 impl ShardEnd {
-    /// Whether a stored fingerprint belongs to another history. Only the times are compared: an erasure changes the
-    /// checksum, which is stored for earlier releases.
+    /// Whether the fingerprint in the database (`noted`) comes from a different log. A fingerprint consists of the
+    /// first record's time and checksum. Only the time is compared, because an erasure changes the checksum. The
+    /// checksum is still stored because earlier releases need it.
     pub(crate) fn contradicts(&self, noted: &str) -> bool {
         let first = self.first.as_ref();
         first.is_some_and(|first| first.split(' ').next() != noted.split(' ').next())
@@ -99,7 +99,8 @@ impl Server {
     }
 }
 
-/// Identifies the cluster that owns the read models. A node may adopt its timeline after it has started.
+/// Identifies the cluster that owns the read models. `timeline` may change, because a node may learn its cluster's
+/// timeline only after it has started.
 #[derive(Debug, Clone)]
 pub(crate) struct Owner {
     cluster: String,
@@ -136,7 +137,8 @@ pub(crate) fn first_of(shard: ShardId) -> String {
 
 pub(crate) fn foreign(found: &str, owner: &str) -> StoreError {
     StoreError::Foreign(format!(
-        "their format, cluster and shard count are `{found}`, but this node expects `{owner}`. {REMEDY}"
+        "the format, cluster and shard count stored in the database are `{found}`, but this node expects `{owner}`. \
+         {REMEDY}"
     ))
 }
 
@@ -245,7 +247,8 @@ impl Store {
         }
         if let Backend::Server(server) = &mut self.backend {
             server.holds_lock = true;
-            // Planning rediscovers pending DDL, including any that another node left.
+            // Forget the queued DDL. The new writer inspects the stored views and queues whatever is still needed,
+            // including DDL that another node left unfinished.
             server.deferred.clear();
             let node = server.node.clone();
             self.set_note("writer", &node).await?;

@@ -140,7 +140,8 @@ impl Upstream {
         if options.get_socket().is_some() || options.get_host().starts_with('/') {
             return None;
         }
-        // These options have no getters. The URL is built without escaping user and host, hence the stand-ins.
+        // sqlx has no getters for the TLS options, so read them from its URL. Use a dummy user and host, because sqlx
+        // does not escape them when it builds the URL.
         let url = options.clone().username("u").host("h").to_url_lossy();
         let parameter = |name: &str| {
             let (_, value) = url.query_pairs().find(|(found, _)| found == name)?;

@@ -76,7 +76,9 @@ fn of_switch(status: &SwitchStatus) -> Option<Finding> {
     };
     Some(kind.found(match status.successor {
         Some(timeline) => {
-            format!("this cluster {state}, and the standby with timeline {timeline} has taken over")
+            format!(
+                "a standby (timeline {timeline}) has taken over from this cluster, which {state}"
+            )
         }
         None => format!("this cluster {state}, and knows of no standby that has taken over"),
     }))
