@@ -129,7 +129,7 @@ def measure_groups(node: Node, store: str, directory: Path, zone: str, rounds: i
     direct = sql_ms(store, directory, zone, rounds)
     rows = sum(group["count"] for group in node.ask(target)["groups"])
     served = median_ms(lambda: node.ask(target), rounds)
-    print(f"{rows} rows by day in {zone}: {served:.1f} ms, {served / direct:.2f} times SQL ({direct:.1f} ms)")
+    print(f"{rows} rows grouped by day in {zone}: {served:.1f} ms, {served / direct:.2f}x raw SQL ({direct:.1f} ms)")
 
 
 def measure_pages(node: Node, rows: int, requests: int, clients: int) -> None:
@@ -147,7 +147,7 @@ def measure_pages(node: Node, rows: int, requests: int, clients: int) -> None:
                 if response.status != 200:
                     raise SystemExit(f"{name}: {content.decode()}")
         costs.append((node.processor_us() - before) / requests)
-        print(f"{name}, {clients} at a time: {costs[-1]:.0f} µs in the node, {costs[-1] / costs[0]:.2f} rows by key")
+        print(f"{name}, {clients} at a time: {costs[-1]:.0f} µs of node CPU, {costs[-1] / costs[0]:.2f}x a key lookup")
 
 
 def main() -> None:

@@ -51,7 +51,8 @@ pub(super) struct Arguments {
     args: Args,
     #[command(flatten)]
     node: NodeUrl,
-    /// Measure single deposits, batches, transfers and timers of the stock node in turn, each for `--duration`.
+    /// Measure single deposits, batches, transfers and timers one after another, each for `--duration`. The node must
+    /// have the built-in sample types.
     #[arg(long, conflicts_with_all = ["mode", "rate", "reads", "view", "command", "aggregate_type", "keys", "route"])]
     effects: bool,
     /// With `--effects`: number of timers (standing orders) to leave pending during the measurement.

@@ -1,4 +1,4 @@
-//! `phalanx verify`: checks whether this build can be deployed on a data directory.
+//! `phalanx verify`: checks whether this binary can be deployed on a data directory.
 //!
 //! Exit codes: 0 everything replays as recorded, 1 something does not, 2 the check could not be
 //! completed.
@@ -160,7 +160,7 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     for (name, count) in &report.unknown_types {
         writeln!(
             out,
-            "NOT KNOWN: {count} aggregates of type `{name}`, which this build does not register"
+            "NOT KNOWN: {count} aggregates of type `{name}`, which this binary does not define"
         )?;
     }
     for finding in &report.findings {
@@ -173,13 +173,13 @@ fn lines(report: &Report, out: &mut String) -> std::fmt::Result {
     if report.ok {
         writeln!(
             out,
-            "ok: this build reproduces the recorded states from these events"
+            "ok: this binary reproduces the recorded states from these events"
         )
     } else {
         writeln!(
             out,
-            "NOT OK: {} aggregates diverge, {} cannot be folded or have pending commands that do not parse, \
-             {} types are not known",
+            "NOT OK: {} aggregates diverge from their recorded states, {} cannot be replayed or have pending \
+             commands that do not parse, {} aggregate types are unknown",
             report.diverging,
             report.failing,
             report.unknown_types.len()
@@ -208,13 +208,13 @@ fn describe(finding: &Finding, out: &mut String) -> std::fmt::Result {
     writeln!(out, "    state before {}", divergence.state_before)?;
     writeln!(
         out,
-        "    state after  {} (in this build)",
+        "    state after  {} (in this binary)",
         divergence.state_after
     )?;
     if let Some(at) = divergence.compared_at {
         writeln!(
             out,
-            "    in the snapshot at event {at}, recorded -> this build:"
+            "    differences from the snapshot at event {at} (recorded -> replayed):"
         )?;
     }
     for field in &divergence.difference {

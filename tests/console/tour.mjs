@@ -219,7 +219,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await see("account/cy", card("Dead letters"));
   await press("Skip all");
   await confirm("Skip all");
-  await see("Delivery of 1 aggregate continues.");
+  await see("Resumed delivering the events of 1 aggregate.");
 
   await follow("Audit");
   await see("/skip", page.locator("tbody tr").first());

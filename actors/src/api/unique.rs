@@ -5,7 +5,8 @@ use std::fmt;
 
 use super::request::Answer;
 
-/// The code of the rejection for a value that another aggregate has. Its field `unique` names the function.
+/// The rejection code used when another aggregate already has a unique value. The rejection's `unique` field names the
+/// function that returned the value.
 pub const VALUE_TAKEN: &str = "value-taken";
 
 /// The maximum number of values that one function may return for a state.

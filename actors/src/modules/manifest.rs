@@ -5,7 +5,7 @@
 
 #![expect(
     missing_docs,
-    reason = "the fields are those of a module, which the manual describes"
+    reason = "the fields mirror a module's definition, which the manual documents"
 )]
 
 use std::collections::BTreeMap;
@@ -24,8 +24,8 @@ pub struct Manifest {
     pub format: u32,
     #[serde(default = "first_api")]
     pub api: u8,
-    /// For each aggregate type, the outdated event versions that the `replace` functions of its retired events return.
-    /// Filled in during deployment.
+    /// A retired event's `replace` function may return older versions of other events. This records those versions, by
+    /// aggregate type. It is filled in during deployment.
     #[serde(default)]
     pub pins: BTreeMap<String, Pins>,
     pub description: String,

@@ -184,7 +184,7 @@ impl Report {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures of a report")]
+#[expect(clippy::cast_precision_loss, reason = "the numbers are only displayed")]
 fn part(histogram: &Histogram<u64>, seconds: f64) -> Part {
     let at = |quantile| histogram.value_at_quantile(quantile) as f64 / 1_000.0;
     Part {

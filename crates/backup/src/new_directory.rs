@@ -2,7 +2,7 @@
 //!
 //! The data directory may be a mount point, so files are staged in a subfolder and moved up at the end. Invariant: the
 //! format file moves last, and a node refuses a non-empty directory without it, so no node starts on a partial
-//! directory. No log entry ends inside a group.
+//! directory. A transaction is never split across log entries.
 
 mod unfounded;
 
@@ -35,7 +35,7 @@ use tokio::sync::{oneshot, watch};
 const STAGING: &str = "unfinished";
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
-/// Bytes of records in one log entry, unless one record or group is larger.
+/// The size limit for the records in one log entry. A single record or transaction may exceed it.
 const ENTRY_BYTES: usize = 128 << 10;
 /// The maximum number of log entries that may be waiting to be written or indexed.
 const MAX_PENDING_ENTRIES: usize = 32;
@@ -196,7 +196,7 @@ impl NewDirectory {
             self.write_entry(shard)?;
             let buffer = self.shards.get(shard as usize);
             if buffer.is_some_and(|buffer| !buffer.records.is_empty()) {
-                let reason = "its log ends inside a transaction".to_owned();
+                let reason = "the shard's log ends in the middle of a transaction".to_owned();
                 return Err(StorageFailure::Refused { shard, reason }.into());
             }
         }
@@ -223,7 +223,7 @@ impl NewDirectory {
         staging.commit().map_err(io_error(&path))
     }
 
-    /// Writes a shard's buffered records, except an incomplete trailing group.
+    /// Writes a shard's buffered records as one log entry. An incomplete transaction at the end stays in the buffer.
     fn write_entry(&mut self, shard: ShardId) -> Result<(), CodecError> {
         let Some(buffer) = self.shards.get_mut(shard as usize) else {
             return Ok(());

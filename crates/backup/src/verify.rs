@@ -90,14 +90,16 @@ async fn verify_timeline(
         let lost = cut.points.intact.iter().filter(|it| !cut.reaches(it));
         problems.extend(lost.map(|point| {
             format!(
-                "a shard's newest segment is missing, and point {} needs it",
+                "a shard's newest segment is missing, and the restore point {} needs it",
                 point.name
             )
         }));
     }
     let damaged = cut.points.damaged.iter();
     problems.extend(damaged.map(|it| {
-        format!("{it}; this object is a named point and holds no events, so you can delete it")
+        format!(
+            "{it}; this object only names a restore point and holds no events, so you can delete it"
+        )
     }));
     problems.extend(Box::pin(check_erasures(store, &cut.manifest, erased)).await?);
     let (events, newest) = cut.events_read();
@@ -139,9 +141,9 @@ async fn check_erasures(
     if let Some(stream) = unindexed.first() {
         let shard = store.locate(&folder(stream.shard_in(&manifest.layout())).name());
         problems.push(format!(
-            "the folder `erased` lacks {} tombstones, so a restore to an earlier point brings their aggregates back. \
-             To repair this for {stream}, move {shard} away while the cluster runs, so that the leader copies the \
-             shard again",
+            "the backup's folder `erased` lacks {} tombstones, so restoring to an earlier point would bring those \
+             erased aggregates back. To repair this for {stream}, move {shard} out of the backup while the cluster \
+             is running. The shard's leader then uploads the shard again",
             unindexed.len()
         ));
     }

@@ -24,7 +24,8 @@ pub enum UnfitView {
     #[error("there is no such view")]
     Missing,
     #[error(
-        "the view is not scoped by aggregate, so a caller could keep access if the revoking event became a dead letter"
+        "the view is not scoped by aggregate. If it failed to process an event that revokes access, the affected \
+         rows could not be identified, and the caller would keep that access"
     )]
     Unscoped,
     #[error("the view is computed on demand, so it has no rows to search")]

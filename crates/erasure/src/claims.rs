@@ -1,4 +1,4 @@
-//! Releases the claims of erased aggregates, when an operator asks for it.
+//! Frees the values that erased aggregates had reserved (their *claims*), when an operator asks for it.
 //!
 //! Invariant: a release names its owner, so it never frees a value that another aggregate has claimed since.
 
@@ -57,7 +57,7 @@ impl fmt::Display for ClaimCursor {
 #[non_exhaustive]
 pub struct ReleaseBatch {
     pub released: BTreeMap<String, usize>,
-    /// Not released, because the owner has pending or parked effects.
+    /// The claims that were not released, because their owner still has pending or parked effects.
     pub blocked: BTreeMap<String, usize>,
     /// `None` once every claim has been read.
     pub next: Option<ClaimCursor>,
@@ -125,7 +125,8 @@ async fn next_page(
     Ok(try_join_all(calls).await?.concat())
 }
 
-/// Names the tombstone as the release's cause, so a restore without the erasure drops the release too.
+/// Releases one claim of an erased aggregate. The aggregate's tombstone is recorded as the cause, so a restore that
+/// omits the erasure also omits this release.
 async fn release(
     router: &Router,
     orphan: &OrphanedClaim,
@@ -140,7 +141,7 @@ async fn release(
         Answer::Accepted(_) => Ok(()),
         Answer::Failed(failure) => Err(failure),
         _ => Err(internal(
-            "the command to release an erased aggregate's claim was refused",
+            "failed to free a value claimed by an erased aggregate: the release command was rejected",
         )),
     }
 }

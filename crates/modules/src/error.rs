@@ -38,7 +38,7 @@ pub enum DeployError {
     #[error("{0}")]
     Invalid(String),
     /// Includes a plan if the checks reached the sample replay.
-    #[error("the module does not fit the cluster: {}", listed(.0))]
+    #[error("the module is incompatible with the cluster's data or code: {}", listed(.0))]
     Incompatible(Vec<Reason>, Option<Box<DeploymentPlan>>),
     /// Nothing was activated.
     #[error(transparent)]

@@ -10,7 +10,7 @@ use serde_json::Value;
 /// The maximum depth of properties and references, which bounds recursive schemas.
 const MAX_DEPTH: usize = 12;
 
-/// The first change of a `required` or a `type`.
+/// Describes the first difference between the two schemas in a `required` or `type` keyword.
 pub(super) fn difference(old: &Value, new: &Value) -> Option<String> {
     compare([old, new], [old, new], "", 0)
 }
@@ -226,7 +226,9 @@ fn misfit_at(
         .filter_map(members)
         .any(fits_none)
     {
-        return Some(format!("`{path}` fits none of its alternatives"));
+        return Some(format!(
+            "`{path}` matches none of the schemas in its `anyOf` or `oneOf`"
+        ));
     }
     let mut also = referred(root, schema)
         .into_iter()
@@ -387,7 +389,7 @@ mod tests {
             (json!({"a": "x"}), Some("`/a` has the wrong type")),
             (
                 json!({"a": [1, {"b": 0.5}]}),
-                Some("`/a/1` fits none of its alternatives"),
+                Some("`/a/1` matches none of the schemas in its `anyOf` or `oneOf`"),
             ),
         ] {
             assert_eq!(misfit(&schema, &data).as_deref(), expected, "{data}");

@@ -26,7 +26,8 @@ const PARKED: &str = "source-parked/";
 /// `source-waiting/<name>/<partition>` is the partition with the offsets of its waiting messages.
 const WAITING: &str = "source-waiting/";
 
-/// The most parked messages of one source. The whole store must fit into one record.
+/// The maximum number of parked messages per source. It is limited because the whole outbox store must fit into one
+/// log record.
 pub(crate) const MAX_PARKED: usize = 1000;
 /// The most offsets of waiting messages that are stored for one source, for the same reason.
 const MAX_STORED_WAITING: usize = 16_000;
@@ -48,7 +49,8 @@ pub(crate) struct Header {
     pub(crate) recreated: bool,
     /// The reason, if the source is paused.
     pub(crate) paused: Option<String>,
-    /// Describes a partition that ended before its offset. This is stored because new messages would hide the problem.
+    /// Set if a partition was found to end before its stored offset. This is persisted because new messages could
+    /// extend the partition past that offset and hide the truncation.
     pub(crate) truncated: Option<String>,
     /// The timeline that the stored log positions belong to. It is `None` after a restore or a promotion.
     pub(crate) timeline: Option<u64>,
@@ -284,8 +286,9 @@ impl StoredSource {
                 continue;
             }
             if slot == START_SLOT {
-                // The start checkpoint is the fallback for every restore, so it must not depend on any log position. An
-                // earlier restore placed it after this message, so move it back instead.
+                // Every restore can fall back to the start checkpoint, so that checkpoint must not depend on any log
+                // position. It can only be past this message because of an earlier restore. Move its offset back to
+                // the message instead.
                 checkpoint.offsets.insert(partition, offset);
             } else {
                 checkpoint.depend_on(&positions);

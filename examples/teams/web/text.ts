@@ -6,7 +6,7 @@ const currency = new Intl.NumberFormat(undefined, { style: "currency", currency:
 
 export const euros = (cents: number): string => currency.format(cents / 100);
 
-/** The module writes the details of its rejections for users. */
+/** Formats a rejection's detail as a sentence. The module words these details for end users. */
 export const sentence = (detail: string): string => `${detail.charAt(0).toUpperCase()}${detail.slice(1)}.`;
 
 export function explainStatus(status: number | undefined): string {
@@ -26,6 +26,6 @@ export function explainStatus(status: number | undefined): string {
 }
 
 export function explain(error: unknown): string {
-  if (error instanceof UnknownOutcomeError) return "We could not confirm that. Please check whether it has happened before you try again.";
+  if (error instanceof UnknownOutcomeError) return "We could not confirm your change. Please check whether it was saved before you try again.";
   return explainStatus(error instanceof PhalanxError ? error.status : undefined);
 }

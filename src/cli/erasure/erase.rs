@@ -99,7 +99,7 @@ impl Erased {
         }
         if !self.settled {
             text.push_str(
-                "\nits effects are still under way; repeat this command to see their outcome",
+                "\nthe effects triggered by the erasure are still running; repeat this command to see their outcome",
             );
         }
         (text, u8::from(is_refused))
@@ -147,6 +147,6 @@ mod tests {
         let (text, code) = render(settled("aggregate-not-found"));
         assert!(code == 0 && text.lines().count() == 1, "{text}");
         let (text, code) = render(json!({"settled": false}));
-        assert!(code == 0 && text.contains("still under way"), "{text}");
+        assert!(code == 0 && text.contains("still running"), "{text}");
     }
 }

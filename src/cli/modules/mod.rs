@@ -186,7 +186,7 @@ impl Connection {
         };
         if failure.may_have_applied {
             settings::warn(
-                "the version may be active despite the error; repeating the command is safe",
+                "the module version may be active despite the error; repeating the command is safe",
             );
         }
         code
@@ -202,7 +202,7 @@ fn advice(code: &str, url: &str) -> Option<String> {
         "unknown-module" => format!("{list} shows the modules and their latest versions."),
         "outcome-unknown" => format!("{list} shows the active versions."),
         "content-too-large" => {
-            "import less, or raise `modules.max_source_bytes` on every node.".to_owned()
+            "make the module or its imports smaller, or raise `modules.max_source_bytes` on every node.".to_owned()
         }
         "not-found" => "upgrade the node: its release does not support this request.".to_owned(),
         _ => return None,

@@ -120,7 +120,10 @@ pub(crate) async fn run(
             }
             Ok(PurgeStep::Waiting { reason }) => {
                 if backoff >= WARN_AFTER && throttle.should_log(reason) {
-                    tracing::warn!(reason, "the purge of this node's journal is waiting");
+                    tracing::warn!(
+                        reason,
+                        "the purge of erased data from this node's journal is blocked; retrying"
+                    );
                 }
             }
             Ok(PurgeStep::NoRoom { missing_bytes }) => {

@@ -1,8 +1,8 @@
 //! Reports to systemd by the protocol of `sd_notify`, if `NOTIFY_SOCKET` names a socket.
 //!
 //! Invariant: an existing member reports `READY=1` only when `/readyz` would pass, so a rolling restart keeps the
-//! quorum. A new node that waits for peers to start or to add it reports earlier, or a script that starts nodes in
-//! turn would block.
+//! quorum. A new node reports it earlier, while still waiting for its peers to start or to add it. Otherwise, a script
+//! that starts nodes one after another would block on the first.
 
 use std::convert::Infallible;
 use std::env;
@@ -19,8 +19,8 @@ use phalanx_net::rpc::transport::PeerState;
 
 use crate::node::Node;
 
-/// How many polls a new node waits before it reports readiness early. This gives its peers time to reveal that it
-/// is really an existing member that has lost its data.
+/// A new node reports `READY=1` while it still waits for its peers, but only after this many polls. The delay gives
+/// the peers time to reveal that it is really an existing member that has lost its data.
 const PEER_ANSWER_ROUNDS: u32 = 10;
 /// How often the status is renewed once the node has started.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

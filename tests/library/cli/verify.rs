@@ -129,7 +129,7 @@ fn a_journal_is_understood_by_the_build_that_wrote_it_and_not_touched() {
     let words = run_verify(&setup.data_dir, &[]);
     let words = String::from_utf8_lossy(&words.stdout).into_owned();
     assert!(
-        words.contains("ok: this build reproduces the recorded states"),
+        words.contains("ok: this binary reproduces the recorded states"),
         "{words}"
     );
     assert_eq!(image(&setup.data_dir), before, "nothing may change");

@@ -19,7 +19,7 @@ const FLOAT_TOLERANCE: f64 = 1e-13;
 /// A field's default in this binary.
 #[derive(Debug, Clone)]
 pub(crate) struct FieldDefault {
-    /// The path of its struct, in every spelling that aliases allow.
+    /// The path of the struct that contains the field, in every spelling that serde aliases allow.
     pub(super) parents: Vec<String>,
     /// The field's path, in every alias spelling.
     pub(crate) paths: Vec<String>,

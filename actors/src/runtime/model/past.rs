@@ -18,11 +18,11 @@ use crate::runtime::audience::Audience;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard_term::{ShardTerm, overloaded};
 
-/// The bytes charged per requested event.
+/// The assumed size of an event, used to reserve memory for a read during admission control.
 const EXPECTED_EVENT_BYTES: usize = 1024;
 /// The record limit of the first read, when record sizes are unknown.
 const FIRST_CHUNK: usize = 16;
-/// The most records in each later read.
+/// The maximum number of records in each read after the first.
 const MAX_CHUNK: usize = 256;
 
 impl CommandModel {
@@ -175,7 +175,7 @@ impl CommandModel {
         still_serves(&shard_term)?;
         if let Some(Compared { before, after, .. }) = &mut found {
             (before.term, after.term) = (term, term);
-            // One charge covers both states.
+            // Reserve memory for both states at once, and attach the reservation to `after`.
             after.charge = self.charge(before.state.get().len() + after.state.get().len())?;
         }
         Ok(found)
@@ -242,8 +242,9 @@ impl CommandModel {
 enum Visibility {
     /// All acknowledged records.
     Acknowledged,
-    /// All decided records, including this stream's current decision. Events are timestamped before they commit, so
-    /// one could otherwise appear in a time range already reported.
+    /// All records of commands that have been decided, even if not yet committed, including the stream's current
+    /// command. Events get their timestamps before they commit. Without waiting for them, a later read of the same
+    /// point in time could return more events.
     Decided,
 }
 
@@ -259,7 +260,8 @@ fn still_serves(shard_term: &ShardTerm) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where a page of about `limit` events ends: never between the parts of one stored event.
+/// Returns the end index of a page of about `limit` events. A stored event that is read as several events is never
+/// split across pages.
 fn end_of_page(events: &[RecordedEvent], limit: usize) -> usize {
     let sequence = |at: usize| events.get(at).map(|event| event.sequence_number);
     let mut end = limit;
@@ -269,7 +271,7 @@ fn end_of_page(events: &[RecordedEvent], limit: usize) -> usize {
     end
 }
 
-/// The bytes charged for an in-flight comparison.
+/// How many bytes a comparison counts against the node's limit on requests in flight.
 #[must_use]
 pub fn comparison_weight(comparison: &Comparison) -> usize {
     match comparison {

@@ -41,7 +41,8 @@ pub(crate) fn with_value_taken(
     } else {
         rejections.push(VariantDescription {
             name: VALUE_TAKEN.to_owned(),
-            description: "Another aggregate has this value of `unique`.".to_owned(),
+            description: "A value that must be unique is already used by another aggregate."
+                .to_owned(),
             schema,
             version: 1,
         });

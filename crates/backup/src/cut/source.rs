@@ -28,20 +28,20 @@ pub(super) struct Source {
     bounds: Bounds,
     /// `None` if the shard cannot be opened.
     reader: Option<ShardReader>,
-    /// The last position, if the target is a point.
+    /// The last position to restore, if the target is a named restore point.
     end: Option<u64>,
     /// The position at which the backup is assumed to end. Records after `limit` count as lost, whereas records after
     /// `end` are just outside the target.
     limit: Option<u64>,
     /// The time of each named restore point, and the position that this shard had reached at that point.
     points: Vec<(i64, u64)>,
-    /// The peeked group or single record.
+    /// The next record, or all records of the next transaction, read ahead but not yet consumed.
     next: Vec<Record>,
     /// The first records of a partly shipped transaction.
     partial: Vec<Record>,
     /// The last position consumed.
     position: u64,
-    /// The highest position referenced by a point or record.
+    /// The highest position of this shard that a restore point or another record refers to.
     expected: u64,
     is_finished: bool,
     damage: Option<BackupError>,
@@ -176,7 +176,8 @@ impl Source {
         !(self.bounds.is_restored && record.first_position < start && first_copy_end + 1 >= start)
     }
 
-    /// Peeks the next group or single record and returns its merge time; `None` at the end of the shard.
+    /// Reads ahead to the next record or transaction, and returns the time by which it is ordered against other
+    /// shards. Returns `None` at the end of the shard.
     pub(super) async fn next_time_us(&mut self) -> Result<Option<i64>, BackupError> {
         self.is_finished |= self.is_after_point(self.position + 1);
         self.is_finished |= self.limit.is_some_and(|limit| self.position >= limit);
@@ -190,8 +191,8 @@ impl Source {
             // Sort gap records first. They carry the time of the restore that wrote them, but older records may follow.
             i64::MIN
         } else if self.is_after_target(record) {
-            // Ignore this record's timestamp, which would delay the records after it. Adding 1 makes the shards that
-            // are past the restore target take turns.
+            // Shards are merged in time order. Ignore this record's timestamp, which would delay the records after it.
+            // Add 1, so that the merge alternates between the shards that are past the restore target.
             self.merged_us.saturating_add(1)
         } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
             // A standby writes these records among older, copied ones. Ignore their timestamps, which would delay the
@@ -317,7 +318,8 @@ impl Source {
         points.map(|point| point.0).chain(by_record.copied()).max()
     }
 
-    /// The positions within the target that this finished shard lacks.
+    /// The positions up to the restore target that are missing from the backup. Call this after reading the whole
+    /// shard.
     pub(super) fn lost(&self) -> Option<LeftOut> {
         let last = self.end.unwrap_or_else(|| self.highest());
         if self.covers_target() {

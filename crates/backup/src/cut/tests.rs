@@ -285,7 +285,11 @@ async fn a_group_that_lacks_a_member_is_not_written() {
     let mut log = Log::short();
     log.records.pop();
     let refused = write(&settings, &log.records).await.unwrap_err();
-    assert!(refused.to_string().contains("inside a transaction"));
+    assert!(
+        refused
+            .to_string()
+            .contains("in the middle of a transaction")
+    );
     assert!(!settings.node.data_dir.exists());
 }
 

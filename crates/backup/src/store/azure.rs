@@ -32,7 +32,8 @@ use crate::error::BackupError;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.');
-/// A credential that may list the container may also list these, so nothing is needed at the account's level.
+/// Makes a listing include soft-deleted blobs, snapshots and old versions. Permission to list the container is enough
+/// for this; no account-level permission is needed.
 const INCLUDE_RETAINED: &str = "&include=deleted%2Csnapshots%2Cversions";
 
 #[derive(Debug, thiserror::Error)]

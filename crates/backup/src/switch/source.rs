@@ -1,4 +1,5 @@
-//! A cluster's part as a source: it seals and unseals its shards, and watches its backup for standbys and a successor.
+//! The source cluster's side of a switch to a standby. It seals and unseals its shards, and polls its backup store to
+//! learn which standbys exist and whether one has taken over.
 //!
 //! Invariant: a shard is unsealed only after the store has recorded that its seal is undone.
 
@@ -286,7 +287,8 @@ impl Source {
     }
 }
 
-/// The change that reconciles a shard with the store.
+/// Returns the seal or unseal operation, if any, that makes a shard's phase match the seal recorded in the backup
+/// store.
 fn due_change(phase: &Phase, current: &CurrentSeal) -> Option<PhaseChange> {
     let is_undone = seal_of(phase).is_some_and(|seal| seal < current.number);
     match current.successor {

@@ -43,7 +43,8 @@ impl Loops {
         self.record_depth(kind, depth);
     }
 
-    /// Records an effect's depth, even if the backlog has no room for it.
+    /// Records how deep an effect is in its chain of causes, and checks for a loop. This is also called for effects
+    /// that do not fit in the in-memory backlog.
     pub(super) fn record_depth(&mut self, kind: u64, depth: u32) {
         let Some(waiting) = self.waiting.get_mut(&kind) else {
             return;

@@ -21,11 +21,11 @@ pub struct HttpLimits {
     pub shutdown_linger_ms: u64,
     /// The largest body.
     pub max_body_bytes: usize,
-    /// The most stored event bytes per history page.
+    /// The maximum stored size of the events in one page of an aggregate's history.
     pub max_history_bytes: usize,
     /// The total size of partly received bodies and unsent responses.
     pub max_buffered_bytes: usize,
-    /// The largest head.
+    /// The maximum size of a request line and its headers.
     pub max_header_bytes: usize,
     /// Event streams that may be open at the same time.
     pub max_event_streams: usize,

@@ -1,4 +1,4 @@
-//! Implements the disk trait with RocksDB and the mark file. Nothing is retried here.
+//! Implements the disk trait with RocksDB, plus a file for the high-water mark. Nothing is retried here.
 //!
 //! Invariant: only `Log` and `Meta` go through the write-ahead log. `Index` and `Snapshot` are
 //! derived data: a crash rolls them back to an earlier batch boundary, because a table's batch is
@@ -62,7 +62,7 @@ impl fmt::Debug for RocksDisk {
 }
 
 impl RocksDisk {
-    /// Opens the database under `dir` and takes over the mark file.
+    /// Opens the database under `dir`. `mark` is the open file that holds the high-water mark.
     pub(crate) fn open(
         options: &JournalOptions,
         dir: PathBuf,

@@ -1,7 +1,7 @@
 //! Raises a data directory to a newer format, which earlier releases refuse to open.
 //!
-//! Invariant: the directory is at a format before its log holds a record that needs it. An earlier release
-//! could read such a record, but would index or interpret it wrongly.
+//! Invariant: the directory's format is raised before any record that needs the new format is written. An earlier
+//! release could read such a record, but would index or interpret it wrongly.
 
 use std::io;
 use std::sync::Arc;

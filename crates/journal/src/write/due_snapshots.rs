@@ -39,7 +39,7 @@ impl DueSnapshots {
         self.interval.store(events, Ordering::SeqCst);
     }
 
-    /// Collects due streams from index work that was just written.
+    /// Notes which streams have become due for a snapshot, given the records that were just indexed.
     pub(super) fn track(&self, work: &[IndexWork]) {
         let interval = self.interval.load(Ordering::SeqCst);
         if interval == 0 {
@@ -74,7 +74,7 @@ impl DueSnapshots {
         std::mem::take(&mut *self.due.lock())
     }
 
-    /// Waits until a stream was listed since the last call.
+    /// Waits until a stream becomes due for a snapshot. Returns at once if one has become due since the last call.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }

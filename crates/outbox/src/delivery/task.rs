@@ -37,7 +37,8 @@ pub(crate) enum Control {
     Retry(String, bool, Responder<Parked>),
     /// Store the progress now, if it has moved.
     Save(Responder<()>),
-    /// Drop cached states, and store changes caused by erasures.
+    /// Prepare for a purge of erased data: drop the cached aggregate states, and store the changes that erasures
+    /// caused.
     PreparePurge(Responder<()>),
     /// Store the checkpoint and stop sending, for this duration or permanently.
     Stop(Option<Duration>, Responder<()>),
@@ -83,7 +84,7 @@ pub(super) enum WorkerError {
     Journal(#[from] JournalError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("failed to hide a record of an erased aggregate: {0}")]
+    #[error("failed to strip the data from an erased aggregate's record: {0}")]
     Stub(#[from] CodecError),
     #[error("a delivery panicked")]
     Panicked(#[from] JoinError),

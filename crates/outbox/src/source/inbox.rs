@@ -57,7 +57,7 @@ impl SourceMessage {
     }
 }
 
-/// What became of a message. If its commands have different outcomes, the later variant counts.
+/// The outcome of a message. If its commands have different outcomes, the variant declared last takes precedence.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageOutcome {
     Ignored,

@@ -22,7 +22,7 @@ use crate::context::{CALL_TIMEOUT, Context};
 use crate::source_state::{ShardPositions, StoredSource};
 use crate::store::Store;
 
-/// How often the topic is described and the offsets are stored.
+/// How often the topic's metadata is refreshed and the offsets are stored.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How many partitions may hold fetched messages at once. This bounds a source's memory.
 const CONCURRENT_PARTITIONS: u32 = 16;
@@ -376,7 +376,9 @@ impl Worker {
                 return Err(SourceRefusal::StaysParked(format!("{reason} ({detail})")).into());
             }
             MessageOutcome::Postponed => {
-                return Err(not_ready("the inbox did not run the message").into());
+                return Err(
+                    not_ready("the inbox postponed the message's commands; try again").into(),
+                );
             }
             MessageOutcome::Unavailable(reason) => return Err(not_ready(reason).into()),
         }
@@ -406,7 +408,7 @@ impl Worker {
             Err(ReadError::Dropped { .. } | ReadError::BeyondEnd { .. }) => Vec::new(),
         };
         let Some(message) = messages.first().filter(|it| it.offset == offset) else {
-            let reason = "the broker has dropped it, so it can only be skipped";
+            let reason = "the broker no longer has the message, so it can only be skipped";
             return Err(SourceRefusal::StaysParked(reason.to_owned()).into());
         };
         Ok(SourceMessage::new(

@@ -18,7 +18,7 @@ use crate::state::metrics::{
 
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sets the gauges and begins the upkeep that is due, until the task is aborted.
+/// Periodically updates the gauges and starts any view maintenance that is due. Runs until the task is aborted.
 pub(crate) async fn run(views: Views, store: String, upkeep_due: Arc<Notify>) {
     let mut rounds = tokio::time::interval(GAUGE_INTERVAL);
     let mut last = tokio::time::Instant::now();

@@ -25,7 +25,7 @@ pub struct StoreDirectory {
 /// Where a view is read.
 #[derive(Debug)]
 pub struct ViewRoute {
-    /// The store that answers.
+    /// The store that currently serves the view's queries.
     pub store: String,
     /// The store that takes over once it has caught up.
     pub moving_to: Option<&'static str>,
@@ -35,7 +35,7 @@ pub struct ViewRoute {
 #[derive(Debug)]
 pub enum ViewLocation {
     Here(Views),
-    /// This node hosts the store, but not yet the view, for this reason.
+    /// This node hosts the store, but the view is not available in it yet. Holds the reason.
     Pending(String),
     /// Only other members host the store.
     Elsewhere,
@@ -45,7 +45,7 @@ pub enum ViewLocation {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StoreReport {
     pub views: BTreeMap<String, ViewReport>,
-    /// The PostgreSQL databases that it uses and purges.
+    /// The PostgreSQL databases that the node uses, and from which it purges erased data.
     pub databases: Vec<String>,
 }
 

@@ -31,7 +31,8 @@ use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 use crate::store::dead_letters;
 
-/// No filter has one of these operators, so a column may be named `group` or `walk`.
+/// The query parameters of a grouping. They cannot be confused with filters on a column named `group`, because no
+/// filter operator has one of the names in brackets. The same holds for `WALK`.
 const GROUP: &[&str] = &["group[by]", "group[select]", "group[having]", "group[zone]"];
 const WALK: &[&str] = &["walk[edge]", "walk[from]", "walk[depth]"];
 const PAGING: [&str; 5] = [
@@ -219,7 +220,8 @@ impl Views {
         for link in joined_links(view_table(&build)?, pairs)? {
             grants.filter(link.view)?;
             if entries.iter().all(|it| it.name != link.view) {
-                // An outdated build may link to a view that has since been removed or moved.
+                // The tables of an outdated view may link to another view that has since been removed or moved to a
+                // different store.
                 let linked = self.entry(link.view).map_err(|_| ViewError::Away {
                     reason: format!(
                         "the linked view `{}` is not in the same store as `{view}`",
@@ -238,8 +240,8 @@ impl Views {
         Ok(entries)
     }
 
-    /// Parses a report for the live builds, which may still lack a column, a search, a link or an index that the code
-    /// declares.
+    /// Parses a grouping or graph walk against the tables that currently serve queries. During a rebuild, those tables
+    /// may lack a column, a search, a link or an index that the code declares.
     fn parse_report(
         &self,
         view: &str,
@@ -280,7 +282,7 @@ impl Views {
         if let Some(view) = incomplete_before.or(first_incomplete(&entries)) {
             session.reader.finish();
             let reason = format!(
-                "the view `{view}` has not caught up, so a grouping or a walk would be incomplete; \
+                "the view `{view}` has not caught up, so the result of a `group` or `walk` query would be incomplete; \
                  /v1/projections/{view} shows its state"
             );
             return Err(ViewError::Away { reason });
@@ -303,7 +305,7 @@ impl Views {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }
         let cursor = builds.cursor(self, reader.connection()).await?;
-        // Count in this snapshot: the cached count may lag another node's writes.
+        // Count the dead letters in this snapshot, because the cached count may not include another node's writes yet.
         let mut letters = 0;
         for entry in &entries {
             let id = builds.get(entry.name)?.id;

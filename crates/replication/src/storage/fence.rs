@@ -16,8 +16,8 @@ use phalanx_net::status::LogEnd;
 
 use super::types::{self, RaftVote};
 
-/// The vote that survives a discard: the `stored` one if it is readable and of a later term, otherwise a vote
-/// for `node`, the leader of `term`.
+/// Returns the Raft vote to keep when a replica is discarded. This is `stored` if it is readable and its term is later
+/// than `term`. Otherwise it is a vote for `node`, the leader of `term`.
 ///
 /// # Errors
 /// When encoding fails.

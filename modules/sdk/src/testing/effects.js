@@ -1,4 +1,5 @@
-// Checks effects as far as one module allows, and converts them back to source form.
+// Validates effects against the schemas of the module under test, and converts them back to the form in which module
+// code writes them.
 
 import { readEffects } from "../../runtime/effects.js";
 import { ContractError } from "../../runtime/json.js";

@@ -84,7 +84,8 @@ function findEngineProperties(api) {
 }
 
 /**
- * A module is imported outside the sandbox, where it may keep Node's `Intl.DateTimeFormat`, as Temporal's polyfills do.
+ * Makes Node's `Intl.DateTimeFormat` delegate to the engine's. Modules are imported outside the sandbox, so they may
+ * hold a reference to Node's class, as Temporal's polyfills do.
  * @param {typeof NativeFormat} EngineFormat
  */
 function redirectNativeFormats(EngineFormat) {

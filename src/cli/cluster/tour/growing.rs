@@ -36,7 +36,7 @@ pub(super) fn grow(cluster: &LocalCluster, source: &str, backup: &str) -> Result
     })?;
 
     say(
-        "Switching as `phalanx standby promote` does, while a client of both clusters deposits ...",
+        "Switching to the standby as `phalanx standby promote` does, while a client keeps sending deposits ...",
     );
     let mut client = Client {
         urls: [source, &standby],
@@ -58,7 +58,7 @@ pub(super) fn grow(cluster: &LocalCluster, source: &str, backup: &str) -> Result
         return Err(TourError::Answer("the expected sequence number"));
     }
     say(&format!(
-        "Each of its {} deposits is stored once; the longest took {:.1?}.\n",
+        "Each of the client's {} deposits is stored once; the slowest took {:.1?}.\n",
         client.deposits, client.longest
     ));
     super::status(&standby)

@@ -36,7 +36,9 @@ pub(crate) fn check_boundaries(boundaries: &Boundaries, found: &mut Vec<Violatio
         let mut refuse =
             |rule: &str| found.push(Violation::new(&[&key], format!("`{key}` {rule}")));
         if !is_valid(name) {
-            refuse(&format!("must have a name of {FORM}"));
+            refuse(&format!(
+                "has an invalid name: a boundary name must be {FORM}"
+            ));
         }
         if types.is_empty() {
             refuse("must list at least one aggregate type");

@@ -1,9 +1,9 @@
-//! Chooses which shards are followed, and at which members.
+//! Chooses which shards this node reads from other members, and which members it polls for them.
 //!
 //! A shard without a full replica here is followed while it is needed: a reader waits for it, or has
 //! recently read it or asked for its position. One replica is its *source*, preferably the leader,
-//! which knows of a commit first. The other voters are *standbys*, which are polled slowly. They
-//! reveal a source that stands still, and supply records until it is replaced.
+//! which knows of a commit first. The other voters are *standbys*, which are polled slowly. Their positions show when
+//! the source has stalled, and they supply records until a new source is chosen.
 //!
 //! Invariant: an unfollowed shard has no `heads` and counts as unreadable, so its stale position is never
 //! mistaken for current.
@@ -25,7 +25,7 @@ use super::{ClusterFeed, Inner, ReplicaState, State};
 
 /// How long a shard is still polled after its last use. This allows for a reader that is busy between two reads.
 pub(super) const LINGER: Duration = Duration::from_secs(5);
-/// Rounds without a replica among the known voters, after which all members are polled.
+/// If none of a shard's known voters reports a replica for this many polling rounds, all members are polled.
 const ROUNDS_BEFORE_SEARCH: u32 = 2;
 
 /// The shards that each member is polled about.
@@ -39,7 +39,7 @@ pub(super) struct Following {
     /// The highest commit position seen in each of the last two rounds, newest first. A replica that has not
     /// reached the older of the two counts as lagging.
     furthest: [u64; 2],
-    /// Rounds in a row in which no member has reported a replica.
+    /// The number of consecutive polling rounds in which no member reported having a replica of the shard.
     empty_rounds: u32,
 }
 

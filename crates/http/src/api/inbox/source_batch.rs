@@ -106,7 +106,8 @@ async fn apply(app: &App, name: &str, messages: &[SourceMessage]) -> Applied {
     (outcomes, positions)
 }
 
-/// Maps the first messages, and returns the outcome that each will have if its commands succeed.
+/// Maps as many messages to commands as fit in one batch. Also returns the outcome that each message will have if its
+/// commands succeed.
 async fn map_all(
     app: &App,
     mapper: &Mapper<'_>,
@@ -194,8 +195,7 @@ impl Batch<'_> {
         let is_in_doubt = has_invalid && self.may_have_mixed_code().await;
         for (index, mut outcome) in unfinished {
             if is_in_doubt && is_invalid(&outcome) {
-                let reason =
-                    "a command failed while the members may have been running different modules";
+                let reason = "a command failed, possibly because a deployment had not yet reached every node";
                 outcome = MessageOutcome::Unavailable(reason.to_owned());
             }
             if outcome > outcomes[index] {

@@ -153,7 +153,7 @@ pub(crate) async fn respond(
                 code = problem.code().describe().name,
                 "aborted a CSV download"
             );
-            io::Error::other("a page could not be read")
+            io::Error::other("failed to read the next page of the CSV download")
         })?;
         io::Result::Ok(lines.map(|lines| (lines, rest)))
     });

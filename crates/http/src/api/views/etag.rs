@@ -1,4 +1,4 @@
-//! Entity tags of view rows and pages, and 304 for a client that has the same ones.
+//! Computes ETags for view rows and pages, and answers 304 if the client's copy is current.
 //!
 //! A tag is a hash of the answer without its `lag`, so it is weak, and the same on every member.
 

@@ -1,6 +1,7 @@
 //! The named schemas of projections, effects, batches, transactions and subscriptions.
 //!
-//! They are written out because generated clients depend on some always-sent fields being optional.
+//! They are not derived from the Rust types. Some fields are always sent but must stay optional in the schema, because
+//! existing generated clients depend on that.
 
 use phalanx_actors::transaction::MAX_ITEMS;
 use serde_json::{Value, json};
@@ -145,8 +146,8 @@ fn add_projections(components: &mut Components) {
     let all = json!({
         "cluster_wide": cluster_wide,
         "node": node,
-        "attempted": described(count.clone(), "Dead letters that this request attempted."),
-        "failed": described(count.clone(), "Attempted dead letters that remain."),
+        "attempted": described(count.clone(), "The number of dead letters that this request tried to resolve."),
+        "failed": described(count.clone(), "The number of dead letters that this request failed to resolve."),
         "handled": described(count, "Events that were applied."),
         "reason": described(nullable_string(), "The first failure's reason."),
         "next_cursor": described(nullable_string(), "Null when no dead letters are left to attempt. Otherwise, send it as `cursor` to the same node."),
@@ -159,7 +160,8 @@ fn add_effects(components: &mut Components) {
     let schedule = json!({
         "schedule_id": string(),
         "status": one_of(&["pending", "done", "rejected", "cancelled"]),
-        "parked": described(json!({"type": "boolean"}), "Whether it is pending and cannot be delivered for now."),
+        "parked": described(json!({"type": "boolean"}), "Whether the command is pending but currently cannot be \
+         delivered."),
         "due": string(),
         "aggregate_type": string(),
         "aggregate_id": string(),
@@ -170,7 +172,7 @@ fn add_effects(components: &mut Components) {
         },
         "principal": described(nullable_string(), "Who scheduled it."),
         "reply": {
-            "description": "The command's reply or problem, once it has one.",
+            "description": "The command's reply or error response, once the command has run.",
             "oneOf": [any_object(), {"type": "null"}],
         },
     });

@@ -1,7 +1,8 @@
 //! Reads a JetStream stream by sequence number.
 //!
 //! A fetch that continues or repeats the previous one uses a temporary consumer. Any other fetch asks the stream's
-//! leader for a single message, and so does a fetch for which the consumer delivers nothing although there is more.
+//! leader for a single message. That is also the fallback if the consumer delivers nothing although the stream has
+//! more messages.
 //!
 //! Subjects are filtered here. With a filter on the server, the offset would not advance past other subjects, and their
 //! expiry would look like lost messages.

@@ -1,4 +1,4 @@
-//! Where a live result stands in the log. Offsets mean the same on every node and in every build.
+//! The log positions that a live query's result reflects. They are comparable across nodes and across view rebuilds.
 
 use std::fmt;
 

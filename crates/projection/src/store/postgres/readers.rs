@@ -1,8 +1,8 @@
 //! The pool of PostgreSQL sessions that answer queries.
 //!
-//! A session may outlive a failover on the former primary, so what the node has seen through other sessions says
-//! nothing about its rows. Invariant: a session is handed out inside a transaction, with the offsets of that
-//! transaction's snapshot.
+//! After a failover, a session may still be connected to the former primary. It may then return older rows than the
+//! node has seen through other sessions. Invariant: a session is handed out inside a transaction, with the offsets of
+//! that transaction's snapshot.
 
 use std::time::Duration;
 
@@ -50,7 +50,8 @@ impl ReaderPool {
         Self { pool, connector }
     }
 
-    /// Opens a snapshot that covers the build's known offsets. Closes sessions that lag behind them.
+    /// Opens a database snapshot in which the view is at least as current as this node has already seen it. Closes any
+    /// session that returns older data.
     pub(crate) async fn snapshot(&self, build: Option<&Build>) -> Result<Snapshot, StoreError> {
         let seen = build.map_or(Reached::at(Vec::new()), Reached::now);
         // All pooled sessions may be stale, so allow one more attempt on a new session.
@@ -96,7 +97,7 @@ impl ReaderPool {
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     session: Session,
-    /// The build's offsets in this snapshot.
+    /// How far the view had processed each shard when this snapshot was taken.
     pub(crate) reached: Reached,
 }
 

@@ -1,4 +1,4 @@
-// Shows JSON values: alone, as fields, and as the difference of two.
+// Renders JSON: single values, lists of fields, and the differences between two values.
 
 import { h } from "./dom.js";
 import { amount } from "./format.js";

@@ -42,7 +42,7 @@ function controls(target, { name, state, partitions }) {
   const gaps = [...new Set(partitions.filter((one) => one.has_gap).map((one) => one.reason))];
   const text = `Messages that the broker no longer has will never be applied. The source stopped for this reason: ${gaps.join("; ")}`;
   return [
-    gaps.length > 0 && action("Accept the gap", resume("?accept_gap=true"), { ask: { title: "Give up the missing messages?", text, verb: "Accept" } }),
+    gaps.length > 0 && action("Accept the gap", resume("?accept_gap=true"), { ask: { title: "Continue without the missing messages?", text, verb: "Accept" } }),
     state === "paused" ? action("Resume", resume("")) : action("Pause", () => post(`${target}/pause`).then(() => `Source ${name} is paused.`)),
   ];
 }

@@ -45,7 +45,7 @@ async function details(name) {
     deadLetters(target, letters.dead_letters, one.parked, async (verb) => {
       /** @type {{dead_letters: DeadLetter[]}} */
       const started = await post(`${target}/dead-letters/${verb}`);
-      return `Delivery of ${count(started.dead_letters.length, "aggregate")} continues.`;
+      return `Resumed delivering the events of ${count(started.dead_letters.length, "aggregate")}.`;
     }),
   ];
 }

@@ -25,7 +25,7 @@ function percent(fraction) {
   return `${(fraction * 100).toFixed(3)}%`;
 }
 
-/** Maps values to 0 to 1, on an axis that includes zero. @param {Bar[]} all */
+/** Returns a function that scales values to the range 0 to 1, on an axis that includes zero. @param {Bar[]} all */
 function scaleOf(all) {
   const values = all.map(({ value }) => value);
   const [low, high] = [Math.min(0, ...values), Math.max(0, ...values)];

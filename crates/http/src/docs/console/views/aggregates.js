@@ -30,7 +30,7 @@ export function aggregatesView(page) {
   const list = (prefix, limit, after) => call(path`/v1/aggregates/${type.name}?prefix=${prefix}&limit=${limit}&cursor=${after}`);
   const results = live(page.signal, async () => {
     const prefix = input.value.trim();
-    if (prefix && !PREFIX.test(prefix)) return empty("This is not a valid id", "Ids have up to 200 letters, digits and . _ ~ : @ + | = -, and one ! after a partition");
+    if (prefix && !PREFIX.test(prefix)) return empty("This is not a valid id", "An id has up to 200 characters: letters, digits and . _ ~ : @ + | = -. A single ! may separate a partition from the rest of the id.");
     if (!mayList(type.name)) return empty("Enter a complete id", `Listing needs the permission history:${type.name}/*.`);
     const found = await list(prefix, PAGE_SIZE, cursor);
     const isNew = prefix && !prefix.endsWith("!") && !cursor && found.aggregates[0]?.aggregate_id !== prefix && may("command", type.name, prefix, null);

@@ -14,7 +14,7 @@ use crate::source_state::Fingerprint;
 
 /// The limit for one batch after decompression.
 const MAX_BATCH_BYTES: usize = 64 << 20;
-const TOO_LARGE: &str = "it is larger than 64 MiB when decompressed";
+const TOO_LARGE: &str = "the batch is larger than 64 MiB when decompressed";
 /// Decoding stops once the messages occupy this much memory. The next fetch continues there.
 const MAX_DECODED_BYTES: usize = 4 * FETCH_BYTES;
 /// Further headers of a record are ignored, since each takes far more space in memory than in a batch.
@@ -131,7 +131,7 @@ impl Decoder {
             ));
         }
         if batch.try_get_u32()? != crc32c::crc32c(&batch) {
-            return Err(invalid("its checksum is wrong"));
+            return Err(invalid("the batch's checksum does not match its contents"));
         }
         let attributes = batch.try_get_u16()?;
         // Compaction removes records, but keeps the batch's last offset.
@@ -214,7 +214,7 @@ fn decompress(codec: u16, input: Bytes) -> io::Result<Bytes> {
         2 => decompress_snappy(input),
         3 => read_limited(lz4_flex::frame::FrameDecoder::new(slice)),
         4 => read_limited(zstd::stream::read::Decoder::with_buffer(slice)?),
-        _ => Err(invalid("its compression codec is unknown")),
+        _ => Err(invalid("the batch uses an unknown compression codec")),
     }
 }
 
@@ -227,7 +227,8 @@ fn read_limited(decoder: impl Read) -> io::Result<Bytes> {
     Ok(output.into())
 }
 
-/// librdkafka writes one raw block. Java writes a 16-byte header, and then blocks that each follow their length.
+/// Supports both Snappy framings. librdkafka writes one raw block. The Java client writes a 16-byte header, followed
+/// by length-prefixed blocks.
 fn decompress_snappy(mut input: Bytes) -> io::Result<Bytes> {
     let is_framed = input.starts_with(b"\x82SNAPPY\0");
     if is_framed {

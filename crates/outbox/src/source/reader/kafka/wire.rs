@@ -33,7 +33,7 @@ pub(super) fn varint(input: &mut Bytes) -> io::Result<i64> {
     Ok(((value >> 1) as i64) ^ -((value & 1) as i64))
 }
 
-/// Reads bytes that follow their length as a varint. The length -1 means null.
+/// Reads a byte string that is prefixed with its length as a varint. The length -1 means null.
 pub(super) fn nullable_bytes(input: &mut Bytes) -> io::Result<Option<Bytes>> {
     match varint(input)? {
         -1 => Ok(None),

@@ -136,13 +136,15 @@ impl StreamInfo {
         let retention = self.config.retention.as_str();
         if retention != "limits" {
             return Err(unavailable(format!(
-                "its retention policy is `{retention}`, which deletes messages once they are consumed; use a \
+                "the stream's retention policy is `{retention}`, which deletes messages once they are consumed; use a \
                  stream with the policy `limits`"
             )));
         }
         // Without a leader, a replica answers, and its state may be out of date.
         if self.cluster.as_ref().is_some_and(|it| it.leader.is_none()) {
-            return Err(unavailable("it has no leader"));
+            return Err(unavailable(
+                "the NATS cluster has no leader for this stream",
+            ));
         }
         let end = self.state.last_seq.saturating_add(1);
         let first = match self.state.messages {

@@ -115,7 +115,7 @@ impl Consumer {
             let next = timeout(DELIVERY_TIMEOUT, replies.next());
             let reply = match connected.while_up(next).await {
                 Ok(Ok(Some(reply))) => reply,
-                Ok(_) => break Some(unavailable("its consumer did not answer")),
+                Ok(_) => break Some(unavailable("the JetStream consumer did not answer")),
                 Err(error) => break Some(ReadError::from(error)),
             };
             // Only the status that ends a pull has no reply subject.
