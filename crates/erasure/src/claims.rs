@@ -75,7 +75,7 @@ pub async fn release_claims(
     within: Duration,
 ) -> Result<ReleaseBatch, Failure> {
     let (pause_at, deadline) = (Instant::now() + within / 2, Instant::now() + within);
-    router.require_format(5, "this").await?;
+    router.require_format(5, "this request").await?;
     let (mut batch, mut found) = (ReleaseBatch::default(), 0);
     loop {
         let mut orphans = next_page(router, &mut cursor, deadline).await?;

@@ -26,7 +26,7 @@ pub async fn status(
     within: Duration,
 ) -> Result<Option<Status>, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format(3, "this").await?;
+    router.require_format(3, "this request").await?;
     let shard = stream.shard_in(router.layout());
     let locate = |reply| Call::Locate(stream.clone(), reply);
     let records = match router.ask(shard, locate, left(deadline)).await? {
@@ -55,7 +55,7 @@ pub async fn status(
 /// unable to read data format 3.
 pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format(3, "this").await?;
+    router.require_format(3, "this request").await?;
     let counts = gather(router, Call::Request, deadline).await?;
     Ok(counts.into_iter().sum())
 }
@@ -66,7 +66,7 @@ pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure
 /// When a shard's leader is unreachable, or a member may not support data format 3.
 pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format(3, "this").await?;
+    router.require_format(3, "this request").await?;
     // Shards are queried `CONCURRENT_SHARDS` at a time, and a hung member can make each group time out. So divide the
     // available time among the groups.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);

@@ -155,7 +155,7 @@ impl EffectsClient<'_> {
     /// Retries or discards every parked effect, and returns how many there were. An error may leave this partly
     /// done.
     pub async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
-        self.router.require_format(3, "this").await?;
+        self.router.require_format(3, "this request").await?;
         let call = |reply| Call::ResolveAll(resolution, reply);
         // One shard's failure must not stop the others halfway.
         let counts = join_all(self.router.ask_all(call, Limit::Each(self.within)));
@@ -166,7 +166,7 @@ impl EffectsClient<'_> {
     /// handled the effect, that outcome is used instead. After an error, the outcome may be stored while the effect is
     /// still parked.
     pub async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
-        self.router.require_format(3, "this").await?;
+        self.router.require_format(3, "this request").await?;
         let shard = id.source.shard_in(self.router.layout());
         let call = |reply| Call::Reject(id, reply);
         self.router.ask(shard, call, self.within).await

@@ -152,7 +152,7 @@ pub async fn follow(
     stream: &StreamName,
     sequence: u64,
 ) -> Result<Option<Saga>, Failure> {
-    client.router.require_format(3, "this").await?;
+    client.router.require_format(3, "this request").await?;
     let Stored::Events(first) = ask(client, Step::Event(stream.clone(), sequence)).await? else {
         return Ok(None);
     };

@@ -45,7 +45,7 @@ pub(super) fn checked_effects(
         }
     })?;
     if !effects.is_empty() {
-        term.services().require_format(2, "this")?;
+        term.services().require_format(2, "this request")?;
         let layout = term.services().layout();
         if layout.has_boundaries() {
             calls::place(&mut effects, source, layout);

@@ -200,7 +200,7 @@ async fn erase(
     let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
     if let Some(when) = when {
         app.router
-            .require_format(3, "this")
+            .require_format(3, "this request")
             .await
             .map_err(Problem::from)?;
         Box::pin(refuse_impossible(&app, &command)).await?;

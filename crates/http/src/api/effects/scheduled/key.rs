@@ -36,7 +36,7 @@ pub(super) async fn schedule_id(
     if target.partition().is_some() {
         // Partitioned ids need data format 3. Check that here, because the schedule's own id has no partition and so
         // would not trigger the check at its shard's leader.
-        app.router.require_format(3, "this").await?;
+        app.router.require_format(3, "this request").await?;
     }
     let is_format_3 = app.router.accepts_format_3().await;
     if key.is_some() && exists(app, &format_2_id).await? {
