@@ -118,6 +118,6 @@ fn views_that_keep_erased_rows_and_whatever_is_stuck_are_found() {
     let printed = Ran::asking(site.node.address, &["doctor"]);
     printed.fails(
         3,
-        "view-stopped (node 1): the view `orders` is paused\n  Resume it",
+        "view-stopped (node 1): the view `orders` is paused\n  Resume the view",
     );
 }
