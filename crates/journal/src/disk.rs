@@ -5,6 +5,7 @@ pub(super) mod blocking;
 mod clean_up;
 mod damaged_tables;
 pub(super) mod derived;
+pub(super) mod exit;
 mod expiry_filter;
 mod expiry_sweep;
 mod log_tables;

@@ -60,6 +60,7 @@ pub use self::format::types::{
 };
 
 pub use self::disk::blocking::mark_runtime_thread;
+pub use self::disk::exit::prepare_for_exit;
 pub use self::format::disk::{ReclaimStep, Swept};
 pub use self::format::effect_rows::{EffectCounts, EffectRange, queue_key, queued_at_us};
 pub use self::format::erasure_rows::{ErasedStream, LastPurge};

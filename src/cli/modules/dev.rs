@@ -173,6 +173,7 @@ impl Arguments {
             .build()?;
         let outcome = runtime.block_on(until_stopped(node, settings, reloader));
         runtime.shutdown_background();
+        phalanx_journal::prepare_for_exit();
         outcome
     }
 }

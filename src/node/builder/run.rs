@@ -61,6 +61,7 @@ impl NodeBuilder {
                     stopped => stopped,
                 }
             });
+        phalanx_journal::prepare_for_exit();
         match outcome {
             Ok(_) => ExitCode::SUCCESS,
             Err(error) => {

@@ -23,6 +23,7 @@ use rocksdb::{
 
 use super::clean_up::{self, CleanUp};
 use super::damaged_tables::DamagedTables;
+use super::exit::{EXIT, Guarded};
 use super::reclaim::Reclaimer;
 use super::{blocking, derived, expiry_sweep, log_tables, rocks_options, wal};
 use crate::format::disk::{
@@ -40,7 +41,7 @@ const MAX_DELETED_RUN: u64 = 512;
 
 /// The RocksDB database and the mark file of a data directory.
 pub(crate) struct RocksDisk {
-    db: DB,
+    db: Guarded<DB>,
     reclaimer: Reclaimer,
     clean_up: Mutex<Option<CleanUp>>,
     dir: PathBuf,
@@ -107,7 +108,7 @@ impl RocksDisk {
         let mut lazy = WriteOptions::default();
         lazy.disable_wal(true);
         Ok(Self {
-            db,
+            db: EXIT.guard(db),
             reclaimer: Reclaimer::open(&dir, damaged),
             clean_up: Mutex::default(),
             dir,
@@ -154,7 +155,7 @@ impl RocksDisk {
         let db = DB::open_cf_descriptors_read_only(&database, &dir, tables, false)
             .map_err(|error| open_error(&dir, options.identity.shards, &error))?;
         Ok(Self {
-            db,
+            db: EXIT.guard(db),
             reclaimer: Reclaimer::open(&dir, DamagedTables::new(false)),
             clean_up: Mutex::default(),
             dir,
