@@ -87,7 +87,7 @@ pub struct Node {
     linger: Duration,
     /// Keeps the translations of stored event shapes installed while the node runs.
     _shapes: Arc<ShapeCheck>,
-    /// Failures of the checks that continue after startup.
+    /// Receives failures from the startup checks that keep running in the background. A failure stops the node.
     refusals: mpsc::UnboundedReceiver<NodeFailure>,
 }
 

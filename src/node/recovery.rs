@@ -66,8 +66,10 @@ pub(crate) enum RecoveryError {
     )]
     Sealed(ShardId),
     #[error(
-        "the replica of shard {0} belongs to a standby. Run `phalanx standby forget NAME` at the source, and \
-         start the standby again with empty data directories. If it was promoted, pass another survivor with \
+        "the replica of shard {0} belongs to a standby cluster, so it cannot be used for recovery. To rebuild the \
+         standby, run `phalanx standby forget NAME` on its source cluster, and \
+         start the standby again with empty data directories. If the standby was already promoted, pass the data \
+         directory of another surviving node with \
          --from, or restore a backup"
     )]
     Standby(ShardId),

@@ -179,7 +179,7 @@ impl Repair {
             tracing::warn!(
                 shard,
                 pause_s,
-                "the replica is damaged; it will be discarded once it is removed from its group"
+                "the replica is damaged; it will be discarded once this node is removed from the shard's Raft group"
             );
         }
     }

@@ -275,7 +275,8 @@ impl Failure {
         Self::needs_format(2, "this")
     }
 
-    /// Whether this is [`Self::format_gate`], the only `NotReady` failure with a `pointer`.
+    /// Whether the request failed because it needs a newer data format, as in [`Self::format_gate`]. No other
+    /// `NotReady` failure sets `pointer`.
     #[doc(hidden)]
     #[must_use]
     pub fn is_format_gate(&self) -> bool {

@@ -1,8 +1,8 @@
-//! The catalog: every shape in which a cluster's events and states may be stored.
+//! The catalog lists every serialized structure (shape) that a cluster's stored events and states may have.
 //!
-//! A stored event starts with a *tag*. The tag and the event's version name one *layout*. At first the tags are the
-//! variants' indexes. An unused tag, which older binaries refuse, is assigned if the index is taken or a shape changes
-//! within a version.
+//! A stored event starts with a number, its *tag*. The tag and the event's version together identify the *layout* needed
+//! to decode it. An event's tag is normally the index of its enum variant. It gets a fresh tag instead if that index is
+//! already in use, or if its shape changes without a new version. Older binaries refuse to decode the fresh tag.
 //!
 //! Invariant: a tag and version never change their meaning, unless the code
 //! [accepts](crate::evolution::Upcasters::accept) that.

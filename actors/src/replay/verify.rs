@@ -22,9 +22,9 @@ use crate::format::state_hash::StateHash;
 const CHUNK: usize = 256;
 /// The maximum number of differing fields in a report.
 const MAX_FIELDS: usize = 50;
-/// A state that contains a hash map has no stable hash, because its entries are in random order. So a hash mismatch
-/// counts only if this many decoded copies of the state all have the same hash. Even with two entries, the order
-/// differs in about half of the copies.
+/// How many times a state is decoded and hashed again to test whether its hash is deterministic. A mismatch with the
+/// stored hash is reported only if it is. A `HashMap` in the state makes the hash random, and each attempt has a chance
+/// of about half or better to reveal that.
 const ORDER_PROBES: usize = 64;
 
 /// Upcast counts for one event type and version.

@@ -17,8 +17,8 @@ use crate::replay::rules::DynState;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Audience {
     identity: Option<Arc<Identity>>,
-    /// Whether the node that received the client's request has a `present` function for this type. If so, the leader
-    /// must not return the raw state.
+    /// Whether the leader must pass the state through the aggregate type's `present` function, which decides what a
+    /// client may see. Set if the node that received the request has such a function for the type.
     pub must_present: bool,
 }
 

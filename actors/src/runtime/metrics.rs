@@ -46,7 +46,7 @@ const CACHE_EVICTIONS_TOTAL: &str = "phalanx_state_cache_evictions_total";
 const RESIDENT_BYTES: &str = "phalanx_actors_resident_bytes";
 /// Idempotency keys that were looked up in the index.
 const KEY_LOOKUPS_TOTAL: &str = "phalanx_key_lookups_total";
-/// Idempotency keys that their aggregate's filter knew to be new.
+/// Idempotency key lookups that were skipped because an in-memory filter showed that the key was new.
 const KEY_LOOKUPS_SAVED_TOTAL: &str = "phalanx_key_lookups_saved_total";
 /// Transactions: `accepted`, `rejected` or `replayed`. The commands of an accepted one, and a command that
 /// rejects one, also count in `phalanx_commands_total`. Labels: `outcome`.

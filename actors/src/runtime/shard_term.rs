@@ -346,7 +346,8 @@ impl ShardTerm {
         } = &*self.services;
         let has_it = match self.marked_revision.get() {
             Some(revision) => revisions.has(*revision),
-            // Below format 3, no minimum revision can have been stored.
+            // The shard's minimum module revision has not been read yet. That is safe only if this node does not track
+            // module deployments, or if the data format is older than 3 and so cannot store a minimum.
             None => !revisions.is_followed() || !journal.is_at_format_3(),
         };
         if has_it { Ok(()) } else { Err(not_installed()) }

@@ -17,7 +17,7 @@ use super::claims;
 use super::denial::Denial;
 use super::issuer::{Issuer, Key};
 
-/// How far the issuer's clock may be ahead, for `nbf`. The caller's expiry has no leeway.
+/// The clock skew allowed when checking a token's `nbf` (not before) claim. None is allowed for its expiry.
 const CLOCK_SKEW_S: u64 = 60;
 
 const EXPECTED_TIMESTAMP: &str = "a number of seconds since 1970";

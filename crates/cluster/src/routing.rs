@@ -441,8 +441,8 @@ impl Router {
         }
     }
 
-    /// Executes the operation locally. A write is restricted to `term`, if given. Historical reads are boxed to
-    /// keep the future small.
+    /// Executes the operation on this node. If `term` is given, a write is accepted only in that Raft term. The futures
+    /// that read history are boxed, to keep this function's future small.
     async fn here(
         &self,
         stream: &StreamName,

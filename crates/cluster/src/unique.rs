@@ -33,7 +33,8 @@ use crate::routing::{LeaderService, Router};
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
 /// Values that one command claims concurrently.
 const CONCURRENT_CLAIMS: usize = 32;
-/// How often a waiting command checks whether the backfill pass has begun.
+/// How often a command that waits for the unique values of existing aggregates to be indexed checks whether the
+/// indexing has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sent as bincode since protocol 10. Add new variants only at the end.

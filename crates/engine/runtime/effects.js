@@ -79,7 +79,7 @@ function command(owner) {
 /** @param {Record<string, any>} timer */
 function fired(timer) {
   if (timer.transaction === undefined) return command(timer);
-  if (timer.command !== undefined) throw new ContractError("a timer must have either `command` or `transaction`");
+  if (timer.command !== undefined) throw new ContractError("a timer must have either `command` or `transaction`, but not both");
   return readTransaction(timer);
 }
 

@@ -1,4 +1,4 @@
-// The rows of a view, as its handlers see them during one call.
+// Gives a view's event handlers access to its rows during one call into the JavaScript engine.
 //
 // After `put`, reading a row gives the same value as loading it from the store would. Results therefore do not depend
 // on how events are batched. With `api: 1` the store sorts object keys, and only the handler that wrote a row sees

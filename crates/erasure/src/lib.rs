@@ -100,7 +100,7 @@ impl fmt::Display for Obstacle {
 pub struct Progress {
     /// Erased aggregates that wait for the next purge.
     pub erased: u64,
-    /// Aggregates that belong to the running purge, but that no purge record lists yet.
+    /// Erased aggregates that the running purge has yet to list in a purge record in the log.
     pub due: u64,
     /// Aggregates that belong to the running purge, but still have unfinished effects. Not counted in `due`.
     pub blocked: u64,

@@ -52,7 +52,8 @@ impl ServiceCall for Call {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Located {
     NotErased,
-    /// The aggregate is erased, but no purge record lists it yet. Holds the reasons for the delay.
+    /// The aggregate is erased, but the log record that orders the purge of its data has not been written yet. Holds
+    /// what the purge is waiting for.
     Unlisted(Vec<Obstacle>),
     /// The positions of the purge records that cover the aggregate, and its scheduled commands in other shards.
     Listed(Vec<Position>),

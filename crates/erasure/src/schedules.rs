@@ -61,7 +61,8 @@ impl Scan {
         self.used.elapsed() > SCAN_LIFETIME
     }
 
-    /// Safe to cancel.
+    /// Scans the shard's remaining schedules and indexes them by target aggregate. If cancelled, the next call resumes
+    /// the scan.
     async fn complete(&mut self, journal: &Journal, shard: ShardId) -> Result<(), Failure> {
         self.used = Instant::now();
         while !self.is_complete {

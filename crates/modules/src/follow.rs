@@ -251,7 +251,8 @@ impl Modules {
         self.ignore_earlier_snapshots_if_checked(&next).await?;
         let revision = self.loader.assemble_with_formers(&next, revisions)?;
         let projections = revision.projections.clone();
-        // Save before the revision's events become readable, so that a restart never loads older code.
+        // Save the new modules before installing them. Otherwise a restarted node could load older code than the code
+        // that wrote its events.
         self.save(Arc::clone(&next)).await;
         views.withdraw(&projections).await;
         install(revisions, revision);

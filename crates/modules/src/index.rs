@@ -114,8 +114,9 @@ pub struct Entry {
     /// The newest revision that deliberately changed how events fold into states, without changing `stateVersion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refolded: Option<u64>,
-    /// The last value of `refolded` that a deployment explicitly asked for, or 0 if there was none. Set only if
-    /// `refolded` has since been raised automatically, because states gained fields.
+    /// The last revision deployed with the `refold` option, or 0 if there was none. `refolded` normally holds that
+    /// revision, and this field is then `None`. But a deployment that adds state fields also overwrites `refolded`, so
+    /// the earlier value is saved here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) declared_refold: Option<u64>,
 }

@@ -26,7 +26,8 @@ pub(super) const CHECKPOINT: &str = "checkpoint/";
 pub(super) const PARKED: &str = "parked/";
 /// `ahead/<name>/<type>/<id>` is an [`Ahead`].
 pub(super) const AHEAD: &str = "ahead/";
-/// No [`Ahead`] is added once the store reaches this size, because the whole store must fit one record.
+/// Once a shard's subscription state reaches this size, it gets no new [`Ahead`] entries (per-aggregate delivery
+/// progress). The limit exists because the whole state must fit in one log record.
 pub(super) const MAX_AHEAD_STORE_BYTES: usize = 1 << 20;
 /// The key `delivered/<name>` holds a [`Delivered`], until the checkpoint has passed all of its positions.
 pub(super) const DELIVERED: &str = "delivered/";

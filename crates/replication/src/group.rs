@@ -77,7 +77,7 @@ pub struct GroupOptions {
     pub election_timeout_min_ms: u64,
     /// The maximum election timeout, and the lease duration.
     pub election_timeout_max_ms: u64,
-    /// How reads confirm leadership.
+    /// How a leader confirms that it is still the leader before it serves a read.
     pub reads: ReadMode,
     /// Decides which follower's appends are batched; shared by a node's groups.
     pub pace: Arc<FollowerBatching>,

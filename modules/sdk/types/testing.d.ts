@@ -66,8 +66,8 @@ export interface Erasure<T extends AggregateTypes> {
 /** A view or a publication after some events. It never changes, so tests can share it. */
 export interface Reader<From> {
   /**
-   * Adds stored events of one aggregate. If its type is defined outside this module, pass its state as `meta.state`
-   * for `withState` and `from` to use.
+   * Adds stored events of one aggregate. The test cannot compute the state of an aggregate type from outside this
+   * module, so pass it as `meta.state` if the view or publication reads it through `withState` or `from`.
    */
   given<Type extends keyof From>(type: Type, id: string, events: readonly Stored<From[Type]>[], meta?: Recorded): this;
   givenErased(type: keyof From, id: string, meta?: Recorded): this;

@@ -84,7 +84,7 @@ export interface World<M> {
   advanceTo(time: Time): this;
   /** Counts all aggregates as one partition, as `cluster.shards = 1` and `phalanx dev` do. */
   oneShard(): this;
-  /** Fixes the random values of every later `decide`, including those for effects and timers. */
+  /** Sets the random values that all later `decide` calls get, including calls caused by effects and timers. */
   random(fixed: FixedRandom): this;
 
   /**

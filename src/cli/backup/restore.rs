@@ -121,7 +121,8 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     warn_of_effects(report);
     for damage in &report.damaged_notes {
         cli::settings::warn(&format!(
-            "{}. This backup object records erasures, so some erased aggregates may have been restored; erase them \
+            "{}. This unreadable backup object lists erased aggregates. Without it, some erased \
+             aggregates may have been restored; erase them \
              again",
             output::printable(damage)
         ));

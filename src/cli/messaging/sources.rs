@@ -103,7 +103,7 @@ impl Arguments {
         Ok(self.print(&answer, &render(&answer)))
     }
 
-    /// Retries or skips the selected messages. One that fails again does not keep the others parked.
+    /// Retries or skips the selected parked messages. If one of them fails, the rest are still processed.
     fn resolve(
         &self,
         selection: &Selection,

@@ -126,7 +126,8 @@ impl Arguments {
             Ok(token) => token,
             Err(error) => return output::failed(&error),
         };
-        // A token file or a CA in the environment is meant for another cluster.
+        // Connect with the generated token only. Ignore any token file or CA certificate set in the environment, since
+        // those belong to another cluster.
         ClientOptions::with_token(&token).install();
         let node = node.extra_settings(loaded.extra).for_development(&token);
         match self.serve(node, loaded.settings, reloader) {

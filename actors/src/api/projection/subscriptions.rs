@@ -38,7 +38,7 @@ pub struct Subscriptions {
     pub(super) state: Option<StateSource>,
 }
 
-/// The state that a view shows.
+/// Describes the aggregate state type of a view that stores each aggregate's state as a row.
 #[derive(Debug)]
 pub(super) struct StateSource {
     pub(super) identity: String,

@@ -23,7 +23,7 @@ pub(crate) struct Outline(BTreeMap<String, Place>);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Place {
-    /// JSON types and constants.
+    /// The JSON types and constant values that the schema allows at this path.
     types: BTreeSet<String>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     required: BTreeSet<String>,

@@ -1,4 +1,5 @@
-//! Finds the shape of a type by [probing](super::probe) each place in it.
+//! Discovers a type's serialized structure by [probing](super::probe) its `Deserialize` implementation, one nested
+//! field or variant at a time.
 
 use std::cell::RefCell;
 

@@ -25,7 +25,8 @@ pub(super) struct Stored {
     pub(super) records: Vec<Record>,
     /// The sequence number and effect number of the pending timer that `Lookup::timer` names.
     pub(super) timer: Option<(u64, u32)>,
-    /// Whether an aggregate without events has schedules or receipts. Checked only for erasures.
+    /// Whether an aggregate that has no events still has scheduled commands or stored idempotency receipts. Looked up
+    /// only when the request is an erasure.
     pub(super) has_requests: bool,
 }
 

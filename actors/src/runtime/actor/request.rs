@@ -182,7 +182,8 @@ impl Request<'_> {
         )
     }
 
-    /// The receipt that follows a transaction's records, and lists them.
+    /// Builds a transaction's receipt: an extra record, appended after `records`, from which a retry can be answered.
+    /// It holds the stream, last sequence number and event count of each record.
     pub(super) fn group_receipt(
         &self,
         home: &StreamName,

@@ -56,7 +56,8 @@ impl CommandModel {
                 (journal.fetch_stream(shard, stream, next, chunk).await).map_err(unreadable)?;
             let mut has_stub = records.iter().any(is_erased);
             if records.is_empty() && bytes == 0 && next > 1 {
-                // A page past the end is empty, so check the first record for an erasure.
+                // The requested page starts after the last event, so it cannot show whether the aggregate was erased.
+                // Read the aggregate's first record to find out.
                 let first = journal.fetch_stream(shard, stream, 1, 1).await;
                 has_stub = first.map_err(unreadable)?.iter().any(is_erased);
             }

@@ -136,9 +136,11 @@ pub(crate) trait Decider: Rules {
     /// Compiles the schemas that the commands of clients must fit.
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError>;
 
-    /// Runs the async part of a module's decision, and may store the JavaScript engine's reply in the command. Call
-    /// [`Self::decide`] next, with the same state and context. If `decide` may still have to call the engine, returns
-    /// a semaphore permit for that call.
+    /// Does the async work that the synchronous [`Self::decide`] cannot do. Call it just before `decide`, with the same
+    /// state and context.
+    ///
+    /// For a JavaScript aggregate, this may run the command handler and save the result in the command for `decide` to
+    /// use. If more JavaScript calls may be needed, it returns a permit from the semaphore that limits them.
     fn prepare<'a, 'r: 'a>(
         &'a self,
         _state: &'a DynState,

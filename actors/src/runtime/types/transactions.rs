@@ -261,7 +261,8 @@ impl TypeRegistry {
         self.participants_in(name, body, &Layout::new(shards))
     }
 
-    /// Like [`Self::participants`], but uses the cluster's full `layout` to assign aggregates to shards.
+    /// Returns the aggregates that take part in a transaction, like [`Self::participants`], but takes the cluster's
+    /// shard layout instead of a shard count.
     #[doc(hidden)]
     pub fn participants_in(
         &self,

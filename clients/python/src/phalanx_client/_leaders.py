@@ -1,7 +1,7 @@
-"""Learns from `Phalanx-Route` which of the client's URLs leads an aggregate's shard.
+"""Learns from `Phalanx-Route` response headers which URL reaches the leader of an aggregate's shard.
 
 A URL is chosen only after a `/livez` probe has identified its node, so commands never serve as probes.
-Threads share this without a lock: a lost update costs a forward or a probe.
+Threads share this without a lock: a lost update only causes a forwarded request or an extra probe.
 """
 
 import math

@@ -47,7 +47,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
   readonly key: string;
   /** @internal The positions that the snapshot includes. */
   positions: Positions | undefined;
-  /** @internal The highest positions that the snapshot may include. */
+  /** @internal For each shard, a log position after which no event is in the snapshot. May be ahead of `positions`. */
   furthest: Positions | undefined;
   readonly #hub: Hub;
   readonly #spec: Spec;

@@ -48,7 +48,7 @@ pub(crate) enum Reason {
 pub struct LeftOut {
     #[serde(flatten)]
     pub(crate) reason: Reason,
-    /// `None` if unknown.
+    /// The number of events left out, or `None` if they cannot be counted.
     events: Option<u64>,
     /// The first few affected aggregates.
     aggregates: Vec<String>,

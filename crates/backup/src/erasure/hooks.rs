@@ -13,7 +13,8 @@ use crate::objects::{Object, ShardFolder};
 use crate::store::Store;
 
 const CONCURRENT_READS: usize = 16;
-/// How many times a folder is listed. A running cluster may merge a listed segment into a pack before it is read.
+/// The maximum number of attempts to list a backup folder and read its objects. A listed object can vanish before it is
+/// read, because a running cluster merges small objects into larger ones.
 const LISTINGS: usize = 2;
 
 type Hooks = HashMap<StreamName, Vec<StoredEffect>>;

@@ -28,7 +28,8 @@ pub struct ErasureReport {
 }
 
 impl ErasureReport {
-    /// Whether erasures leave the restored state unchanged.
+    /// Whether the report lists no data or effects that are lost or held back because of erasures, no pending or
+    /// unknown cascading erasures, and no unreadable tombstone index objects.
     pub fn is_complete(&self) -> bool {
         self.withheld.is_empty()
             && self.lost_effects == 0

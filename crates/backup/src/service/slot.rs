@@ -22,7 +22,7 @@ pub(super) struct Progress {
     pub(super) is_leading: bool,
     /// The committed position when the term began; `None` if this process has not led the shard.
     pub(super) inherited: Option<u64>,
-    /// The last position in the store, once the shipper has read it.
+    /// The shard's last log position that is in the backup store. `None` until the upload task has looked it up.
     pub(super) stored: Option<u64>,
     /// The number of times that the shipper found the backup's newest objects, or all of them, missing from the store.
     pub(super) losses: u64,

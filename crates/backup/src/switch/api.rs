@@ -28,7 +28,8 @@ pub struct SealRequest {
 pub struct Seal {
     /// The source's timeline.
     pub timeline: u64,
-    /// The number that identifies this seal. Pass it as `seal` when promoting the standby.
+    /// An id assigned when the source cluster was sealed (closed to writes). Pass it as `seal` when promoting the
+    /// standby.
     pub seal: u64,
     /// The last position of each shard.
     pub positions: Vec<u64>,

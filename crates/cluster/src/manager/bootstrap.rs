@@ -161,8 +161,9 @@ impl Bootstrap {
                         objection = self.check_backup(backup) => objection,
                         _ = news.changed() => continue,
                     };
-                    // Poll the members again at once, because one may have bootstrapped and written to the backup
-                    // during the check. If none has a log yet, any data in the backup belongs to another cluster.
+                    // Poll the members again before acting on a new result. Data found in the backup may come from a
+                    // member that started this cluster during the check. The data belongs to another cluster only if
+                    // still no member has a Raft log.
                     is_checked = from_backup.is_none();
                     if is_checked || !refuses {
                         continue;

@@ -441,8 +441,8 @@ impl<'a> ForwardingAttempts<'a> {
                     self.last = Some(error.to_string());
                     None
                 }
-                // These can occur before the idempotency key is looked up, so they say nothing about earlier
-                // attempts.
+                // An earlier attempt may have committed. These failures do not rule that out, because they can occur
+                // before the idempotency key is looked up. So report the outcome as unknown.
                 FailureKind::Internal
                 | FailureKind::Quarantined
                 | FailureKind::MalformedBody

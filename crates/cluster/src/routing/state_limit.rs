@@ -8,7 +8,8 @@ use phalanx_actors::request::Answer;
 use super::Cluster;
 use crate::protocol::{OperationResult, Reply, RequestError};
 
-/// An upper bound on a message's size without its states. Also used as the bound for each event in `Reply::Compared`.
+/// The bytes allowed for everything in a reply other than aggregate states, when estimating its size. The same amount
+/// is allowed for each event in `Reply::Compared`.
 const ENVELOPE_BYTES: usize = 1024;
 
 impl Cluster {

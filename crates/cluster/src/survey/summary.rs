@@ -23,7 +23,8 @@ pub struct TypeSummary {
     pub transactions: u64,
     /// The names of pending transactions whose participants the active code cannot determine.
     pub unresolved: BTreeSet<String>,
-    /// Disjoint sets of types that transactions connect, directly or through other types.
+    /// Disjoint groups of aggregate types. Whenever two types take part in the same transaction, their groups are
+    /// merged.
     connected: Vec<BTreeSet<String>>,
     /// The aggregate types that took part in a transaction whose participants share no partition.
     unpartitioned: BTreeSet<String>,

@@ -47,8 +47,8 @@ pub struct OrphanedClaim {
     pub(crate) held: HeldClaim,
     /// Whether an effect of the owner is pending or parked.
     pub(crate) has_effects: bool,
-    /// The record that erased the owner. `None` if the log holds only redacted records of the owner, in which case the
-    /// erasure cannot be undone.
+    /// The record that erased the aggregate that owns this unique value. `None` if all of that aggregate's records have
+    /// been redacted, in which case the erasure cannot be undone.
     pub(crate) tombstone: Option<Cause>,
 }
 

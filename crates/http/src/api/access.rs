@@ -241,8 +241,8 @@ pub(crate) fn authorize(
     check(app, caller, need)
 }
 
-/// Fails if the handler filters its response by one of the caller's claims, and that claim has not been looked up
-/// yet. Without this check, the response would silently omit data.
+/// Fails if an authorization claim that the handler needs has not been looked up for this caller yet. Handlers filter
+/// their responses by such claims, so a missing one would silently hide data.
 fn require_handler_claims(
     app: &App,
     caller: &Caller,

@@ -158,7 +158,7 @@ impl Problem {
         self
     }
 
-    /// Whether the request may have been refused only because this node's modules are outdated.
+    /// Whether the request stored nothing, and might succeed once this node has installed the latest deployed modules.
     pub(crate) fn depends_on_modules(&self) -> bool {
         self.depends_on_modules && !self.may_be_applied()
     }

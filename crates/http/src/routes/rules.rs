@@ -82,7 +82,8 @@ pub(crate) enum Permission {
     Events,
     /// `subscription:` for the first parameter of the path.
     Subscription,
-    /// `inbox:` for the first parameter of the path, or a signature, which the handler must check.
+    /// Requires the `inbox:` permission for the inbox in the path's first parameter, or a signed request. The handler
+    /// must check the signature.
     Inbox,
     /// `deploy:` for the module in the path. Requests that change something are audited.
     Deploy,

@@ -75,7 +75,8 @@ struct Blobs {
     /// Files whose copying has started. The next compactions must delete them.
     copied: Vec<u64>,
     copied_bytes: u64,
-    /// The key ranges of the rows in the `copied` files. They are kept here until they are queued for compaction.
+    /// The key ranges that must be compacted to delete the files in `copied`, and that are not queued for compaction
+    /// yet.
     spans: KeySpans,
 }
 

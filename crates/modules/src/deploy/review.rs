@@ -31,9 +31,11 @@ pub(super) struct Review {
 }
 
 impl Reviewer<'_> {
-    /// Builds the deployment's plan, refusals and warnings from the shards' check results. `index` is the proposed
-    /// module index, including view rebuilds. If a module only adds fields to its states, `index` is updated so that
-    /// those states are recomputed.
+    /// Turns `survey`, the result of checking the new code against each shard's data, into the deployment's plan,
+    /// warnings and reasons for refusal.
+    ///
+    /// `index` is the proposed module index, including view rebuilds. If a module only adds state fields, this marks it
+    /// in `index` so that its states are recomputed from their events.
     pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
         let mut review = Review::default();
         review.reasons.extend(survey.refusals.into_values());

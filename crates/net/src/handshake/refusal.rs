@@ -197,7 +197,8 @@ fn timeline_hint(theirs: &str, ours: &str) -> &'static str {
     if !theirs.contains('@') && !ours.contains('@') {
         return "";
     }
-    ". The number after `@` is the timeline id that a cluster gets when it is restored. A new node with an empty \
+    ". The number after `@` in a cluster name is its timeline id, which changes each time the cluster is restored \
+     from a backup. A new node with an empty \
      data directory adopts the timeline when a member first connects. A node with data from another timeline cannot \
      join"
 }

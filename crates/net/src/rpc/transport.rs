@@ -406,8 +406,8 @@ impl Transport {
         link.probe(identity, address, &self.0.options).await
     }
 
-    /// Records that this node has a Raft log. From then on, a non-member that probes it with
-    /// [`Self::has_other_cluster`] gets `true`.
+    /// Records that this node has a Raft log, and so belongs to an existing cluster. From then on,
+    /// [`Self::has_other_cluster`] returns `true` when a node outside the cluster calls it with this node's address.
     pub fn note_history(&self) {
         self.0.identity.note_history();
     }

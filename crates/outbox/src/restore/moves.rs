@@ -46,7 +46,7 @@ impl Moves {
         self.file.write_all(&bytes)
     }
 
-    /// Visits the moves in push order.
+    /// Reads the file back, and calls `visit` for each `Move` in the order in which they were written.
     pub(super) fn read(self, mut visit: impl FnMut(Move)) -> io::Result<()> {
         let mut file = self.file.into_inner()?;
         file.rewind()?;

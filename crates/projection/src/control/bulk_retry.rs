@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::query::views::Views;
 use crate::state::error::OperationError;
 
-/// A call begins no further attempt after this time.
+/// How long one bulk retry request may keep starting retries of dead letters.
 const TIME_BUDGET: Duration = Duration::from_secs(10);
 /// How many dead letters are read at a time.
 const PAGE_LETTERS: u32 = 256;

@@ -80,7 +80,7 @@ pub(crate) struct WriterElection {
     purger: Purger,
     borrower: Borrower,
     connection: Option<PgConnection>,
-    /// The database's encoding, if it cannot store every text.
+    /// The name of the database's character encoding, if that encoding cannot represent all of Unicode.
     narrow_encoding: Option<String>,
     streak: FailureStreak,
     /// This node does not compete for the writer lock before this time.

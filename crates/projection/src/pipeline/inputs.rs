@@ -268,7 +268,8 @@ impl Inputs {
         taken
     }
 
-    /// Reads once from each shard that the merge waits for, and returns the bytes read.
+    /// Reads one batch from each shard whose next records are needed to continue merging the shards' logs. Returns the
+    /// number of bytes read.
     async fn read(&mut self) -> Result<usize, StoreError> {
         let Self {
             context,

@@ -94,8 +94,9 @@ async fn plan_builds<'d>(
         };
         // Create the SQL view, which the last writer may have deferred or removed.
         store.ensure_shown(&live).await?;
-        // Also rebuild if the tables differ only in what is derived for searches, spelling variants, links or
-        // per-aggregate scope. In that case the live build keeps updating during the rebuild.
+        // The table definitions can differ even at the same view version, in the parts generated for search, spelling
+        // variants, links or per-aggregate scope. That also needs a rebuild, but the current tables keep receiving
+        // updates while it runs.
         let outdated = live.is_outdated() || live.tables != definition.tables;
         let (mut next, mut was_rebuilding) = (None, false);
         for build in own {

@@ -1,5 +1,5 @@
-//! The store's part of live queries. `updates` reports which rows have changed. `interest` describes which changes can
-//! affect a query's result.
+//! Support for live queries in the view store. The `updates` module reports which rows have changed. The `interest`
+//! module describes which changes can affect a query's result.
 //!
 //! These types travel between nodes as JSON. Invariant: the offsets of a result are those of the snapshot that its rows
 //! come from.

@@ -56,7 +56,7 @@ impl FromIterator<(ShardId, u64)> for Positions {
 /// Positions of purge records. Stored as JSON: never rename a field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Purges {
-    /// The last purge records read.
+    /// For each shard, the position of the last purge record that has been read from the log.
     pub(crate) noted: Positions,
     /// By aggregate type, the last purge records affecting it.
     by_type: BTreeMap<String, Positions>,

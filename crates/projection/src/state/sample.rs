@@ -98,7 +98,8 @@ pub(crate) struct Candidates {
     pub(crate) picks: Picks,
     batches: u64,
     sampled_batches: u64,
-    /// The largest number of records picked for any sample so far.
+    /// The largest size that `picks` has had when a sample was taken. Once `picks` grows beyond it, a new sample is due
+    /// immediately.
     sampled_slots: usize,
     pause_end: Option<Instant>,
 }

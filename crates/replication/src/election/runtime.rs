@@ -1,6 +1,6 @@
-//! A Tokio runtime for openraft that coalesces the timers of all groups.
+//! A Tokio runtime for openraft that makes the timers of all Raft groups fire together, to reduce CPU wake-ups.
 //!
-//! A group without a leader checks its clock twelve times a second, at its own phase. With many
+//! A group without a leader checks its clock twelve times a second, independently of the others. With many
 //! groups, nearly every check would wake a processor. Deadlines are therefore rounded up to a
 //! process-wide grid, so that one wake-up serves many groups.
 //!

@@ -19,7 +19,8 @@ use tokio::sync::Notify;
 
 use super::responder::ProposalResponder;
 
-/// The type configuration of every shard's raft group: at most one leader per term.
+/// The openraft types used by every shard's Raft group. The chosen `LeaderId` type allows at most one leader per term,
+/// as in standard Raft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 

@@ -1,4 +1,4 @@
-// given/then for views and publications.
+// Helpers for testing views and publications in the given/then style: supply events, then assert on the output.
 
 import assert from "node:assert/strict";
 

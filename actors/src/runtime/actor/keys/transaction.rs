@@ -196,8 +196,8 @@ async fn stored_reply(
     Ok(Some((summary, results.into())))
 }
 
-/// Fetches the participant's record that contains event `sequence`. A transaction is indexed atomically, so this
-/// record is visible whenever the transaction's header is.
+/// Fetches the record of `stream` that contains event `sequence`, which a transaction wrote. All records of a
+/// transaction are indexed atomically, so once its header record has been found, this one must exist too.
 async fn fetch_member(
     term: &ShardTerm,
     stream: &StreamName,

@@ -110,7 +110,7 @@ impl Loan {
         self.live.rules.revision()
     }
 
-    /// The state, with the events of the commands so far.
+    /// The aggregate's state, including the events that the transaction's commands have produced so far.
     pub(in crate::runtime::actor) fn state(&self) -> &dyn Any {
         self.live.folded.state.as_any()
     }

@@ -25,7 +25,7 @@ pub struct ActorSettings {
     ///
     /// Default 268435456 (256 MiB), range 0 to 1099511627776.
     pub state_cache_bytes: usize,
-    /// Idle time after which an aggregate is passivated, in seconds; passivation may come up to an eighth
+    /// Idle time after which an aggregate is passivated, in seconds. Passivation may happen up to 12.5%
     /// later.
     ///
     /// Default 120, range 1 to 86400. Larger saves activations; smaller frees memory sooner.

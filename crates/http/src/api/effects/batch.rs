@@ -168,7 +168,8 @@ async fn answer(
     Ok(reply)
 }
 
-/// Triggers the claim lookups that an item needs. A forbidden item is refused later, individually.
+/// Requests the lookup of any claims about the caller that are needed to authorize this batch item. It does not reject
+/// a forbidden item; that happens later, without failing the whole batch.
 fn require_decided(app: &App, parts: &request::Parts, item: &Item<'_>) -> Result<(), Box<Problem>> {
     let (kind, id) = (&*item.aggregate_type, &*item.aggregate_id);
     let body = item.body.map_or("{}", RawValue::get).as_bytes();

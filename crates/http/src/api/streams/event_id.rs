@@ -1,4 +1,5 @@
-//! The ids of `GET /v1/events`: a reader's position in each shard that it reads.
+//! The server-sent event ids of `GET /v1/events`. An id holds the client's position in each shard that it reads, so
+//! that the client can resume from there.
 //!
 //! An id lists `shard:number.checksum`, or `shard:number.parts` within an event that an upcaster
 //! split. An older node mistakes a checksum for a huge part count, and so still resumes after the

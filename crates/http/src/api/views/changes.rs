@@ -186,8 +186,8 @@ fn follow(
     let from = from.map(|id| parse_id(app, id)).transpose()?;
     loop {
         let followed = known.follow_within(&view, &pairs, from.clone(), row_filter(parts).cloned());
-        // `EventSource` polyfills add query parameters of their own. Drop one only if the view refuses it, because it
-        // could also be a filter on a key column of the same name.
+        // `EventSource` polyfills add their own query parameters. If the view rejects one of them, retry without it.
+        // They cannot be removed up front, because a filter on a key column may have the same name.
         let added = match &followed {
             Err(ViewError::Query { parameter, .. }) if sse::is_polyfill_parameter(parameter) => {
                 pairs.iter().rposition(|(name, _)| name == parameter)

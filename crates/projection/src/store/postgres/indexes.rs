@@ -90,7 +90,7 @@ fn explained(error: sqlx::Error, index: &str) -> StoreError {
         return error.into();
     }
     StoreError::Away(format!(
-        "a row's text is too long for the index {index}, so the index must be dropped; waiting for open \
+        "a row's text is too long for the index {index}, so the index is being dropped; the drop must wait for open \
          transactions on its table to finish"
     ))
 }

@@ -152,7 +152,8 @@ pub(super) const UNIQUE_UNFINISHED: Kind = Kind(
 );
 pub(super) const STORE_NOT_KEPT: Kind = Kind(
     "store-not-kept",
-    "Start one of the members in the view store's `nodes` setting, or add a member with the role `query` to that \
+    "Start one of the members listed in the view store's `nodes` setting, so that it can host the store. \
+     Alternatively, add a member that has the role `query` to that \
      setting.",
 );
 pub(super) const VIEW_STOPPED: Kind = Kind(

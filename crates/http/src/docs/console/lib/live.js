@@ -37,7 +37,8 @@ export function coalesce(work) {
 }
 
 /**
- * Runs `work` now, after each change, and at intervals while the tab is visible. Returns a function that runs it again.
+ * Runs `work` now, after the user changes something in the console, and periodically while the tab is visible.
+ * Returns a function that runs `work` on demand.
  * @param {AbortSignal} signal @param {() => Promise<void>} work @param {number} [intervalMs]
  */
 export function poll(signal, work, intervalMs = POLL_INTERVAL_MS) {

@@ -160,7 +160,7 @@ export function groupsOf(view, { query, signal }) {
     const zone = keys.some(bucketOf) && ` in ${query.get("group[zone]") ?? "UTC"}`;
     return [
       incomplete,
-      found.truncated && notice("warn", `The result is cut off after ${count(groups.length, "group")}. Add a filter, or choose larger groups.`),
+      found.truncated && notice("warn", `The result is cut off after ${count(groups.length, "group")}. Add a filter, or group by fewer columns or a longer period.`),
       keys.length > 0 && measures.map((measure) => figure(groups, keys, measure)),
       table([...keys.map(keyName), ...measures.map(measureName)], groups.map((group) =>
         keys.map((key) => scalar(shortValue(group, key), key)).concat(measures.map((measure) => scalar(measured(group, measure), measure))))),
