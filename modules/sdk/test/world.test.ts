@@ -138,7 +138,7 @@ test("what a node would refuse or park throws, and names its cause", () => {
     [() => go({ send: "a", id: "1", command: "Go" }), /looks like a loop/],
     [() => go({ timer: "t", at: 0, command: "Go" }), /looks like a loop/],
     [() => go({ cancel: "" }), /1 to 200 bytes/],
-    [() => world(having(() => [], { transactions: { Stray } })).transact("Stray"), /a\/2, which `participants`/],
+    [() => world(having(() => [], { transactions: { Stray } })).transact("Stray"), /a\/2, which is not one of its `participants`/],
     [() => world(having(() => [], { aggregates: { b: { rejections: { no: { properties: { status: {} } } } } } })), /`status`, which is reserved/],
     [() => world(club, club), /`member` is declared in the aggregates of two modules/],
     [() => view({ on: { member: { Payed() {} } } }), /`Payed` is not one of the events of member/],

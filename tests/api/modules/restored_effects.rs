@@ -180,5 +180,5 @@ fn the_pending_cascade_of_a_later_erasure_runs() {
     let segments = files.filter(|it| it.extension().is_some_and(|it| it == "segment"));
     fs::write(segments.max().unwrap(), "damaged").unwrap();
     let damaged = site.restore(&site.plain("d"), &["--point", "before"]);
-    damaged.fails(3, "their cascades have left: script/person");
+    damaged.fails(3, "remaining dependents of these aggregates: script/person");
 }

@@ -312,7 +312,11 @@ fn hands_over_what_it_leads(testbed: &Testbed, load: &Load, disk: &MemoryDisk, b
     );
     let refused = testbed.cluster.send(1, &back);
     assert_eq!(refused.status, 409, "{}", refused.text());
-    assert!(refused.text().contains("no space"), "{}", refused.text());
+    assert!(
+        refused.text().contains("too little disk space"),
+        "{}",
+        refused.text()
+    );
     wait::until("a node sees whose disk is full", IN_THE_END, || {
         (full_disks(testbed, 1)? == [false, true, false]).then_some(())
     });
