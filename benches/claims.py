@@ -116,7 +116,9 @@ def compare(node: Node, own: list[bytes], viewed: list[bytes], rounds: int, seco
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
-    parser.add_argument("--principals", type=int, default=100, help="number of users, each with a team and one document")
+    parser.add_argument(
+        "--principals", type=int, default=100, help="number of users, each with a team and one document"
+    )
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=3, help="duration of each measurement")
     options = parser.parse_args()

@@ -104,9 +104,7 @@ def commands(node: Node, accounts: int) -> None:
         began = time.perf_counter()
         node.ask(f"{account(number)}/commands/Deposit", "POST", '{"amount_cents": 1}')
         times.append((time.perf_counter() - began) * 1000)
-    print(
-        f"first command: {times[0]:.0f} ms; median for other cold accounts: {statistics.median(times[1:]):.0f} ms"
-    )
+    print(f"first command: {times[0]:.0f} ms; median for other cold accounts: {statistics.median(times[1:]):.0f} ms")
 
 
 def purge(node: Node, accounts: int) -> None:

@@ -144,7 +144,7 @@ fn a_hanging_store_does_not_stop_the_promotion_and_learns_of_it_later(cloud: Clo
     let bounded = Request::get(ROW).header("Phalanx-Max-Lag", "1s");
     assert_problem(&standby.http().send_once(&bounded), 504, "view-behind");
 
-    promote_alone(&standby, 3).fails(3, "store");
+    promote_alone(&standby, 3).fails(3, "its backup was unreachable");
     standby.ok(&client::deposit("a", 2));
     assert_eq!(balance(&standby, "a"), 7);
     standby.ok(&bounded);

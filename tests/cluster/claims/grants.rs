@@ -155,5 +155,5 @@ fn values_are_text_and_their_number_is_limited() {
     let refused = wait::until("the limit applies", SOON, || {
         Some(bob.send(&write("same!plan"))).filter(|it| it.status >= 300)
     });
-    assert_refused(&refused, 403, "more than 4096 rows");
+    assert_refused(&refused, 403, "more than 4096 view rows");
 }

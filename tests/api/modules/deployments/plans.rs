@@ -145,5 +145,5 @@ fn a_plan_names_the_modules_that_send_a_changed_transaction() {
         warnings.contains("`shop` appears to send the transaction `Pay`"),
         "{warnings}"
     );
-    assert!(!warnings.contains("removes"), "{warnings}");
+    assert!(!warnings.contains("this version removes"), "{warnings}");
 }
