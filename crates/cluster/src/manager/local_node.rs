@@ -188,7 +188,7 @@ impl LocalNode {
         members.map(|(id, _)| id).collect()
     }
 
-    /// Records a leadership transfer in the leader cache. Whoever requested the transfer then sees the new leader,
+    /// Records a leadership transfer in the leader cache. The requesting client then sees the new leader,
     /// even before this node's Raft group learns of it.
     pub(super) fn record_transfer(&self, moved: &Moved) {
         let (node, term) = (moved.to, moved.term);
