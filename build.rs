@@ -1,8 +1,8 @@
 //! Checks the directory of a prebuilt RocksDB, and lets executables find it at run time.
 //!
 //! With `ROCKSDB_LIB_DIR` set, `librocksdb-sys` links the shared library in that directory instead of compiling its own
-//! copy, but does not record where it is. Cargo passes linker arguments only to a package's own executables, so every
-//! package that links RocksDB needs such a script.
+//! copy, but sets no rpath for it. Cargo passes linker arguments only to a package's own executables, so every package
+//! that links RocksDB needs a build script like this one.
 
 use std::env;
 use std::path::Path;
@@ -28,12 +28,12 @@ fn main() {
         );
         return;
     };
-    // Reports a deleted library at the next build, rather than when the program fails to start.
+    // Rerun if the library is deleted, so that the next build fails instead of the program at startup.
     println!("cargo::rerun-if-changed={library}");
     if env::var_os("ROCKSDB_STATIC").is_some() {
         return;
     }
-    // Not `-Wl,`, which would split the path at a comma.
+    // Use `-Xlinker` rather than `-Wl,`, which would split the path at any comma in it.
     for argument in ["-Xlinker", "-rpath", "-Xlinker", &directory] {
         println!("cargo::rustc-link-arg={argument}");
     }

@@ -1,6 +1,6 @@
 """Compares the cost of claims read from a view and claims carried in a JWT: see docs/security/teams.md.
 
-Both kinds of callers take turns on one node. It needs Linux and `openssl`.
+The two setups are measured alternately on one node. This script needs Linux and `openssl`.
 """
 
 import argparse
@@ -81,7 +81,7 @@ def receive(connection: socket.socket) -> None:
 
 
 def load(node: Node, requests: list[bytes], seconds: float) -> tuple[float, float]:
-    """Requests a second, and the node's processor time for each, in microseconds."""
+    """Sends requests for `seconds`. Returns requests per second, and the node's CPU microseconds per request."""
     connections = [socket.create_connection(("127.0.0.1", node.connection.port)) for _ in range(CONNECTIONS)]
     began, used_us, count = time.monotonic(), node.processor_us(), 0
     with selectors.DefaultSelector() as selector:

@@ -32,7 +32,7 @@ use tokio::runtime::Runtime;
 
 /// Commands that are in flight together.
 const CONCURRENCY: u64 = 64;
-/// Aggregates of the activation benchmark.
+/// The number of aggregates in the activation benchmark.
 const AGGREGATES: u64 = 20_000;
 
 /// Commits whatever it is given, at once.
@@ -197,7 +197,7 @@ fn deciding(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// A node that keeps next to nothing in memory.
+/// Starts a node that keeps at most 64 aggregates in memory, so that nearly every request activates one.
 fn node(runtime: &Runtime, dir: &TempDir) -> Node {
     let mut settings = Settings::default();
     settings.node.data_dir = dir.path().join("data");

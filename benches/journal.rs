@@ -22,9 +22,9 @@ use tempfile::TempDir;
 
 /// Commands per raft entry.
 const BATCH: u64 = 64;
-/// Events of the long stream.
+/// The total number of events that the replay benchmark stores.
 const LONG: u64 = 1_000_000;
-/// Aggregates of the activation benchmark, with three events each.
+/// The number of aggregates in the activation benchmark. Each has three events.
 const AGGREGATES: u64 = 100_000;
 /// Records per call while replaying.
 const PAGE: usize = 1024;
@@ -206,7 +206,7 @@ fn replaying(criterion: &mut Criterion) {
         let dir = TempDir::new().unwrap();
         let journal = open(dir.path());
         let long = name(0);
-        // The first stream has every event, or every eighth one.
+        // Events go round-robin to `neighbours` streams, so the replayed stream, `long`, gets all or an eighth.
         let events = LONG;
         fill(&journal, events, |n| {
             (name(n % neighbours), n / neighbours + 1)

@@ -54,7 +54,7 @@ class Node:
         self.connection = http.client.HTTPConnection("127.0.0.1", port)
 
     def ask(self, target: str, method: str = "GET", body: str | None = None, media: str = "application/json") -> Any:
-        """Repeats a request while the node starts or the view is behind."""
+        """Sends a request and returns its JSON reply. Retries while the node is starting or the view lags."""
         deadline = time.monotonic() + 1800
         while self.process.poll() is None and time.monotonic() < deadline:
             with contextlib.suppress(ConnectionError):
@@ -113,7 +113,7 @@ def median_ms(run: Callable[[], object], rounds: int) -> float:
 def sql_ms(store: str, directory: Path, zone: str, rounds: int) -> float:
     text = "SELECT {}, count(*), sum(cents) FROM {} WHERE paid_at >= {!r} AND paid_at < {!r} GROUP BY 1 ORDER BY 1"
     if store == "sqlite":
-        # SQLite has no time zones, so it computes UTC days the cheapest way.
+        # SQLite has no time zones, so ignore `zone` and group by UTC day with a plain integer division.
         text = text.format(f"paid_at / {DAY_MS * 1000}", "sales", *(ms * 1000 for ms in APRIL_MS))
         with contextlib.closing(sqlite3.connect(f"file:{directory}/data/views.sqlite?mode=ro", uri=True)) as file:
             return median_ms(lambda: file.execute(text).fetchall(), rounds)

@@ -13,7 +13,7 @@ from sizing import VIEWS, account_id, peak_mib, purge, wait_until
 
 
 def history(accounts: int, events: int) -> Iterator[str]:
-    """Each round adds one event to every account, in a different order each time."""
+    """Yields the events to import as JSON lines. Each round adds one event to every account, in shuffled order."""
     random.seed(1)
     ids = [account_id(number) for number in range(accounts)]
     for event in range(events // accounts):
@@ -70,7 +70,7 @@ def main() -> None:
         with running(options.binary, options.store, directory) as node:
             node.ask("/readyz")
             if name != "fill":
-                # Exclude startup checks and upgrade rebuilds from the timing.
+                # Wait for the startup checks, and for any rebuild caused by an upgrade, so that they are not timed.
                 settle(node)
             began, before_us = time.monotonic(), node.processor_us()
             steps[name](node)

@@ -14,7 +14,7 @@ from pathlib import Path
 from queries import Node, running
 
 EVENTS_PER_ACCOUNT = 100
-# Accounts in use at a time. When they have all their events, the next ones are opened.
+# The number of accounts that are filled at a time. Once each has all of its events, the next group is opened.
 ACTIVE = 10_000
 BATCH = 1000
 CLIENTS = 5

@@ -1,7 +1,7 @@
 //! Measures the cost of projecting events from an in-memory journal into a SQLite file, including the commits.
 //!
-//! `cargo bench --bench views`. "fill" begins with an empty file. "follow" begins where 10,000 accounts
-//! have rows, and each transaction changes about five hundred of them, as under a steady load.
+//! `cargo bench --bench views`. "fill" starts with an empty file. "follow" starts with rows for 10,000 accounts, and
+//! each SQLite transaction changes about 500 of them, as under a steady load.
 #![expect(clippy::unwrap_used, reason = "a benchmark fails by panicking")]
 
 use std::collections::HashMap;
@@ -30,7 +30,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// There are no dead letters, so no stream is read.
+/// A `Streams` stub whose reads fail. This benchmark has no dead letters to retry, so it never reads a stream.
 #[derive(Debug)]
 struct NoStreams;
 
@@ -51,7 +51,7 @@ impl Streams for NoStreams {
 const SHARDS: u32 = 8;
 const ACCOUNTS: u64 = 10_000;
 const DEPOSITS: u64 = 100_000;
-/// With eight shards this makes transactions of about five hundred events.
+/// The projector's batch size. With eight shards, each SQLite transaction then covers about 500 events.
 const BATCH_BYTES: usize = 12 << 10;
 
 struct Fixture {
@@ -175,7 +175,7 @@ impl Fixture {
         started.unwrap()
     }
 
-    /// Waits until a view shows all that is committed.
+    /// Waits until a view reflects every event committed so far.
     async fn wait_for_view(&self, projections: &Projections, view: &str) {
         let ends = (0..).zip(&self.ends);
         let fresh = Freshness {

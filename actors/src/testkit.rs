@@ -186,7 +186,7 @@ impl<A: Aggregate> Given<A> {
             effects.collect(reactors, &self.state, event);
         }
         if !events.is_empty() {
-            // Panics if a `UNIQUE` function fails, since a node would fail the command.
+            // Called only as a check: it panics if a `UNIQUE` function fails, where a node would fail the command.
             self.unique_values();
         }
         Ok((events, self.actions(effects)))

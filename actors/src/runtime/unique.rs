@@ -1,6 +1,6 @@
 //! Computes the unique values that a decision adds, and those of a stored state.
 //!
-//! A value's claim may be in any shard, so it is acquired through [`Claims`].
+//! A value is reserved by a claim, which may be in any shard. Claims are therefore acquired through [`Claims`].
 //!
 //! Invariant: an aggregate is marked as deciding before it claims a value, and stays marked until its events are
 //! appended or dropped. So another aggregate that finds the claim can wait for the mark to clear, and then learn from
@@ -33,9 +33,10 @@ use crate::replay::rules::{DynState, RuleError};
 pub struct UniqueCode {
     /// The type.
     pub aggregate_type: &'static str,
-    /// A hash of the functions' names and, in a module, of their source.
+    /// A hash of the names of the type's unique functions and, for a module, of their source code.
     pub signature: u64,
-    /// The revision that activated the module, or the id of the Rust binary. Values may differ between versions.
+    /// The revision that activated the module, or the id of the Rust binary. Different versions may compute different
+    /// unique values from the same state.
     pub version: u64,
     /// Whether this is module code, whose versions only increase and reach all leaders at once.
     pub is_module: bool,
@@ -75,7 +76,7 @@ pub(crate) fn claims_of(aggregate_type: &str, values: &Values) -> BTreeSet<Uniqu
 pub struct Gain {
     /// Identifies the code that decided the command and computed the value.
     pub code: UniqueCode,
-    /// The aggregate.
+    /// The aggregate that gains the value.
     pub holder: StreamName,
     /// The value.
     pub value: UniqueValue,
@@ -84,7 +85,8 @@ pub struct Gain {
 /// The result of [`Claims::take`].
 #[derive(Debug)]
 pub enum Verdict {
-    /// For each newly claimed value, the position that a restore must include to keep the command's events.
+    /// All values are granted. Has one entry per element of `gains`. An entry is `Some` if an existing claim was
+    /// changed: a restore may keep the command's events only if it also keeps the claim's record at that position.
     Granted(Vec<Option<Position>>),
     /// Another aggregate holds the value at this index of `gains`.
     Taken(usize),
@@ -92,8 +94,9 @@ pub enum Verdict {
 
 /// Claims unique values in any shard.
 pub trait Claims: Debug + Send + Sync + 'static {
-    /// Claims the unique values that one command or transaction adds, within a bounded time. The aggregates in
-    /// `participants` are never asked which values they hold. A dry run claims nothing.
+    /// Claims the unique values that one command or transaction adds, within a bounded time. If a value is already
+    /// claimed, its listed holders are asked whether they still have it, except for those in `participants`. A dry run
+    /// claims nothing.
     fn take<'a>(
         &'a self,
         gains: &'a [Gain],
@@ -121,7 +124,8 @@ pub(crate) async fn take(
         .await
 }
 
-/// Makes the record depend on `positions`, so that a restore from backup keeps it only if it keeps those too.
+/// Makes the record depend on `positions`: a restore from backup keeps it only if it also keeps the records at those
+/// positions.
 pub(crate) fn depend_on(
     mut record: NewRecord,
     positions: Vec<Position>,
@@ -134,7 +138,7 @@ pub(crate) fn depend_on(
     Ok(record)
 }
 
-/// A state's values before and after a decision, where they differ.
+/// An aggregate's unique values before and after a decision that changed them.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Change {
     pub(crate) before: Values,
@@ -190,9 +194,9 @@ pub(crate) fn apply(
 /// An aggregate's unique values, from the journal.
 #[derive(Debug, Default)]
 pub struct StoredValues {
-    /// The position number of its last record, which may be a tombstone; 0 if it has none.
+    /// The position number of the aggregate's last record, which may be a tombstone; 0 if it has no records.
     pub position: u64,
-    /// `None` if replay or a unique function fails.
+    /// The values, or `None` if the replay or a unique function failed.
     pub values: Option<BTreeSet<UniqueValue>>,
 }
 
@@ -201,7 +205,7 @@ pub struct StoredValues {
 pub struct ShardValues(pub(super) Arc<ShardTerm>);
 
 impl ShardValues {
-    /// The types that have unique values.
+    /// Returns a `UniqueCode` for each aggregate type that has unique values.
     ///
     /// # Errors
     /// While this node lacks the module revision that the shard requires.
@@ -234,10 +238,11 @@ impl ShardValues {
         }
     }
 
-    /// Folds the indexed events of an aggregate with the active code.
+    /// Computes an aggregate's unique values by replaying its events with the currently active code. Sees only the
+    /// events that the journal has already indexed.
     ///
     /// # Errors
-    /// When the journal or an engine fails, or this node lacks the type's code.
+    /// When the journal or a JavaScript engine fails, or this node lacks the type's code.
     pub async fn stored(&self, stream: &StreamName) -> Result<StoredValues, Failure> {
         self.0.check_revision()?;
         let (services, shard) = (self.0.services(), self.0.shard());
@@ -282,7 +287,7 @@ impl ShardValues {
     }
 }
 
-/// `None` if a unique function fails on the state.
+/// Computes the unique values of `state`. Returns `Ok(None)` if a unique function fails on it.
 pub(crate) fn values_if_readable(
     rules: &dyn Decider,
     state: &DynState,

@@ -240,9 +240,9 @@ impl<A: Aggregate> Outcome<A> {
     }
 }
 
-/// Whether two actions are equal, ignoring their replies.
+/// Whether two actions are equal, ignoring the commands that report their outcome back to the sender.
 fn is_same(a: &Action, b: &Action) -> bool {
-    // A map may write its entries in any order.
+    // Also compare the bodies as parsed JSON, because a map may serialize its entries in any order.
     let fields = |command: &JsonCommand| serde_json::from_str(&command.body).ok();
     let is_same_body = |a: &JsonCommand, b: &JsonCommand| {
         a.body == b.body || fields(a).is_some_and(|a: serde_json::Value| Some(a) == fields(b))

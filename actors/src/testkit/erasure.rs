@@ -30,7 +30,7 @@ impl<A: Aggregate> Given<A> {
         }
     }
 
-    /// The effects of the erasure, or the refusal.
+    /// Runs the aggregate's `erase` hook. Returns the erasure's effects, or the reason why the aggregate refuses.
     #[track_caller]
     pub(super) fn erase(&self) -> Result<Vec<Action>, &'static str> {
         assert!(
@@ -68,7 +68,7 @@ impl<A: Aggregate> Erasure<A> {
         }
     }
 
-    /// Asserts that the aggregate refuses, for this reason.
+    /// Asserts that the aggregate refuses to be erased, and gives this reason.
     ///
     /// # Panics
     /// When it is erased, or gives another reason.

@@ -34,7 +34,7 @@ pub fn receiving_json<I: JsonInbox>() -> Receiving {
     }
 }
 
-/// An inbox under test, with the attributes of the next events.
+/// An inbox under test, with the attributes that the next events sent to it will have.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Receiving {
@@ -106,10 +106,10 @@ impl Receiving {
     }
 }
 
-/// `None` for an ignored event.
+/// The commands that an inbox maps an event to, or the mapping's error. `None` if the inbox ignores the event.
 type Mapped = Option<Result<Vec<InboxCommand>, MappingError>>;
 
-/// The result of mapping an event. Each assertion returns the test, for the next event.
+/// The result of mapping an event. Each assertion returns the `Receiving`, so that a test can send another event.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Received {
@@ -152,7 +152,7 @@ impl Received {
         self.test
     }
 
-    /// Asserts that the sender gets 400, with a reason that contains these words.
+    /// Asserts that the inbox refuses the event (HTTP 400), with a reason that contains `words`.
     ///
     /// # Panics
     /// When it does not.

@@ -122,8 +122,9 @@ impl<P: Projection> Projecting<P> {
         self
     }
 
-    /// Erases an aggregate, which calls the projection's `on_erased`. The erasure also counts as refused if the
-    /// rebuild after a purge would refuse an event, as when a handler expects a row of the erased aggregate.
+    /// Erases an aggregate, which calls the projection's `on_erased`. Also rebuilds the rows without the aggregate's
+    /// events, as a purge does. If that rebuild refuses an event, for example because a handler expects a row of the
+    /// erased aggregate, the erasure counts as refused.
     ///
     /// # Panics
     /// When the id is invalid.
@@ -304,8 +305,8 @@ impl<P: Projection> Projecting<P> {
         rows.map(|(_, values)| shown(values)).collect()
     }
 
-    /// The rows after the records with these indexes, and the refusal reasons by position. The cache is flushed and
-    /// cleared every `batch` events.
+    /// Projects the records whose indexes are in `order`. Returns the resulting rows, and the reason for each refused
+    /// event by position. The row cache is flushed and cleared every `batch` events.
     fn build(&self, order: &[usize], batch: usize) -> (Rows, BTreeMap<u64, String>) {
         let events = self.decode(order);
         let mut stored: BTreeMap<(usize, Key), Vec<Value>> = BTreeMap::new();

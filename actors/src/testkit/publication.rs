@@ -147,7 +147,7 @@ impl<P: Publication> Publishing<P> {
         self
     }
 
-    /// Asserts that the last event was published as exactly `expected`; `[]` if it stays internal.
+    /// Asserts that the last event was published as exactly `expected`. Pass `[]` to assert that it was not published.
     ///
     /// # Panics
     /// When something else was published.

@@ -28,8 +28,8 @@ enum Failed {
 /// same check at startup. New shapes are added to the file, which is created if needed; commit it.
 ///
 /// # Panics
-/// When `A` would misread a recorded shape; the message names the field and the remedy. With the environment
-/// variable `CI` set, also when the file lacks a shape; it is never changed then.
+/// When `A` would misread a recorded shape; the message names the field and the remedy. If the environment variable
+/// `CI` is set, the file is never written, and a shape that is missing from it causes a panic too.
 #[track_caller]
 #[expect(clippy::panic, reason = "a test kit reports by panicking")]
 pub fn shapes<A: Aggregate>(path: impl AsRef<Path>) {
@@ -52,7 +52,7 @@ fn check<A: Aggregate>(path: &Path, may_write: bool) -> Result<(), Failed> {
         return Ok(());
     }
     if !may_write {
-        // Ignore defaults, because release 0.3.0 did not write them to the file.
+        // Ignore the fields' default values, because files written by release 0.3.0 do not record them.
         let has_shapes = admitted.without_defaults() == recorded.without_defaults();
         return has_shapes.then_some(()).ok_or(Failed::Outdated);
     }

@@ -68,7 +68,8 @@ pub struct World {
     now: Timestamp,
     queue: VecDeque<Pending>,
     timers: BTreeMap<TimerSlot, Pending>,
-    /// Keys into `timers`, by aggregate and timer name. Stale once the timer fires.
+    /// Keys into `timers`, by aggregate and timer name. An entry stays after its timer fires, so its key may no longer
+    /// be in `timers`.
     timer_slots: BTreeMap<(StreamName, String), TimerSlot>,
     timers_set: u64,
     erased: BTreeSet<StreamName>,
@@ -150,8 +151,8 @@ impl World {
         world
     }
 
-    /// Answers the calls of type `C` with `handler`, in place of any earlier one. After a
-    /// [retry](CallError::retry) it is run again at once, up to 100 times.
+    /// Answers calls of type `C` with `handler`, replacing any earlier handler. If the handler asks for a
+    /// [retry](CallError::retry), it is run again at once, up to 100 times.
     #[must_use]
     pub fn call<C: Call>(
         mut self,

@@ -1,6 +1,7 @@
-// The account in Fastify over PostgreSQL. A command is one prepared statement: one round trip and one commit.
-// It listens on loopback, at the port that its first argument names. The second is the size of its pool, and the
-// variables PGHOST, PGPORT and PGUSER name the database.
+// The benchmark's bank account, implemented with Fastify and PostgreSQL. A command is one prepared statement: one round
+// trip and one commit.
+// Arguments: the loopback port to listen on, and the size of the connection pool. The environment variables PGHOST,
+// PGPORT and PGUSER select the database.
 
 import { readFileSync } from "node:fs";
 import Fastify from "fastify";

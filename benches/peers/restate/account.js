@@ -1,4 +1,5 @@
-// The account as a virtual object of Restate's TypeScript SDK. It listens on loopback, at the port that its argument names.
+// The benchmark's bank account, implemented as a virtual object with Restate's TypeScript SDK.
+// Its one argument is the loopback port to listen on.
 
 import { createServer } from "node:http2";
 import { createEndpointHandler, handlers, object, TerminalError } from "@restatedev/restate-sdk";

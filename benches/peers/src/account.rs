@@ -108,7 +108,8 @@ impl Command {
     }
 }
 
-/// Checks the rule and updates the state. Shared by all in-memory peers.
+/// Checks a command against the account's business rules and applies it. Returns the new sequence number. Shared by
+/// all compared systems that keep their state in memory.
 pub(crate) fn apply(slot: &mut Option<Account>, command: Command) -> Result<i64, Refusal> {
     let delta = command
         .delta_cents()
@@ -141,7 +142,7 @@ pub(crate) fn apply(slot: &mut Option<Account>, command: Command) -> Result<i64,
 /// The stored event size, equal across the compared systems.
 pub(crate) const EVENT_BYTES: usize = 100;
 
-/// The stored form of an event, padded with spaces to the common length.
+/// The stored form of an event, padded with spaces to `EVENT_BYTES`.
 pub(crate) fn record(
     id: &str,
     event_type: &str,

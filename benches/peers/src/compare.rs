@@ -129,8 +129,8 @@ type Samples = BTreeMap<&'static str, BTreeMap<&'static str, Vec<Sample>>>;
 
 /// Runs the comparison and prints the table.
 pub(crate) fn run(args: &Args) -> ExitCode {
-    // Raise the open-file limit, which the load generator inherits: 512 clients of three leaders need 1,536
-    // connections.
+    // Raise the open-file limit, which the load generator inherits. Its 512 clients each connect to three leaders,
+    // which makes 1,536 connections.
     let limit = getrlimit(Resource::Nofile);
     let current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
@@ -207,7 +207,8 @@ fn installed(args: &Args, outcome: &mut Outcome) -> Vec<Contestant> {
     here
 }
 
-/// Runs the rounds, then three idle nodes if `phalanx-3` takes part. Returns their CPU usage, and the failures.
+/// Runs the rounds. If `phalanx-3` takes part, also measures the CPU usage of three idle nodes. Returns that usage per
+/// node, and the failures.
 async fn measure_all(
     args: &Args,
     contestants: &[Contestant],

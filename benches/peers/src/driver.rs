@@ -1,4 +1,4 @@
-//! Shared by the non-HTTP drivers: the measurement window, statistics and report.
+//! The measurement window, statistics and report that the Redis and etcd load generators share.
 //!
 //! The report has the fields of `phalanx bench --json` that the comparison reads. This module is
 //! protocol-independent.
@@ -14,7 +14,7 @@ const WITHDRAWALS: f64 = 0.25;
 const WITHDRAWAL_CENTS: i64 = 123;
 const DEPOSIT_CENTS: i64 = 345;
 
-/// When to measure and when to end.
+/// The time span in which requests are measured: from the end of the warm-up to the end of the run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     pub(crate) from: Instant,
@@ -125,7 +125,7 @@ impl ClientStats {
         self.errors += 1;
     }
 
-    /// Adds what another client saw.
+    /// Adds another client's latencies and errors to these.
     pub(crate) fn merge(&mut self, other: Self) -> Result<(), AdditionError> {
         self.errors += other.errors;
         self.commands.add(other.commands)?;
@@ -155,7 +155,7 @@ struct Latency {
 }
 
 impl Report {
-    /// Sums up `seconds` of measurement.
+    /// Builds the report from the merged statistics of all clients, for a measurement that lasted `seconds`.
     pub(crate) fn new(all: &ClientStats, seconds: f64) -> Self {
         let mut unexpected = Vec::new();
         if all.errors > 0 {

@@ -1,8 +1,8 @@
-//! The etcd peer, driven through `etcd-client`: state and event in one transaction per command.
+//! The load generator for etcd, built on `etcd-client`. Each command writes its state and event in one transaction.
 //!
-//! The driver talks gRPC directly to the leader, which favours etcd: it saves a web server and a
-//! hop. etcd's JSON gateway would cost it more than HTTP costs Phalanx. Reads are linearizable,
-//! which is etcd's default.
+//! It talks gRPC directly to the leader, which favours etcd by saving a web server and a network hop. Using etcd's JSON
+//! gateway instead would be unfair to etcd, because the gateway adds more overhead than Phalanx's HTTP layer does.
+//! Reads are linearizable, which is etcd's default.
 
 mod client;
 
@@ -127,7 +127,7 @@ async fn open_accounts(
     Ok(())
 }
 
-/// The member that says it is the leader, once one does.
+/// Polls the etcd members until one reports that it is the leader, and returns its address.
 async fn find_leader(addresses: &[SocketAddr]) -> Result<SocketAddr, Box<dyn std::error::Error>> {
     let give_up = Instant::now() + ELECTION_TIMEOUT;
     loop {

@@ -1,7 +1,7 @@
 //! In-memory accounts with group commit: one fsync for all pending records.
 //!
-//! One writer thread completes the replies. A failed write exits the process, because the disk's
-//! state is then unknown.
+//! One writer thread syncs the records, and then wakes the requests that wait for them. A failed write exits the
+//! process, because the disk's state is then unknown.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -12,7 +12,7 @@ use crate::account::{Account, Command, Outcome, Refusal};
 use crate::http::Store;
 use crate::map::Map;
 
-/// The largest group; far more than the concurrent clients.
+/// The maximum number of records per fsync. It far exceeds the number of concurrent clients, so it is never reached.
 const MAX_GROUP: usize = 4_096;
 
 /// Durable storage for batches of records.
@@ -27,7 +27,7 @@ struct Waiting {
     durable: oneshot::Sender<()>,
 }
 
-/// The map and the writer's queue.
+/// A store that keeps accounts in an in-memory map, and queues their records for the writer thread.
 #[derive(Debug)]
 pub(crate) struct GroupCommit {
     map: Map,

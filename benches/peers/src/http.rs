@@ -31,7 +31,8 @@ pub(crate) trait Store: Send + Sync + 'static {
 
 /// A store that also has transactions.
 pub(crate) trait Ledger: Store {
-    /// Withdraws and deposits, both or neither; returns the outcomes in that order.
+    /// Withdraws from one account and deposits into the other, atomically. Returns the withdrawal's outcome, then the
+    /// deposit's.
     fn transfer(
         &self,
         transfer: &MoveMoney,

@@ -1,8 +1,8 @@
-//! The reference systems that Phalanx is compared with.
+//! The reference systems, called peers, that Phalanx is compared with.
 //!
-//! Each peer answers the account's commands under the same URLs with the same rules and replies
-//! after its own fsync, so that one load generator drives them all. The peers share no code with
-//! Phalanx, which would invalidate the comparison.
+//! The HTTP peers serve the account's commands at the same URLs and with the same rules as Phalanx, so one load
+//! generator drives them all. Each durable peer replies only after an fsync. The peers share no code with Phalanx,
+//! because shared code would invalidate the comparison.
 
 mod account;
 mod compare;

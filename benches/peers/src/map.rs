@@ -1,7 +1,7 @@
 //! The in-memory baseline: accounts in a concurrent map, nothing on disk.
 //!
-//! It shows what HTTP alone costs. Ids come from the URL and go into JSON unescaped, which is fine
-//! for a load generator's ids and for nothing else.
+//! It shows what HTTP alone costs. Ids come from the URL and go into JSON unescaped, which is safe only because a load
+//! generator chooses them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

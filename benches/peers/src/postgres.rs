@@ -33,8 +33,8 @@ const OPEN: &str = include_str!("../sql/open.sql");
 const CHANGE: &str = include_str!("../sql/change.sql");
 const READ: &str = include_str!("../sql/read.sql");
 
-/// Locks the rows in one order, so that transfers cannot deadlock and need no retry. The order is
-/// descending because the hot account has the lowest id, and is thus held for the shortest time.
+/// Defines the SQL function `move_money`. It locks both rows in descending order of id, so transfers cannot deadlock
+/// and need no retry. The benchmark's hot account has the lowest id, so it is locked last and for the shortest time.
 const MOVE_MONEY: &str = "
     CREATE OR REPLACE FUNCTION move_money(
         payer text, payee text, cents bigint, withdrawal bytea, deposit bytea
@@ -110,7 +110,7 @@ impl Store for Postgres {
         let delta = command
             .delta_cents()
             .ok_or(Refusal::Rejected("insufficient-funds"))?;
-        // The database assigns the sequence number, in its own column.
+        // Use 0 as the record's sequence number: the database assigns the real one, and stores it in a column.
         let record = record(&id, event_type, 0, delta);
         let client = self.pool.get().await.map_err(failed)?;
         let row = match command {
@@ -180,7 +180,7 @@ impl Ledger for Postgres {
 }
 
 impl Postgres {
-    /// Names the rule that kept a statement from changing a row.
+    /// Finds out why a deposit or withdrawal updated no row: the account is not open, or its balance is too low.
     async fn rejection_reason(&self, id: &str) -> Result<Refusal, Refusal> {
         Ok(Refusal::Rejected(match self.read(id).await? {
             Some(_) => "insufficient-funds",

@@ -1,7 +1,7 @@
-//! The Redis peer, driven through the crate `redis`: the rule and the event in one Lua script per command.
+//! The load generator for Redis, built on the `redis` crate. Each command runs one Lua script, which checks the balance
+//! and appends the event.
 //!
-//! There is no HTTP between this driver and Redis, so the comparison favours Redis by the cost of
-//! a web server.
+//! It talks to Redis directly, which favours Redis: unlike the HTTP peers, it does not pay for a web server.
 
 mod client;
 

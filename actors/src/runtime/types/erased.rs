@@ -44,7 +44,7 @@ pub(crate) struct ErasedType {
     pub(crate) rules: Arc<dyn Decider>,
     commands: Vec<String>,
     events: Vec<String>,
-    /// Set if schemas are enforced.
+    /// The compiled command schemas. Empty unless `validate_commands` has enabled schema validation.
     schemas: OnceLock<CommandSchemas>,
     metrics: Arc<CommandMetrics>,
 }
@@ -108,14 +108,16 @@ impl ErasedType {
             return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
-        // An effect's idempotency key starts with the sender's type.
+        // A stored effect may still use the old name of a renamed field. The check for that needs the sender's
+        // aggregate type, which is the first part of the effect's idempotency key.
         if key.is_of_effect()
             && let Some((source, _)) = key.text.split_once('/')
             && let Some(types) = shard_term.services().types.get()
         {
             types.check_renamed(source, self.rules.name(), name, body)?;
         }
-        // A validation-only request: the command is never decided.
+        // This precondition always fails, so the command never reaches `decide`, which would validate it.
+        // Validate it here instead.
         if request.precondition == Precondition::Never {
             self.rules.check_command(&command, true)?;
         }
@@ -196,7 +198,7 @@ impl ErasedType {
         self.validate(name, body, is_effect)
     }
 
-    /// Parses a client's command for a transaction, without regard to its schema.
+    /// Parses a command in a client's transaction. Does not check it against its schema.
     pub(crate) fn parse_command(&self, name: &str, body: &[u8]) -> Result<AnyCommand, Failure> {
         self.parse(name, body, false)
     }
@@ -206,7 +208,7 @@ impl ErasedType {
         self.schemas.get().is_some_and(|schemas| schemas.has(name))
     }
 
-    /// Checks a client's command against its schema, if that is enforced.
+    /// Checks a client's command against its schema. Always passes if schema validation is off.
     pub(crate) fn check_schema(&self, name: &str, body: &[u8]) -> Result<(), Failure> {
         self.validate(name, body, false)
     }
@@ -247,7 +249,7 @@ impl ErasedType {
         shard_term.actor(&self.rules, stream, &self.metrics, reply)
     }
 
-    /// The events of a stored record as the first reply showed them, or why they cannot be read.
+    /// Returns a stored record's events as the original reply showed them, for answering a retry.
     pub(crate) fn replayed_events(
         &self,
         view: &RecordView<'_>,
@@ -278,8 +280,8 @@ impl ErasedType {
         verify::check(&*self.rules, journal, shard, stream, should_stop)
     }
 
-    /// The state after each of a record's [`Self::events`]. `cache` holds the state from one record of the stream
-    /// to the next.
+    /// Returns the state after each event of `record`, to match [`Self::events`]. `cache` carries the latest state
+    /// between calls, so that the stream's next record needs no replay.
     pub(crate) fn states_after<'a>(
         &'a self,
         journal: &'a dyn Journal,
@@ -315,7 +317,7 @@ impl ErasedType {
         self.rules.event_version(event)
     }
 
-    /// The state at `at`, as JSON and as a value.
+    /// Returns the aggregate's state at `at`, as JSON and as a value, or `None` if it had no events by then.
     pub(crate) fn state_at<'a>(
         &'a self,
         journal: &'a dyn Journal,

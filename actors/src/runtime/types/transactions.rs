@@ -75,10 +75,11 @@ pub enum TransactionSetupError {
     },
 }
 
-/// Decides a parsed transaction. Its own rejection is returned as an `Answer`.
+/// Decides a parsed transaction. A rejection by the transaction itself, rather than by one of its commands, is
+/// returned as an `Answer` inside the `Abort`.
 pub(crate) type Decide = Box<dyn FnOnce(&mut Tx<'_>) -> Result<(), Abort<Box<Answer>>> + Send>;
 
-/// Parses a body and names its participants.
+/// Parses a transaction's body, adds its aggregates to `Participants`, and returns the function that decides it.
 type Parse = fn(&[u8], &mut Participants) -> Result<Decide, Mismatch>;
 
 /// See [`variant::renamed_struct_field`].
@@ -123,7 +124,7 @@ pub(super) struct Registered {
     description: TransactionDescription,
     parse: Parse,
     renamed_field: RenamedField,
-    /// Set if the schema is enforced.
+    /// The compiled schema of the transaction's body. Empty unless schema validation is enabled.
     schema: OnceLock<CommandSchemas>,
 }
 
@@ -136,7 +137,7 @@ impl Registered {
     }
 }
 
-/// The type of each participant, in their order.
+/// The aggregate type of each participant, in the same order as the participants.
 struct ParticipantTypes(Vec<Arc<ErasedType>>);
 
 impl Schemas for ParticipantTypes {
@@ -247,11 +248,12 @@ impl TypeRegistry {
         self.transactions.values().map(Named::description)
     }
 
-    /// The aggregates of a request in a cluster of `shards` shards: distinct, at least one, and in the order
-    /// in which they are first named. Without a `name`, the body is a list of commands and conditions.
+    /// Returns the aggregates that take part in a transaction, in a cluster of `shards` shards. They are distinct, at
+    /// least one, and in the order in which they are first named. Without a `name`, the body is a list of commands
+    /// and conditions.
     ///
     /// # Errors
-    /// When the transaction or a type is unknown, the body does not fit, or there is no common partition.
+    /// When the transaction or a type is unknown, the body does not parse, or the aggregates share no partition.
     pub fn participants(
         &self,
         name: Option<&str>,
@@ -277,8 +279,8 @@ impl TypeRegistry {
         }
     }
 
-    /// The aggregate that will store a transaction's idempotency key: its timer's `owner`, or else its first
-    /// participant.
+    /// Returns the aggregate that will store a transaction's idempotency key. That is `owner`, the aggregate whose
+    /// timer runs the transaction, if there is one, and otherwise the first participant.
     ///
     /// # Errors
     /// As [`Self::participants`], and when the body violates the schema.
@@ -302,10 +304,10 @@ impl TypeRegistry {
         Ok(streams.swap_remove(0))
     }
 
-    /// Checks that a transaction exists, and accepts this stored body.
+    /// Checks that the transaction `name` exists and that `body`, which was stored earlier, is valid for it.
     ///
     /// # Errors
-    /// The failure that would result from sending it.
+    /// The failure that would result from sending the transaction.
     #[doc(hidden)]
     pub fn check_transaction(&self, name: &str, body: &str) -> Result<(), Failure> {
         let home = self.transaction_home(name, body, None, &Layout::new(1));
@@ -412,7 +414,8 @@ fn describe(
     let rejections = rejections.ok_or(TransactionSetupError::NotAnEnum(name))?;
     for rejection in &rejections {
         let fields = &rejection.schema["properties"];
-        // `index` distinguishes a command's rejection from the transaction's own.
+        // `index` is reserved too: in a problem response, it marks a rejection as coming from one of the
+        // transaction's commands, rather than from the transaction itself.
         let mut reserved = PROBLEM_FIELDS.into_iter().chain(["index"]);
         if let Some(field) = reserved.find(|field| fields.get(*field).is_some()) {
             return Err(TransactionSetupError::TakenField {

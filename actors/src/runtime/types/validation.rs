@@ -26,7 +26,7 @@ const IP: Format = Format {
 #[error("`{aggregate_type}`: the schema of a command cannot be enforced: {reason}")]
 #[non_exhaustive]
 pub struct SchemaError {
-    /// The type whose command it is, or the name of a transaction.
+    /// The aggregate type that has the command. For a transaction's schema, the transaction's name.
     pub aggregate_type: &'static str,
     /// What is wrong, and where.
     pub reason: String,
@@ -105,7 +105,7 @@ impl CommandSchemas {
             reason,
         };
         let mut compiler = Compiler::new();
-        // The default loader reads files; this one loads nothing.
+        // Replace the default loader, which would read files for a `$ref`, with one that loads nothing.
         compiler.use_loader(Box::new(SchemeUrlLoader::new()));
         compiler.enable_format_assertions();
         compiler.register_format(IP);
@@ -183,8 +183,8 @@ fn is_rounded_multiple(value: f64, step: f64) -> bool {
     step.fract() > 0.0 && (quotient - quotient.round()).abs() <= 2.0 * f64::EPSILON * quotient
 }
 
-/// The violation to report. Among alternatives, such as a value or `null`, prefers constraint violations to
-/// structural mismatches, and then the deepest location.
+/// Picks the nested violation to report. If every alternative of an `anyOf` or `oneOf` failed, prefers a violated
+/// constraint (such as a minimum) to a structural mismatch (such as a wrong type), and then the deepest location.
 fn root_cause<'e, 's, 'v>(error: &'e ValidationError<'s, 'v>) -> &'e ValidationError<'s, 'v> {
     let mut causes = error.causes.iter().map(root_cause);
     let cause = match error.kind {

@@ -7,9 +7,10 @@ use serde_json::json;
 use super::VariantDescription;
 use crate::api::unique::VALUE_TAKEN;
 
-/// Adds `value-taken` to the rejections of a type with these unique functions.
+/// Adds `value-taken` to a type's rejections, if it has unique values. `names` are the names of those values.
 ///
-/// Each rejection code has one schema, so a type's own `value-taken` is widened to fit both forms.
+/// Each rejection code has one schema. So if the type declares a `value-taken` of its own, that schema is widened to
+/// fit the built-in rejection too.
 pub(crate) fn with_value_taken(
     mut rejections: Vec<VariantDescription>,
     names: &BTreeSet<&str>,

@@ -33,8 +33,8 @@ fn next_permutation(order: &[usize]) -> Option<Vec<usize>> {
     Some(next)
 }
 
-/// Returns a sample of interleavings. Each stream comes first in one and last in another, as if its shard were ahead
-/// or behind. The rest are seeded shuffles.
+/// Returns a sample of interleavings. For each stream, it has one in which all of that stream's events come first and
+/// one in which they come last, as if its shard were ahead or lagging. The rest are seeded shuffles.
 fn sample(sorted: &[usize], streams: usize) -> Vec<Vec<usize>> {
     let ordered_by = |key: &dyn Fn(usize, usize) -> u64| {
         let mut places: Vec<(usize, usize)> = sorted.iter().copied().enumerate().collect();

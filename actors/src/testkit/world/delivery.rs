@@ -47,7 +47,7 @@ impl World {
         }
     }
 
-    /// Delivers a command, and then the reply to its source.
+    /// Delivers an effect to its target, and then sends the reply command, if any, to the aggregate that produced it.
     #[track_caller]
     fn deliver(&mut self, pending: &Pending) {
         let (source, delivery) = (&pending.source, &pending.delivery);
@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    /// Runs a call's handler, and returns the reply to its outcome.
+    /// Runs a call's handler. Returns the command, if any, that reports the outcome to the calling aggregate.
     #[track_caller]
     fn answer_call(&mut self, delivery: &Delivery) -> Option<JsonCommand> {
         let JsonCommand { name, body } = &delivery.command;
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// Returns the rejection's code, if the command is rejected.
+    /// Executes a command, transaction or erasure that `cause` sends. Returns the rejection's code, if it is rejected.
     #[track_caller]
     fn command(
         &mut self,

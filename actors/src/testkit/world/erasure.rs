@@ -35,7 +35,7 @@ impl World {
         result
     }
 
-    /// Whether an aggregate is erased: directly, by a cascade or by its timer.
+    /// Whether an aggregate has been erased: directly, by another aggregate's effect, or by its own timer.
     ///
     /// # Panics
     /// When the id is invalid.
@@ -45,7 +45,7 @@ impl World {
         self.erased.contains(&stream_of(A::TYPE, id))
     }
 
-    /// Returns the rejection's code, if the effect does not erase its target.
+    /// Delivers an erase effect. Returns a rejection code if the target refuses or has no events.
     #[track_caller]
     pub(super) fn deliver_erasure(&mut self, to: &StreamName, cause: &Pending) -> Option<String> {
         match self.try_erase(to, Some(cause)) {

@@ -48,7 +48,7 @@ impl World {
         self
     }
 
-    /// Adds a transaction that effects or timers send.
+    /// Registers a transaction type, so that effects and timers can send it.
     #[must_use]
     pub fn transaction<T: Transaction>(mut self) -> Self {
         self.transactions.insert(T::NAME, deliver::<T>);
@@ -152,8 +152,8 @@ impl World {
         copies
     }
 
-    /// Finds a participant whose new unique value belongs to another aggregate. Returns the index of its last command
-    /// that produced events. Only final states are checked, so participants can swap values.
+    /// Finds a participant whose new unique value belongs to another aggregate. Returns the index of the last command
+    /// that produced events for that participant. Only final states are checked, so participants can swap values.
     fn find_taken(&self, streams: &[StreamName], copies: &Copies) -> Option<usize> {
         let resulting = Vec::from_iter(copies.members.iter().map(|it| it.unique_values()));
         for (&participant, &index) in copies.last_changes.iter().rev() {
@@ -219,7 +219,7 @@ struct Copies {
     now: Timestamp,
     occurred_at: Option<Timestamp>,
     members: Vec<Box<dyn AnyCopy>>,
-    /// The effects of each command, with its participant.
+    /// For each command, the index of the participant that decided it, and its effects.
     actions: Vec<(usize, Vec<Action>)>,
     /// Maps each participant to the index of its last command that produced events.
     last_changes: BTreeMap<usize, usize>,

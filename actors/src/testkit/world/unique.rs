@@ -23,7 +23,7 @@ pub enum CommandError<R> {
 }
 
 impl<A: Aggregate> Given<A> {
-    /// Sorted by function name, the order in which a node claims them.
+    /// Returns the aggregate's unique values, sorted by function name, which is the order in which a node claims them.
     #[track_caller]
     pub(in crate::testkit) fn unique_values(&self) -> Values {
         if self.sequence_number == 0 {

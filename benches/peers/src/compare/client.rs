@@ -15,7 +15,7 @@ use super::CompareError;
 /// The request timeout, which is longer than a node's own `http.request_timeout_ms`.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A client of one server. It connects when it has to.
+/// A client of one server. It connects on first use, and again after its connection has closed.
 #[derive(Debug)]
 pub(super) struct Client {
     address: SocketAddr,

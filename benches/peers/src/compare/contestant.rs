@@ -24,7 +24,7 @@ pub(super) enum Contestant {
     Map,
     #[value(name = "phalanx-3")]
     Phalanx3,
-    // Runs as a variant of `phalanx-3`.
+    // Runs as the contestant `Phalanx3` with `cluster.shards = 1`; see `Variant::stock`.
     #[value(name = "phalanx-3-one-shard")]
     Phalanx3OneShard,
     #[value(name = "postgres-3")]
@@ -54,7 +54,7 @@ impl Group {
         }
     }
 
-    /// The baseline for the group's ratios.
+    /// The contestant against which the others in this group are compared.
     pub(super) fn reference(self) -> Contestant {
         match self {
             Self::One => Contestant::Phalanx,

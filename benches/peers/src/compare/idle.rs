@@ -1,6 +1,6 @@
-//! The CPU usage of three idle Phalanx nodes.
+//! Measures the CPU usage of three idle Phalanx nodes.
 //!
-//! The time is the kernel's count for each process, so it needs Linux.
+//! It reads each process's CPU time from `/proc`, so it needs Linux.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use super::{Args, CompareError};
 /// The shard count for the idle CPU measurement.
 pub(super) const SHARDS: u32 = 32;
 
-/// Starts three nodes and leaves them alone. Returns each one's use, in percent of a core.
+/// Starts three nodes and sends them no load. Returns each node's CPU usage, in percent of a core.
 pub(super) async fn measure(args: &Args) -> Result<Vec<f64>, CompareError> {
     let mut variant = Variant::stock(Contestant::Phalanx3);
     variant.set("cluster.shards", &SHARDS.to_string(), Vec::new());

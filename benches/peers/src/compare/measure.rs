@@ -19,7 +19,8 @@ pub(super) struct Workload {
     pub(super) name: &'static str,
     clients: usize,
     reads: bool,
-    /// The `--route` for Phalanx. Other systems' drivers always use their leader.
+    /// The `--route` option of `phalanx bench`, which chooses the node that gets each request. It applies only to
+    /// Phalanx; the load generators for other systems always send to the leader.
     route: &'static str,
     ledger: Option<LedgerLoad>,
 }
@@ -170,7 +171,7 @@ pub(super) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// A variant's load: deposits, unless it selects sagas.
+    /// The load for measuring a variant: deposits, or transfer sagas if the variant enables them.
     pub(super) fn of_variant(args: &'a Args, variant: &Variant) -> Self {
         Self {
             route: variant.route.unwrap_or(args.variants.route.as_str()),
@@ -471,7 +472,7 @@ const JIT_STEP_SECONDS: u8 = 10;
 /// `projections.unread_interval_ms`.
 const READER_RATE: f64 = 100.0;
 
-/// Funds each account so that no saga is rejected.
+/// Load generator options that deposit enough into each account that no transfer saga is rejected.
 const FUNDS: [&str; 4] = [
     "--setup-command",
     "Deposit",
@@ -479,8 +480,8 @@ const FUNDS: [&str; 4] = [
     r#"{"amount_cents":1000000000}"#,
 ];
 
-/// The generator's options for sending only deposits. Without withdrawals an account needs no starting
-/// balance, which halves the setup.
+/// The generator's options for sending only deposits. Without withdrawals an account needs no initial deposit, so its
+/// setup takes one command instead of two.
 const DEPOSITS: [&str; 6] = [
     "--withdrawals",
     "0",
@@ -490,5 +491,5 @@ const DEPOSITS: [&str; 6] = [
     r#"{"owner":"{pad}","currency":"EUR"}"#,
 ];
 
-/// Pads Phalanx's events to the other systems' record size.
+/// Load generator options that send orders, with events padded to the other systems' record size.
 const ORDERS: [&str; 4] = ["--type", "order", "--event-bytes", "100"];

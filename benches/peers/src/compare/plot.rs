@@ -1,4 +1,4 @@
-//! Draws throughput against clients as SVG: dots for measurements, a line for each fit.
+//! Plots throughput against the number of clients as SVG: dots for measurements, and a line for each fitted curve.
 //!
 //! There is no background and all colours are of middle brightness, so one picture suits light and
 //! dark pages.

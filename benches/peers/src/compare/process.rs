@@ -1,8 +1,8 @@
 //! Child processes that never outlive the comparison, and free ports for them.
 //!
-//! Each child has a process group of its own, so that a Ctrl-C in the terminal reaches the
-//! comparison alone and the children end in order. Invariant: dropping a child signals exactly that
-//! group, kills it after a grace period, and waits until it is gone.
+//! Each child has its own process group, so a Ctrl-C in the terminal reaches only this program, which then stops the
+//! children cleanly. Invariant: dropping a `Process` signals only that child's group, kills the group if it outlasts a
+//! grace period, and waits until it is gone.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -39,7 +39,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts a program with its output in a file of `directory`.
+    /// Starts a program, redirecting its stdout and stderr to `{name}.out` in `directory`.
     pub(super) fn start(
         name: &str,
         command: &mut Command,
@@ -123,7 +123,7 @@ impl Process {
             .map_err(CompareError::system(format!("kill {}", self.name)))
     }
 
-    /// Waits until the process and its group are gone; false when they are still there.
+    /// Waits until the process and its process group have exited. Returns false on timeout.
     fn wait_for_exit(&mut self, patience: Duration) -> bool {
         let give_up = Instant::now() + patience;
         loop {
@@ -174,7 +174,8 @@ pub(super) async fn output_of(
 /// Distinct, unused loopback addresses.
 pub(super) fn free_addresses<const COUNT: usize>() -> Result<[SocketAddr; COUNT], CompareError> {
     let mut found = Vec::with_capacity(COUNT);
-    // Concurrent runs start at different ports. The remainder fits a `u16`.
+    // Derive the first port from the process id, so that concurrent runs try different ports. The cast is safe
+    // because the remainder is below `PORTS`.
     let start = (std::process::id().wrapping_mul(97) % u32::from(PORTS)) as u16;
     for _ in 0..PORTS {
         let step = NEXT_PORT.fetch_add(1, Ordering::Relaxed) % PORTS;
@@ -190,7 +191,7 @@ pub(super) fn free_addresses<const COUNT: usize>() -> Result<[SocketAddr; COUNT]
     Err(CompareError::Measure("no port is free".to_owned()))
 }
 
-/// Where a program is, looking through `PATH` and the places given.
+/// Finds a program, searching `places` first and then `PATH`.
 pub(super) fn find_program(name: &str, places: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let candidates = places.iter().cloned().chain(std::env::split_paths(&path));

@@ -17,15 +17,15 @@ use super::start::{START_TIMEOUT, streaming_standbys};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A started contestant. Fields are dropped in this order: servers before their directory.
+/// A started contestant. `processes` is declared before `directory`, so the servers stop before it is removed.
 #[derive(Debug)]
 pub(super) struct Running {
     pub(super) contestant: Contestant,
-    /// Where clients find it: one address, or one for each node.
+    /// The addresses that clients connect to: a single one, or one for each node.
     pub(super) addresses: Vec<SocketAddr>,
     /// The PostgreSQL primary's socket directory and port, if it has standbys.
     pub(super) primary: Option<(PathBuf, u16)>,
-    /// Where the nodes of a Phalanx cluster reach each other.
+    /// The addresses that the nodes of a Phalanx cluster use for traffic between themselves.
     pub(super) members: Vec<SocketAddr>,
     /// The clients' bearer token, if any.
     pub(super) token: Option<String>,
@@ -50,7 +50,7 @@ impl Running {
         &self.processes[databases..]
     }
 
-    /// A new client of the node at this index, wrapping around.
+    /// Returns a new client for the node at index `at`, modulo the number of nodes.
     pub(super) fn client(&self, at: usize) -> Client {
         let address = self.addresses[at % self.addresses.len()];
         Client::new(address, self.token.as_deref())
@@ -116,7 +116,7 @@ impl Running {
 
     async fn answers(&self, address: SocketAddr) -> Result<(), String> {
         let path = match self.contestant {
-            // It is enough that a connection is accepted.
+            // Redis does not speak HTTP, so it counts as ready once it accepts a TCP connection.
             Contestant::Redis => {
                 let connected = tokio::net::TcpStream::connect(address).await;
                 return connected

@@ -12,7 +12,7 @@ use super::measure::{Load, Measured, Sample, account_id};
 use super::running::Running;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the count of pending effects may stay the same.
+/// The sagas count as stuck if the number of pending effects does not change for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const REJECTED_STEPS: &str = r#"phalanx_effects_delivered_total{outcome="rejected"}"#;
 
@@ -44,7 +44,7 @@ struct Totals {
     parked: u64,
 }
 
-/// What every client of a phase does.
+/// The parameters that all clients share during one phase: the warm-up or the measurement.
 #[derive(Debug, Clone, Copy)]
 struct Phase {
     sagas: Sagas,
@@ -53,7 +53,8 @@ struct Phase {
     end: Instant,
 }
 
-/// Measures throughput up to the last saga's completion, and the latency of the initial requests.
+/// Measures sagas per second, counting the time until the last saga completes, and the latency of the requests that
+/// start them.
 pub(super) async fn measure(
     running: &Running,
     sagas: Sagas,
@@ -127,7 +128,8 @@ async fn start_sagas(mut client: Client, phase: Phase) -> Result<Vec<Duration>, 
     Ok(latencies)
 }
 
-/// Waits for two consecutive polls without pending effects, because shards are not counted atomically.
+/// Waits until two consecutive polls show no pending effects. One poll is not enough: it counts the shards at different
+/// moments, so it can miss a saga that is moving from one shard to another.
 async fn wait_for_effects(mut client: Client) -> Result<(), CompareError> {
     let request = Request::get("/v1/effects?state=parked&limit=1");
     let (mut before, mut changed) = (None, Instant::now());

@@ -55,7 +55,7 @@ pub(super) struct ScenarioOptions {
     kills: usize,
 }
 
-/// What a run adds to the table and to the JSON file.
+/// The scenario results, skipped measurements and failures, for the printed report and the JSON file.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Outcome {
     #[serde(skip)]
@@ -119,7 +119,8 @@ impl Scenario {
         }
     }
 
-    /// The named variants, or the scenario's defaults. Refuses a variant whose changes would have no effect.
+    /// Returns `named`, the variants from the command line, or the scenario's defaults if there are none. Fails if a
+    /// variant uses a contestant or an option that this scenario does not support.
     fn variants(self, named: &[Variant]) -> Result<Vec<Variant>, CompareError> {
         let (contestant, defaults): (Contestant, &[&str]) = match self {
             Self::Growth => (Contestant::Phalanx3, &["phalanx-3+query-nodes=2"]),
@@ -196,7 +197,7 @@ pub(super) async fn measure(
     Ok(())
 }
 
-/// Starts a variant with the accounts of `load`, and with its leaders balanced.
+/// Starts a variant, creates the accounts that `load` needs, and waits until shard leadership is balanced.
 async fn prepared(
     args: &Args,
     variant: &Variant,

@@ -1,4 +1,4 @@
-//! The table of medians and ratios, and every sample as JSON.
+//! Prints the table of medians and ratios, and writes every sample to a JSON file.
 
 use std::io::Write as _;
 
@@ -29,7 +29,7 @@ struct File<'a> {
     outcome: &'a Outcome,
 }
 
-/// One cell of the table.
+/// One row of the table: a contestant's median result for one workload.
 #[derive(Debug, Serialize)]
 struct Row {
     nodes: &'static str,

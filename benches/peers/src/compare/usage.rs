@@ -63,7 +63,7 @@ fn with_children(servers: &[Process]) -> Result<Vec<Stat>, CompareError> {
 }
 
 fn parse(stat: &str) -> Option<Stat> {
-    // The process name may contain spaces and parentheses.
+    // Split at the last `)`, which ends the process name: the name itself may contain spaces and parentheses.
     let (head, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let ticks = fields.get(11..15)?.iter().map(|f| f.parse::<u64>().ok());

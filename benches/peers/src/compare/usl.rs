@@ -6,7 +6,7 @@ use serde::Serialize;
 /// Coordinate descent iterations; ample for three unknowns.
 const SWEEPS: usize = 20_000;
 
-/// The coefficients, none of them negative.
+/// The coefficients of a fitted Universal Scalability Law curve. None is negative.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Usl {
     /// λ: requests a second with one client.
@@ -22,8 +22,9 @@ pub(super) struct Usl {
 impl Usl {
     /// Fits (clients, throughput) points. Needs at least four distinct client counts.
     ///
-    /// X/X(N) = (X/N)(a + b(N − 1) + cN(N − 1)) is linear in a = 1/λ, b = σ/λ and c = κ/λ. Its
-    /// squared distance from 1 is minimised by coordinate descent, which keeps them at 0 or above.
+    /// Substitute a = 1/λ, b = σ/λ and c = κ/λ. The ratio of measured to predicted throughput is then linear in them:
+    /// X/X(N) = (X/N)(a + b(N − 1) + cN(N − 1)). Coordinate descent minimises the squared distance of this ratio
+    /// from 1, while keeping a, b and c at 0 or above.
     pub(super) fn fit(points: &[(f64, f64)]) -> Option<Self> {
         let mut counts: Vec<f64> = points.iter().map(|&(n, _)| n).collect();
         counts.sort_by(f64::total_cmp);
@@ -70,7 +71,7 @@ impl Usl {
         (self.kappa > 0.0).then(|| ((1.0 - self.sigma) / self.kappa).max(1.0).sqrt())
     }
 
-    /// Formats the coefficients and any peak up to `most` clients.
+    /// Formats the coefficients, and the peak throughput if it is reached with no more than `most` clients.
     pub(super) fn describe(&self, most: f64) -> String {
         let peak = match self.peak().filter(|&peak| peak <= most) {
             Some(peak) => format!("peak {:.0}/s at {peak:.0} clients", self.at(peak)),

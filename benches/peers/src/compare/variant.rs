@@ -1,4 +1,5 @@
-//! A contestant with changes, written as `phalanx-3+cluster.shards=1+aggregates=1000`.
+//! Defines a variant: a contestant with changed settings or load, written as
+//! `phalanx-3+cluster.shards=1+aggregates=1000`.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -19,7 +20,7 @@ pub(super) struct Variant {
     /// The variant as written on the command line.
     pub(super) name: String,
     pub(super) contestant: Contestant,
-    /// The server binary; `--phalanx` still generates the load.
+    /// The server binary, if it differs from `--phalanx`. The load generator is always the `--phalanx` binary.
     pub(super) binary: Option<PathBuf>,
     /// Overrides `--aggregates`.
     pub(super) aggregates: Option<u64>,
@@ -132,7 +133,8 @@ impl Variant {
         }
     }
 
-    /// Sets an environment variable, or a setting of Phalanx if `key` has a dot, on `nodes`.
+    /// Sets an environment variable on `nodes`, or on all nodes if that is empty. A `key` with a dot names a Phalanx
+    /// setting, and is converted to that setting's variable.
     pub(super) fn set(&mut self, key: &str, value: &str, nodes: Vec<usize>) {
         let name = if key.contains('.') {
             format!("PHALANX__{}", key.replace('.', "__").to_uppercase())

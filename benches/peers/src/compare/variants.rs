@@ -1,7 +1,7 @@
-//! Compares variants under one load: deposits or fresh reads, from one or several counts of clients.
+//! Compares variants under the same load: deposits or fresh reads, with one or several numbers of clients.
 //!
-//! Variants are started once and then take turns, so setup and JIT warm-up are paid only once. A turn lasts until the
-//! variant is idle, so its deferred work counts as its own CPU time and does not slow the next variant.
+//! Variants are started once and then measured in turns, so setup and JIT warm-up happen only once. A turn lasts until
+//! the variant is idle, so its deferred work counts as its own CPU time and does not slow the next variant.
 
 mod soak;
 

@@ -120,11 +120,11 @@ pub(super) fn account_number(key: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// How a transaction ended.
+/// The result of a compare-and-put transaction on an account.
 enum Changed {
     /// It took effect in this revision.
     Done { revision: i64 },
-    /// Another client wrote the key in between; this is what it holds now.
+    /// Another client changed the account after it was cached. `current` is what etcd holds now.
     Stale { current: Option<KeyValue> },
 }
 
@@ -205,7 +205,7 @@ impl Client {
         Ok(())
     }
 
-    /// Writes the account and its event in one transaction.
+    /// Writes the account and its event in one transaction, if the stored account is still at `revision`.
     async fn store(
         &mut self,
         number: u64,
@@ -248,7 +248,7 @@ pub(super) async fn learn_all(
     channel: &mut KvClient,
     known: &AccountCache,
 ) -> Result<u64, ClientError> {
-    // The first key after the prefix's range.
+    // `0` follows `/` in ASCII, so the range from `account/` to `account0` covers all account keys.
     let (mut from, end) = (b"account/".to_vec(), "account0");
     let mut learned = 0;
     loop {

@@ -72,7 +72,7 @@ impl Client {
     }
 
     fn command(&self, next: Next) -> Cmd {
-        // Large enough for either command, so that it never grows.
+        // Preallocate enough for either command, so that the buffer is never reallocated.
         let mut command = Cmd::with_capacity(8, 512);
         match next {
             Next::Read(number) => command

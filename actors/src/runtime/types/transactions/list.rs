@@ -13,11 +13,11 @@ use crate::api::transaction::{Abort, MAX_ITEMS, Participants, Refused, Tx, strea
 use crate::format::variant::{self, brief};
 use crate::runtime::types::{ErasedType, TypeRegistry, erased, unknown_type};
 
-/// A command, a condition, or both.
+/// One item of a client's transaction: a command, a condition (`if_match`), or both.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ListItem {
-    /// Its aggregate, whose type may be unknown.
+    /// The aggregate that the item targets. Its type has not been looked up, so it may not exist.
     pub stream: StreamName,
     /// The command's name; `None` for a condition.
     pub command: Option<String>,
@@ -50,7 +50,8 @@ struct Step {
     command: Option<(String, AnyCommand)>,
 }
 
-/// The items of a list, exactly as they will be run. Types and commands are not looked up.
+/// Parses a client's command list into its items, exactly as they will be run. Does not check that their types and
+/// commands exist.
 ///
 /// # Errors
 /// When the body is not a list of 1 to 100 items, or an id is invalid.

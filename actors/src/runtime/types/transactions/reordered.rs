@@ -1,7 +1,8 @@
 //! Detects a retried transaction whose command list was reordered.
 //!
-//! A transaction header stores the list's fingerprint and each item's aggregate. The new items are put into the stored
-//! order of aggregates and hashed again. This needs only data that release 0.3.0 already stored.
+//! A transaction header stores the list's fingerprint and each item's aggregate. The retry's items are sorted to match
+//! the stored order of aggregates, hashed, and compared with that fingerprint. This needs only data that release 0.3.0
+//! already stored.
 
 use super::list::{ListBody, list_items};
 use crate::api::names::StreamName;
@@ -35,7 +36,8 @@ pub(crate) fn is_reordered(
     })
 }
 
-/// `None` unless the list has exactly one item for each entry of `streams`.
+/// Returns the items of the list in `body`, sorted to match the order of `streams`. Returns `None` unless the list has
+/// exactly one item for each entry of `streams`.
 fn items_in_order(body: &[u8], streams: &[&StreamName]) -> Option<Vec<Item>> {
     let ListBody { commands } = variant::parse_object(body).ok()?;
     let mut rest: Vec<_> = list_items(body).ok()?.into_iter().zip(commands).collect();
@@ -48,7 +50,8 @@ fn items_in_order(body: &[u8], streams: &[&StreamName]) -> Option<Vec<Item>> {
     rest.is_empty().then_some(items)
 }
 
-/// Permutes the items of each aggregate from index `from` on, until `accepts` returns true.
+/// Tries each ordering of `items[from..]` that only swaps items of the same aggregate. Returns true as soon as
+/// `accepts` does.
 fn any_order(items: &mut [Item], from: usize, accepts: &mut dyn FnMut(&[Item]) -> bool) -> bool {
     if from == items.len() {
         return accepts(items);

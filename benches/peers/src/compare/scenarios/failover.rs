@@ -77,7 +77,8 @@ async fn turn(args: &Args, variant: &Variant, round: usize) -> Result<Kill, Comp
         let due = began + Duration::from_secs(number.into()) / RATE;
         sleep_until(due).await;
         let account = u64::from(number) % load.aggregates;
-        // Node ids start at 1 and indexes at 0, so this picks the node after the leader.
+        // `leader` is a node id, which counts from 1, but `client` takes an index, which counts from 0. So this sends
+        // to the node after the leader, which survives.
         deposits.spawn(deposit(running.client(leader), account, number, due));
         if number == KILL_AT {
             victim.kill()?;

@@ -1,6 +1,6 @@
-//! Each node's work for the same deposits at the same rate, on clusters of several sizes.
+//! Measures how much work each node does under the same rate of deposits, on clusters of several sizes.
 //!
-//! It never asks for a view or `/v1/projections`, because a node that has a reader commits its views more often.
+//! It never queries a view or `/v1/projections`, because a node commits its views more often while they are being read.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ const MIN_SENT: f64 = 0.95;
 const FOLDED: &str = r#"phalanx_projection_events_total{projection="accounts"}"#;
 const FETCHED: &str = "phalanx_feed_remote_events_total";
 
-/// One node's work, for each deposit to the cluster.
+/// One node's resource usage, divided by the number of deposits sent to the whole cluster.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 struct Work {
     processor_us: f64,

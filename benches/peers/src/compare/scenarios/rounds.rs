@@ -22,7 +22,8 @@ impl<T> Results<T> {
         median_of(self.turns.values().map(figure))
     }
 
-    /// The median per-round ratio of `figure` to the baseline `first`, or `-` without data.
+    /// Formats the median, over the rounds, of this variant's `figure` divided by that of the baseline `first`.
+    /// Returns `-` if no round has a ratio.
     pub(super) fn ratio(&self, first: &Self, figure: impl Fn(&T) -> f64) -> String {
         let ratios = self.turns.iter().filter_map(|(round, turn)| {
             let ratio = figure(turn) / figure(first.turns.get(round)?);

@@ -1,7 +1,7 @@
 //! Measures the view writer's peak throughput as it catches up on a backlog of deposits.
 //!
-//! This matches a writer that lags live traffic (full batches into existing tables), so above this rate the lag grows
-//! without bound. A rebuild would differ, as it fills new tables.
+//! A writer that lags behind live traffic does the same work: it writes full batches into existing tables. So if events
+//! arrive faster than the measured rate, the lag grows without bound. A rebuild is different: it fills new tables.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use crate::compare::{Args, CompareError};
 const BATCH_COMMANDS: u64 = 100;
 const CLIENTS: u64 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long the views may go without folding an event.
+/// The views count as stalled if `accounts` applies no event for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize)]
@@ -137,7 +137,8 @@ async fn caught_up(mut client: Client, events: u64) -> Result<Views, CompareErro
     }
 }
 
-/// Pauses or resumes all views at once, because each request waits for the writer's current transaction.
+/// Pauses or resumes all views. The requests are sent concurrently, because each one waits for the view writer's
+/// current transaction.
 async fn operate(running: &Running, views: &Views, action: &str) -> Result<(), CompareError> {
     let mut requests = JoinSet::new();
     for view in &views.projections {

@@ -13,7 +13,7 @@ use crate::compare::running::Running;
 use crate::compare::variant::Variant;
 use crate::compare::{Args, CompareError};
 
-/// The collector with the best throughput, on a heap that never has to grow.
+/// JVM options: the garbage collector with the best throughput, and a fixed-size heap, so that it never has to grow.
 const JVM: [&str; 3] = ["-XX:+UseParallelGC", "-Xms1g", "-Xmx1g"];
 
 /// Whether `.ci/pekko` has finished in this directory.

@@ -1,4 +1,4 @@
-//! One node of Phalanx or a cluster, with the token, backup, database and module that its variant asks for.
+//! Starts one Phalanx node or a cluster, and sets up the token, backup, database and module that the variant asks for.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -119,7 +119,8 @@ fn start_one(
     Ok(())
 }
 
-/// Starts a cluster, overriding only the settings that must differ.
+/// Starts a cluster with default settings, except for each node's id, data directory and addresses, and the variant's
+/// changes.
 fn start_cluster(
     args: &Args,
     variant: &Variant,

@@ -1,8 +1,8 @@
-//! PostgreSQL from Debian's package, alone or with two synchronous standbys, and axum or Fastify in
+//! Starts PostgreSQL from Debian's package, alone or with two synchronous standbys, and the axum or Fastify server in
 //! front of it.
 //!
-//! The standbys are real ones: copies made by `pg_basebackup` that stream from the primary over
-//! TCP. With them, a commit returns when one of the two has synced it, as a majority of three.
+//! Each standby is copied with `pg_basebackup` and streams from the primary over TCP. A commit then returns once the
+//! primary and one standby have synced it, which makes a majority of the three servers.
 
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
@@ -41,11 +41,12 @@ struct Installation<'a> {
     home: PathBuf,
     /// The `postgres` uid and gid, if we are root: PostgreSQL refuses to run as root.
     account: Option<(u32, u32)>,
-    /// Where the primary listens for standbys and JDBC; its port is part of its socket's name.
+    /// The TCP address at which the primary listens for standbys and JDBC. PostgreSQL also uses this port number in the
+    /// name of its Unix socket.
     primary: SocketAddr,
 }
 
-/// Starts the database, its standbys and the peer.
+/// Starts the database, its standbys, and the axum server in front of it.
 pub(super) async fn start(
     path: &Path,
     standbys: usize,
@@ -59,7 +60,7 @@ pub(super) async fn start(
     Ok(())
 }
 
-/// Starts the database, and the Node.js process that `.ci/fastify` has installed in `project`.
+/// Starts the database, and the Fastify server that `.ci/fastify` has installed in `project`.
 pub(super) async fn start_fastify(
     project: &Path,
     path: &Path,
@@ -80,7 +81,7 @@ pub(super) async fn start_fastify(
     Ok(())
 }
 
-/// Starts the database and its standbys for another contestant; returns the primary's port.
+/// Starts only the database and its standbys, for use by Pekko or by Phalanx's views. Returns the primary's port.
 pub(super) async fn start_database(
     path: &Path,
     standbys: usize,
@@ -133,7 +134,8 @@ impl Installation<'_> {
         self.home.join(name)
     }
 
-    /// A server's socket directory. Each needs its own, since all use the primary's port number.
+    /// The directory for a server's Unix socket. Each server needs its own, because the socket is named after the port
+    /// number, and all servers use the primary's.
     fn socket(&self, name: &str) -> PathBuf {
         self.home.join(format!("{name}-socket"))
     }
@@ -242,7 +244,7 @@ fn database(socket: &Path, port: u16) -> String {
     format!("host={host} port={port} user=postgres dbname=postgres")
 }
 
-/// Waits until a server accepts queries; its socket opens earlier.
+/// Waits until a server answers a query. Checking its socket is not enough, because that opens before it is ready.
 async fn wait_until_open(
     running: &mut Running,
     installation: &Installation<'_>,
@@ -334,7 +336,8 @@ fn make_directory(directory: &Path, account: Option<(u32, u32)>) -> Result<(), C
     Ok(())
 }
 
-/// Debian keeps PostgreSQL's programs out of `PATH`, one directory per version.
+/// Finds a PostgreSQL program. Debian keeps them out of `PATH`, in one directory per version, so those directories are
+/// searched first.
 pub(in crate::compare) fn program(name: &str) -> Option<PathBuf> {
     let mut places: Vec<PathBuf> = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()

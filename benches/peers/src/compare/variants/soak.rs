@@ -1,6 +1,7 @@
-//! Whether variants' performance is stable over time, summarized per minute of load.
+//! Reports whether each variant's performance is stable over time, summarized per minute of load.
 //!
-//! The first variant is the control. Runs are interleaved, so machine drift cancels out in ratios to the control.
+//! The first variant is the control. The variants are measured in turns, so a change in the machine's speed affects all
+//! of them, and cancels out in their ratios to the control.
 
 use serde::Serialize;
 
