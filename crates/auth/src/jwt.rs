@@ -17,7 +17,7 @@ use super::claims;
 use super::denial::Denial;
 use super::issuer::{Issuer, Key};
 
-/// The clock skew allowed when checking a token's `nbf` (not before) claim. None is allowed for its expiry.
+/// The clock skew allowed when checking a token's `nbf` (not before) claim. The expiry check allows no skew.
 const CLOCK_SKEW_S: u64 = 60;
 
 const EXPECTED_TIMESTAMP: &str = "a number of seconds since 1970";
@@ -26,7 +26,7 @@ const EXPECTED_TIMESTAMP: &str = "a number of seconds since 1970";
 pub(super) struct Verified {
     pub(super) principal: String,
     pub(super) roles: Vec<String>,
-    /// The name of the roles claim, if the token needs it and lacks it.
+    /// The name of the roles claim, if the token lacks that claim and the issuer has no default roles.
     pub(super) missing_roles_claim: Option<String>,
     /// The whole payload.
     pub(super) claims: Value,
@@ -120,8 +120,8 @@ fn verify_with_known_keys(
 /// Checks the signature and the times.
 fn verified_claims(token: &str, key: &Key, algorithm: Algorithm) -> Result<Value, Denial> {
     let mut validation = Validation::new(algorithm);
-    // We check these ourselves: the library supports only `aud`, and reports malformed claims as
-    // missing.
+    // We check the audience and the required claims ourselves: the library reads the audience only from
+    // `aud`, and reports malformed claims as missing.
     validation.validate_aud = false;
     validation.required_spec_claims.clear();
     validation.validate_nbf = true;
@@ -166,8 +166,8 @@ fn principal(claims: &Value, settings: &IssuerSettings) -> Result<String, Denial
             "a string of 1 to 255 bytes (including the prefix) without control characters";
         return Err(invalid(name, expected));
     }
-    // Refuse unverified addresses, which anyone can register. Some providers send the flag as a
-    // string.
+    // Refuse unverified email addresses, which anyone can register. Some providers send `email_verified`
+    // as a string.
     let verified = &claims["email_verified"];
     if name == "email" && (verified.as_bool() == Some(false) || verified.as_str() == Some("false"))
     {
@@ -176,7 +176,7 @@ fn principal(claims: &Value, settings: &IssuerSettings) -> Result<String, Denial
     Ok(principal)
 }
 
-/// The claimed roles that the issuer may give, and its default roles.
+/// The token's roles that `allowed_roles` permits, followed by the issuer's default roles.
 fn roles(claimed: Option<&Value>, settings: &IssuerSettings) -> Vec<String> {
     let mut names: Vec<&str> = match claimed {
         Some(Value::String(text)) if settings.split_roles => text.split_whitespace().collect(),
@@ -207,7 +207,8 @@ fn role_names(value: &Value) -> Vec<&str> {
     }
 }
 
-/// Zitadel maps each role to the organizations where it applies.
+/// Whether an entry of a roles object grants its role. Its value must be `true` or a non-empty object: the
+/// identity provider Zitadel maps each role to the organizations where it applies.
 fn is_granted(value: &Value) -> bool {
     value.as_bool() == Some(true) || value.as_object().is_some_and(|it| !it.is_empty())
 }

@@ -1,9 +1,10 @@
 //! Authentication and authorisation of clients: API tokens, JWTs, roles, rate limits, and the
 //! aggregate that holds the audit trail.
 //!
-//! It knows nothing of routes; `http` says what a request [needs](Need). Invariant: a token is
-//! hashed or verified and then dropped. It is never stored, logged or put into an error; for a stream
-//! ticket it is kept in memory, encrypted with a key that only the client has.
+//! This crate knows nothing of routes; the `http` crate says what a request [needs](Need).
+//!
+//! Invariant: a token is hashed or verified and then dropped. It is never stored, logged or put into an error.
+//! Only a stream ticket keeps its token in memory, encrypted with a key that only the client has.
 
 #![allow(
     missing_docs,
@@ -104,7 +105,7 @@ pub struct Authenticator {
     changes: watch::Sender<()>,
 }
 
-/// An operator's summary of the active policy.
+/// A summary of the active policy, for operators.
 #[derive(Debug)]
 pub struct PolicyReview {
     /// The policy file's hash, used to check that all members have the same policy.
@@ -174,12 +175,13 @@ impl Snapshot {
 }
 
 impl Authenticator {
-    /// Reads the policy and the key files, and opens no connection. `None` without `[auth]`.
+    /// Reads the policy and the key files, and opens no connection. Returns `None` if `[auth]` is not configured.
     pub fn load(settings: &AuthSettings) -> Result<Option<Self>, AuthError> {
         Self::load_with_deployer(settings, None)
     }
 
-    /// [`Self::load`] for `phalanx dev`: the token with this hash may deploy modules, regardless of the policy.
+    /// Like [`Self::load`], for `phalanx dev`. `deployer` is the hash of a token that may deploy modules,
+    /// regardless of the policy.
     pub fn load_with_deployer(
         settings: &AuthSettings,
         deployer: Option<Digest>,
@@ -302,8 +304,8 @@ impl Authenticator {
         Some(left.min(EXPIRY_POLL_INTERVAL))
     }
 
-    /// Policy warnings, one per line. Names unknown to this binary are not errors, because the policy may be ahead of
-    /// an upgrade.
+    /// Returns the policy's warnings, one line each. A name that this binary does not know is only a warning,
+    /// because the policy may have been written for an upcoming upgrade.
     pub fn warnings(&self, catalog: &Catalog) -> Vec<String> {
         let snapshot = self.snapshot();
         let policy = &snapshot.policy;
@@ -361,7 +363,7 @@ impl Authenticator {
             ["loaded", "refused"].map(|outcome| counter!(POLICY_LOADS, "outcome" => outcome));
         let mut watch = self.watch.clone();
         self.announce();
-        // `phalanx dev` warns after each deployment instead.
+        // `phalanx dev` (which sets `deployer`) logs the warnings after each deployment instead.
         if self.deployer.is_none() {
             self.warn(&catalog());
         }

@@ -18,7 +18,7 @@ enum Space<'a> {
 #[derive(Debug, PartialEq, Eq)]
 struct Selector<'a> {
     space: Space<'a>,
-    /// The type or the view; `None` for any.
+    /// The name of the aggregate type or view that the permission applies to; `None` if it has no fixed name.
     name: Option<&'a str>,
     pattern: &'a Pattern,
 }

@@ -1,8 +1,10 @@
-//! The parts of a permission: text with `{subject}` and `{claim:NAME}` in it, and perhaps a final `*`.
+//! Patterns, which form the parts of a permission: text with the placeholders `{subject}` and `{claim:NAME}`,
+//! and an optional final `*`.
 //!
-//! A pattern is bound once, when a caller is created. Invariant: a value never contains the character that follows its
-//! placeholder, so the tenants `acme`, `acme2` and `acme:eu` never share an id. A claim inside a longer pattern never
-//! contains `!`, which would select somebody else's partition.
+//! Placeholders are bound to values once, when a caller is created. Invariant: a value never contains the
+//! character that follows its placeholder, so under `{claim:tenant}:*` the tenants `acme`, `acme2` and `acme:eu`
+//! never share an id. A claim inside a longer pattern never contains `!`, which would select somebody else's
+//! partition.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +21,7 @@ pub(crate) type Claims = BTreeMap<String, Vec<String>>;
 /// Which part of a permission a pattern fills.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PartKind {
-    /// A name that the code defines, such as that of a type.
+    /// A name that the application's code defines, such as an aggregate type or a command.
     Name,
     /// The id of an aggregate, or the name of a subscription.
     Id,
@@ -106,7 +108,8 @@ pub(super) enum BindError {
     TooManyValues(TooManyValues),
 }
 
-/// Splits at a separator outside of braces, because the name of a claim may be a URL.
+/// Splits `text` at each `separator` outside braces. A claim's name inside braces may be a URL, and so may
+/// contain the separator.
 pub(super) fn split(text: &str, separator: char) -> Vec<&str> {
     let mut is_in_braces = false;
     let splits = |character: char| {

@@ -11,7 +11,7 @@ use super::scope::Scope;
 #[cfg(test)]
 mod tests;
 
-/// View query parameters that are not columns. A row filter on one would filter nothing.
+/// The query parameters of a view that are not columns. A row filter on one of them would filter nothing.
 const NOT_COLUMNS: [&str; 9] = [
     "after",
     "checkpoints",
@@ -27,25 +27,25 @@ const NOT_COLUMNS: [&str; 9] = [
 /// What a request asks to do. Names are percent-decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need<'a> {
-    /// To send a command, whatever its body: type, id, command.
+    /// To send a command with any body, so a grant with conditions is not enough. Fields: type, id, command.
     Command(&'a str, &'a str, &'a str),
     /// To send a command whose body has not been checked yet. It is enough that some body would be allowed.
     SomeCommand(&'a str, &'a str, &'a str),
     /// To send at least one command; the request's items are checked later.
     AnyCommand,
-    /// To run a named transaction, whatever its body.
+    /// To run a named transaction with any body, so a grant with conditions is not enough.
     Transaction(&'a str),
     /// Like `SomeCommand`, for a named transaction.
     SomeTransaction(&'a str),
     /// To read or watch the present state: type, id.
     Read(&'a str, &'a str),
-    /// To read events and past states: type, and id or `None` for all.
+    /// To read events and past states. Fields: the type, and the id (`None` for all of the type's aggregates).
     History(&'a str, Option<&'a str>),
     /// To erase an aggregate and read the erasure's progress: type, id.
     Erase(&'a str, &'a str),
     /// To read all rows of a view.
     View(&'a str),
-    /// To follow all events of a type, or with `None` of all types.
+    /// To follow all events of an aggregate type. `None` means all types.
     Events(Option<&'a str>),
     /// To pull from a subscription and acknowledge.
     Subscription(&'a str),
@@ -387,7 +387,8 @@ impl Grant<Scope> {
         }
     }
 
-    /// The conditions under which this allows a command or a transaction; `None` if it does not.
+    /// The conditions that the body must meet for this grant to allow the command or transaction in `need`.
+    /// `None` if the grant does not cover `need` at all.
     pub(super) fn conditions(&self, need: Need<'_>) -> Option<&[Condition<Scope>]> {
         match (self, need) {
             (Self::Everything, _) => Some(&[]),
@@ -405,7 +406,7 @@ impl Grant<Scope> {
         }
     }
 
-    /// The condition under which this grants some rows of a view.
+    /// The row filter, if this grant gives filtered access to `view`.
     pub(super) fn row_filter(&self, view: &str) -> Option<&Condition<Scope>> {
         match self {
             Self::Rows(views, filter) if views.contains(view) => Some(filter),

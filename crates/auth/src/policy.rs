@@ -1,7 +1,7 @@
-//! Reads the policy file: roles, claims from views, and the hashes of API tokens.
+//! Reads the policy file: roles, claims that are read from views, and the hashes of API tokens.
 //!
-//! All mistakes are reported at once, each with its line. The value of `sha256` is never quoted,
-//! because a token may have been pasted there.
+//! All mistakes are reported at once, each with its line. No message repeats the value of `sha256`, because
+//! someone may have pasted the token itself there.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::{self, Write as _};
@@ -29,7 +29,7 @@ const GUESSABLE_TOKENS: [&str; 10] = [
     "token",
 ];
 
-/// The principal and the role with which a development node deploys to itself.
+/// The name of both the principal and the role that a `phalanx dev` node uses to deploy modules to itself.
 const DEPLOYER: &str = "phalanx dev";
 
 /// A SHA-256 hash.
@@ -89,7 +89,7 @@ impl fmt::Display for Mistakes {
 pub(super) struct Role {
     pub(super) name: String,
     pub(super) grants: Vec<Grant>,
-    /// The line of each grant.
+    /// Each grant's line number in the policy file.
     pub(super) lines: Vec<usize>,
     /// Requests per second, for each principal and node.
     pub(super) rate_limit: Option<u32>,
@@ -120,7 +120,7 @@ pub(super) struct Token {
 #[derive(Debug)]
 pub struct Policy {
     pub(super) roles: BTreeMap<String, Arc<Role>>,
-    /// The claims from views by name, each with its line.
+    /// The claims that are read from views, keyed by name, each with its line number in the policy file.
     pub(super) claims: BTreeMap<String, (usize, Arc<ClaimSource>)>,
     pub(super) tokens: Vec<Token>,
     /// Warnings about tokens, by line.
@@ -156,7 +156,7 @@ impl Policy {
         self
     }
 
-    /// `file` is for messages only.
+    /// Parses the text of a policy file. `file` is only named in error messages, and is not read.
     pub fn parse(file: &Path, text: &str) -> Result<Self, PolicyError> {
         let mut reader = Reader {
             text: text.trim_start_matches('\u{feff}'),

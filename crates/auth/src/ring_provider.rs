@@ -1,5 +1,5 @@
-//! A `jsonwebtoken` crypto provider on `ring` that verifies asymmetric signatures and does nothing
-//! else. The crate's own providers would add aws-lc or the `rsa` crate to the build.
+//! A `jsonwebtoken` crypto provider built on `ring`, which only verifies asymmetric signatures. The providers
+//! that come with `jsonwebtoken` would add aws-lc or the `rsa` crate to the build.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result};

@@ -19,8 +19,8 @@ impl Match {
         }
     }
 
-    /// Sorts by text, with prefixes before exact matches. A prefix thus comes directly before the matches that it
-    /// covers.
+    /// The key that sorts matches by text, and a prefix before an exact match of the same text. A prefix thus
+    /// comes directly before the matches that it covers.
     fn sort_key(&self) -> (&str, bool) {
         match self {
             Self::Any => ("", false),

@@ -1,8 +1,10 @@
-//! Stream tickets: short-lived stand-ins for a bearer token, for clients that can send no header.
+//! Stream tickets: short-lived stand-ins for a bearer token, for clients that cannot set request headers.
 //!
-//! A ticket is a random key and the id of the node that issued it. That node keeps the token in memory,
-//! encrypted with the key, and forgets the key. A redeemed token is authenticated like any other, so a ticket
-//! never outlives its token. Invariant: a node's stored or forwarded data reveals no token without the ticket.
+//! A ticket consists of a random key and the id of the node that issued it. That node keeps the token in memory,
+//! encrypted with the key, and forgets the key. Redeeming a ticket decrypts the token, which is then authenticated
+//! like any other, so a ticket never outlives its token.
+//!
+//! Invariant: without the ticket, the token cannot be recovered from anything that a node stores or forwards.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -69,7 +71,7 @@ impl StreamTicket {
         String::from_utf8(token.to_vec()).ok()
     }
 
-    /// A key encrypts one message, so the nonce is a constant.
+    /// Returns the ticket's cipher and nonce. Each key encrypts only one message, so a constant nonce is safe.
     fn cipher(&self) -> Option<(LessSafeKey, Nonce)> {
         let key = UnboundKey::new(&CHACHA20_POLY1305, &self.key).ok()?;
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
@@ -105,7 +107,8 @@ impl TicketStore {
         Ok(())
     }
 
-    /// Does not consume the ticket: `EventSource` reconnects with the same URL.
+    /// Returns a ticket's encrypted token. The ticket stays valid, because a browser's `EventSource` reconnects
+    /// with the same URL.
     pub fn get(&self, id: &str) -> Option<Bytes> {
         self.unexpired().sealed.get(id).cloned()
     }

@@ -1,7 +1,7 @@
 //! Stops one principal from exhausting a node's shared resources.
 //!
 //! Concurrency and rate limits follow one rule: the more a principal holds, the more must stay free for others. So a
-//! busy principal gets most of an idle node, and one that holds nothing is never refused here.
+//! busy principal gets most of an idle node, and a principal that holds nothing is admitted while any capacity remains.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use phalanx_base::settings::{Settings, max_waiting_pulls};
 use phalanx_base::util::rate_limit::Bucket;
 
-/// At least this many idempotent replays per second are exempt from a caller's rate limit. That is enough to retry a
-/// batch of the maximum size.
+/// The minimum number of idempotent replays (retries answered with the original reply) per second that are
+/// exempt from a caller's rate limit. It is enough to retry a batch of the maximum size.
 const MIN_FREE_REPLAYS: u32 = 1000;
 /// The limit of unexpired stream tickets per node.
 const MAX_TICKETS: usize = 10_000;
@@ -56,12 +56,13 @@ impl Usage {
         self.requests.take(rate, now_ns)
     }
 
-    /// Charges extra requests, even beyond the limit.
+    /// Counts `count` further requests against the rate limit, even if that exceeds it.
     pub(super) fn charge(&self, rate: u32, count: usize, now_ns: u64) {
         self.requests.overdraw(rate, count as u64, now_ns);
     }
 
-    /// Refunds a replayed request's charge. `false` if the rate of free replays is exceeded.
+    /// Refunds the rate limit's charge for an idempotent replay. Returns `false`, and refunds nothing, if the
+    /// principal has used up its allowance of free replays.
     pub(super) fn refund(&self, rate: u32, now_ns: u64) -> bool {
         let is_free = self
             .replays
@@ -205,7 +206,8 @@ impl DecayingCount {
 }
 
 impl SharedRate {
-    /// Admits one request, or returns the maximum wait. `holder` is `None` without `[auth]`.
+    /// Admits one request, or returns an upper bound on the time to wait. `holder` is `None` if `[auth]` is not
+    /// configured.
     pub fn take(&self, rate: u32, holder: Option<Holder<'_>>, now_ns: u64) -> Result<(), Duration> {
         let Some(holder) = holder else {
             return self.bucket.take(rate, now_ns);
@@ -285,8 +287,8 @@ pub(super) mod tests {
         }
     }
 
-    /// Each caller's admitted reads over ten seconds, under a limit of 100 a second. Request intervals are in
-    /// milliseconds.
+    /// Simulates ten seconds under a shared limit of 100 requests a second, and returns how many of each caller's
+    /// requests were admitted. Each caller is paired with the interval between its requests, in milliseconds.
     fn admitted<const N: usize>(callers: [(Holder<'_>, u64); N]) -> [u32; N] {
         let shared = SharedRate::default();
         let mut counts = [0; N];

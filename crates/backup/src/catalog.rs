@@ -13,7 +13,7 @@ use super::manifest::Manifest;
 use super::objects::{self, Point, ShardFolder, TIMELINE_PREFIX};
 use super::store::Store;
 
-/// Concurrent fetches of points or of shards' newest segments.
+/// How many restore points, or how many shards' newest segments, are fetched at once.
 const CONCURRENT_READS: usize = 16;
 
 /// The state to restore.
@@ -65,7 +65,7 @@ pub(super) struct Points {
     pub(super) damaged: Vec<BackupError>,
 }
 
-/// All timelines, or the `wanted` one, oldest first; never empty.
+/// Lists all timelines, oldest first, or only the `wanted` one. Fails rather than return an empty list.
 pub(super) async fn timelines(
     store: &Store,
     wanted: Option<u64>,

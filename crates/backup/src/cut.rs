@@ -1,15 +1,16 @@
 //! Reads all shards of a backup, and yields a *cut*: a causally consistent subset of their records.
 //!
-//! Shards are shipped at different moments and their clocks differ, so a backup may hold a deposit without its
-//! withdrawal. A record is left out if it is after the target, or if a dependency is left out or missing: its cause, an
-//! earlier record of its aggregate, or its module's code. The rest of its shard is still read. A transaction's records
-//! (a group) are kept or left out together.
+//! Shards are shipped at different moments and their clocks differ, so a backup may hold a transfer's deposit
+//! without its withdrawal. A record is left out if it is after the restore target, or if a dependency is left out or
+//! missing: its cause, an earlier record of its aggregate, or its module's code. The rest of its shard is still read.
+//! A transaction's records (a group) are kept or left out together.
 //!
-//! A shard advances once its next record's causes are decided. Causes are acyclic, so one pass suffices. Among ready
-//! shards, the oldest record goes first: time-ordered views rely on log order, so a restore that combines shards must
-//! merge them by time.
+//! A shard is ready to advance once each cause of its next record has been kept or left out. Causes are acyclic, so
+//! one pass suffices. Among ready shards, the oldest record goes first: time-ordered views rely on log order, so a
+//! restore that combines shards must merge them by time.
 //!
-//! A *following* cut reads a backup that is still growing. It leaves nothing out: a shard waits for a missing dependency.
+//! A *following* cut reads a backup that is still growing. It leaves nothing out: a shard waits for a missing
+//! dependency.
 
 mod left_out;
 mod source;
@@ -64,7 +65,7 @@ pub struct Cut {
     omissions: Omissions,
     allows_loss: bool,
     is_following: bool,
-    /// The streams whose tombstones are dropped.
+    /// The streams whose erasure this restore undoes, by leaving out their tombstones.
     undone: HashSet<StreamName>,
     /// Shards with a next record, oldest record first.
     heads: BinaryHeap<Reverse<(i64, ShardId)>>,
@@ -83,7 +84,7 @@ pub struct Cut {
 struct Bounds {
     /// The target time; `i64::MAX` for other kinds of target.
     until_us: i64,
-    /// When reading began. Later timestamps come from a wrong clock.
+    /// The time at which reading began. A record dated later than this was written with a wrong clock.
     now_us: i64,
     /// The position at which this timeline begins. Earlier records were restored or imported.
     start: u64,
@@ -158,10 +159,11 @@ impl Cut {
         Ok(Self::new(manifest, points, sources, bounds))
     }
 
-    /// Resumes after the positions in `from`. Module code up to `revision` is already copied.
+    /// Opens the backup to continue after `from`, which holds one position per shard. The caller already has the
+    /// module code up to `revision`.
     ///
-    /// If `until` is set, each shard ends at that position or at its first damaged object, and records with missing
-    /// dependencies are left out. Otherwise, shards wait for the backup to grow.
+    /// If `until` is set, each shard ends at its position in `until` or at its first damaged object, and records
+    /// with missing dependencies are left out. Otherwise, shards wait for the backup to grow.
     pub(super) async fn resume(
         store: &Store,
         manifest: Manifest,
@@ -235,7 +237,8 @@ impl Cut {
         self.sources.iter().all(Source::has_first_copy)
     }
 
-    /// Ends a shard at a missing or damaged object within the target, instead of failing.
+    /// Tolerates loss: if an object that the restore target needs is missing or damaged, its shard ends there
+    /// instead of failing the read.
     pub(super) fn allow_loss(&mut self) {
         self.allows_loss = true;
     }
@@ -306,8 +309,8 @@ impl Cut {
         }
     }
 
-    /// Reports omitted events that the requested restore target may have included. Call this after reading all
-    /// records.
+    /// Reports the events that were left out although they are, or may be, within the restore target. Call this
+    /// after reading all records.
     pub fn left_out(&self) -> Vec<LeftOut> {
         let lost = self.sources.iter().filter_map(Source::lost);
         lost.chain(self.omissions.report()).collect()
@@ -339,7 +342,7 @@ impl Cut {
         self.sources.iter().map(Source::highest).max().unwrap_or(0)
     }
 
-    /// The number of events returned so far, excluding bookkeeping.
+    /// The number of client-visible events returned so far.
     pub(super) fn events(&self) -> u64 {
         self.events
     }
@@ -356,7 +359,7 @@ impl Cut {
         self.sources.iter().filter_map(Source::damage)
     }
 
-    /// False if a shard is known to end before `point`.
+    /// Whether the backup may reach the restore point. `false` only if some shard is known to end before it.
     pub(super) fn reaches(&self, point: &Point) -> bool {
         let mut ends = self.sources.iter().zip(&point.positions);
         ends.all(|(source, end)| !source.is_finished() || source.position() >= *end)
@@ -430,8 +433,8 @@ impl Cut {
         }
     }
 
-    /// Decides whether to keep the oldest record that is not waiting for its cause. Returns `Wait` only on a dependency
-    /// cycle, which no real log contains.
+    /// Finds the oldest record that is not waiting for its cause, and decides whether to keep it. Returns `Wait`
+    /// only on a dependency cycle, which no real log contains.
     fn decide_oldest(&mut self) -> Result<Option<(ShardId, Decision)>, BackupError> {
         let mut waiting = Vec::new();
         let mut decided = None;

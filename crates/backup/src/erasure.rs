@@ -5,10 +5,10 @@
 //!                  -> restore     keeps them erased, even when restoring an earlier point
 //! ```
 //!
-//! Notes are small objects that index tombstones and purge records.
+//! The shipper writes notes: small objects that index tombstones and purge records. Purges and restores read them.
 //!
-//! Invariants: a note is written before the segment that it indexes. A replaced object keeps its name, its positions
-//! and its place in the chain of checksums.
+//! Invariants: a note is written before the segment that it indexes. An object that a purge replaces keeps its name,
+//! its positions and its place in the chain of checksums.
 
 mod hooks;
 mod notes;

@@ -48,7 +48,8 @@ impl Leftovers {
     }
 }
 
-/// Checks whether the store holds the backup of a cluster that has been used. After an error, assume that it might.
+/// Checks whether the store holds the backup of a cluster that has been used. If this fails, the caller must assume
+/// that the store may hold one.
 pub async fn survey(store: &Store) -> Result<Survey, BackupError> {
     let timelines = Manifest::list(store).await?;
     for timeline in timelines.iter().filter(|timeline| **timeline > 0) {
@@ -133,7 +134,7 @@ async fn has_objects(store: &Store, timeline: u64) -> Result<bool, BackupError> 
     let mut found = store.exists(&Manifest::name(timeline)).await?;
     if !found {
         let folder = format!("{TIMELINE_PREFIX}{timeline}");
-        // File managers leave hidden files behind.
+        // Ignore hidden files, which file managers may leave in an otherwise empty folder.
         let visit = |name: &str| found |= !name.starts_with('.');
         store.list(&folder, None, visit).await?;
     }
@@ -171,7 +172,7 @@ pub async fn stored_positions(
 }
 
 /// Finishes the data directory that an import has written, and returns its new timeline. Each import needs its own
-/// timeline, because two imports may have any number of identical records.
+/// timeline: two imports may share any number of identical records, so their records cannot tell them apart.
 pub(super) async fn finish_import(
     mut directory: NewDirectory,
     shards: u32,

@@ -1,7 +1,8 @@
 //! Fills an empty data directory from CloudEvents.
 //!
-//! Each event becomes a record of its own and is folded as a check. No command is decided, so nothing is
-//! rejected and no effect fires. Memory holds the state of each aggregate, and a hash of each event's id.
+//! Each event becomes a record of its own, and is applied to its aggregate's state to check that it can be replayed.
+//! No command is decided, so nothing is rejected and no effect fires. The import keeps each aggregate's state in
+//! memory, along with a hash of each event's id.
 
 mod cloud_event;
 mod input;
@@ -118,7 +119,7 @@ pub struct Imported {
     pub aggregates: usize,
     /// Events whose sequence number differs from the input's.
     pub renumbered: u64,
-    /// Events whose time was raised to their predecessor's.
+    /// Events that were dated before their aggregate's previous event, and were given that event's time instead.
     pub retimed: u64,
     /// Events moved a microsecond later to keep file order among equal timestamps.
     pub nudged: u64,
@@ -132,7 +133,7 @@ pub struct Imported {
     pub overtaken: u64,
     /// Repeats of earlier events, which were skipped.
     pub duplicates: u64,
-    /// Events of an export that violate their current schema, and were kept.
+    /// Events from a Phalanx export that were imported although they violate their current schema.
     pub nonconforming: u64,
     pub timeline: u64,
 }
@@ -183,8 +184,9 @@ struct Importer<'a> {
     summary: Imported,
 }
 
-/// Imports into `node.data_dir`. Failure or cancellation leaves the directory unchanged. `progress` receives the byte
-/// and event counts. `code` holds the code of the modules in `types`.
+/// Imports the CloudEvents from `reader` into `node.data_dir`. Failure or cancellation leaves the directory
+/// unchanged. `progress` receives the number of bytes read and of events imported. `code` holds the code of the
+/// modules that define types in `types`.
 pub async fn import(
     reader: impl AsyncRead + Unpin,
     settings: &Settings,

@@ -22,7 +22,7 @@ pub(super) struct Manifest {
     #[serde(default, skip_serializing_if = "Boundaries::is_empty")]
     pub(super) boundaries: Boundaries,
     pub(super) timeline: u64,
-    /// When the timeline branched off; `None` for timeline 0 and imports.
+    /// When a restore, a recovery or a promotion created the timeline. `None` for timeline 0 and for imports.
     pub(super) started: Option<Timestamp>,
     /// The import time, if an import created the timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -111,7 +111,7 @@ impl Pending {
 }
 
 impl NewDirectory {
-    /// Locks `node.data_dir`, which must be empty or absent.
+    /// Starts building a data directory in `node.data_dir`, which must be empty or absent, and locks it.
     pub fn create(settings: &Settings, layout: &Layout) -> Result<Self, DirectoryError> {
         if !settings.cluster.bootstrap {
             return Err(DirectoryError::NotFounder);
@@ -136,7 +136,8 @@ impl NewDirectory {
             log_cache_bytes_per_shard: 0,
             idempotency_retention: Duration::from_secs(settings.journal.idempotency_retention_s),
             max_open_files: settings.journal.max_open_files,
-            // The default hook exits the process, leaving the files behind.
+            // Report a fatal error through `failure`. The default hook would exit the process, and leave the
+            // staged files behind.
             fatal: FatalHook::new(move |error| drop(failed.send_replace(Some(error.clone())))),
             ..JournalOptions::new(staging.path(), identity)
         };
@@ -190,7 +191,8 @@ impl NewDirectory {
         Ok(())
     }
 
-    /// Makes the directory usable, on this timeline.
+    /// Writes the remaining records, stores `timeline` as the new cluster's timeline, and moves the staged files
+    /// into place, so that a node can start on the directory.
     pub async fn finish(mut self, timeline: TimelineName) -> Result<(), DirectoryError> {
         for shard in (0..).take(self.shards.len()) {
             self.write_entry(shard)?;
@@ -295,7 +297,7 @@ impl Staging {
             is_committed: false,
             lock,
         };
-        // Left by a killed attempt.
+        // Remove the staging folder of an earlier attempt that was killed.
         if staging.path().exists() {
             fs::remove_dir_all(staging.path()).map_err(io_error(data_dir))?;
         }

@@ -20,8 +20,9 @@
 //! others:   a line of JSON, and a line with its checksum
 //! ```
 //!
-//! Numbers are little-endian, checksums are xxh3-64 of everything before them, and records are the
-//! sealed bytes of the log.
+//! The form `purged` is a segment that a purge has rewritten, and `wrapped` is the compressed form of a segment or
+//! pack. Numbers are little-endian, checksums are xxh3-64 of everything before them, and records have the same bytes
+//! as in the log.
 
 mod compression;
 mod listing;
@@ -56,7 +57,7 @@ pub(super) struct Head {
     pub(super) segment: u64,
     /// The newest segment's last position.
     pub(super) position: u64,
-    /// The log's end when the backup began. A shorter backup is incomplete.
+    /// The last position of the shard's log when its backup began. A backup that ends earlier is incomplete.
     pub(super) first_copy_end: u64,
 }
 
@@ -82,7 +83,7 @@ impl Point {
         let folder = Self::name(timeline, "");
         let visit = |name: &str| names.push(name.to_owned());
         store.list(&folder, None, visit).await?;
-        // File managers leave hidden files.
+        // Ignore hidden files, which file managers may leave in the folder.
         names.retain(|name| !name.starts_with('.'));
         names.sort();
         Ok(names)
@@ -96,7 +97,7 @@ pub(super) fn seal(value: &impl Serialize) -> Vec<u8> {
     format!("{json}\n{:016x}\n", xxh3_64(json.as_bytes())).into_bytes()
 }
 
-/// Reads what [`seal`] made; `None` if there is no such object.
+/// Reads an object that [`seal`] encoded, and verifies its checksum. Returns `None` if there is no such object.
 pub(super) async fn read<T: DeserializeOwned>(
     store: &Store,
     name: &str,
@@ -139,7 +140,8 @@ impl ShardFolder {
         read(&self.store, &self.head_name()).await
     }
 
-    /// A leader writes the `head` object before any segment, so its absence is damage.
+    /// Reads the `head` object, and fails if it is missing. A leader writes it before any segment, so its absence
+    /// means that the backup is damaged.
     pub(super) async fn required_head(&self) -> Result<Head, BackupError> {
         let object = self.store.locate(&self.head_name());
         self.head().await?.ok_or(BackupError::Missing { object })
@@ -155,7 +157,8 @@ impl ShardFolder {
         BackupError::Missing { object }
     }
 
-    /// Raises the manifest's format, so older releases refuse the timeline with a clear error.
+    /// Raises the manifest's format version to one that allows packs and objects in `encoding`, so that releases
+    /// that cannot read them refuse the timeline with a clear error.
     pub(super) async fn raise_format(&self, encoding: Encoding) -> Result<(), BackupError> {
         let format = match encoding {
             Encoding::Plain => PACKS_FORMAT,

@@ -65,7 +65,8 @@ pub(super) struct ShardReader {
     records: VecDeque<Record>,
     /// The last position consumed.
     position: u64,
-    /// The current object's checksum; `None` after a hole or a resume.
+    /// The current object's checksum, to which the next object must link. `None` if it is unknown, after `resume`
+    /// or `skip_hole`.
     checksum: Option<u64>,
     /// Whether the current object is a pack of merged segments. The newest segment is never merged, so a pack must be
     /// followed by another object.
@@ -89,7 +90,8 @@ impl ShardReader {
         }
     }
 
-    /// Reads the records after `position`, which may be inside an object. The folder may still be empty.
+    /// Opens a reader for the records after `position`, which may lie inside an object. Unlike `open`, this accepts
+    /// a folder that is still empty.
     pub(super) async fn resume(
         folder: ShardFolder,
         read_ahead: ReadAhead,
@@ -153,7 +155,7 @@ impl ShardReader {
             let segment = match self.folder.read(object).await {
                 // The segment was merged into a pack after it was listed. `load` will find that pack.
                 Err(BackupError::Missing { .. }) => break,
-                // Ignore the damage, since there is no sign of any records after the current position.
+                // Ignore the damage: nothing suggests that this segment holds records after the current position.
                 Err(error) if error.is_damage() && self.highest() < next => break,
                 read => read?,
             };
@@ -168,7 +170,7 @@ impl ShardReader {
     pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
         if self.records.is_empty() && self.listed.is_empty() {
             Box::pin(self.list(self.position + 1)).await?;
-            // Without a `head` object, an idle shard looks the same as a deleted one.
+            // If there are no new objects, only the `head` object tells an idle shard from a deleted folder.
             let needs_head = self.position > 0 && self.listed.is_empty();
             if let Some(damage) = self.head_damage.take_if(|_| needs_head) {
                 return Err(damage);
@@ -200,7 +202,7 @@ impl ShardReader {
         self.listed.len().min(self.total)
     }
 
-    /// The next record, or `None` at the backup's end. Fails if it ends before `required`.
+    /// The next record, or `None` at the backup's end. Fails if the backup ends before position `required`.
     pub(super) async fn peek(&mut self, required: u64) -> Result<Option<&Record>, BackupError> {
         if self.records.is_empty() {
             Box::pin(self.load(required)).await?;
@@ -233,7 +235,7 @@ impl ShardReader {
         self.hole_end = None;
         let mut loaded = self.load_listed(required).await;
         if let Err(BackupError::Missing { .. }) = loaded {
-            // The object may have been merged, or written during the listing.
+            // List again: the object may have been merged into a pack, or written during the previous listing.
             self.fetching.clear();
             self.listed = self.folder.list(0).await?.objects.into();
             loaded = self.load_listed(required).await;
@@ -285,7 +287,8 @@ impl ShardReader {
         Ok(())
     }
 
-    /// Called when no object has the next position. Fails on evidence of later records.
+    /// Checks that the backup really ends here, when no object has the next position. Fails if there is evidence of
+    /// later records.
     async fn check_end(&self, required: u64) -> Result<(), BackupError> {
         let next = self.position + 1;
         if !self.listed.is_empty() || self.is_in_pack || next <= required.max(self.head.position) {

@@ -40,17 +40,17 @@ const ID_PREFIX: &str = "restore-";
 #[derive(Debug)]
 pub struct RestoreOptions {
     pub target: Target,
-    /// The timeline to read; needed only if several fit.
+    /// The timeline to read. Needed only if several timelines match `target`.
     pub timeline: Option<u64>,
     /// The new shard count, if the layout is to change.
     pub shards: Option<u32>,
-    /// The new cluster's boundaries. Without `shards`, they must be the backup's.
+    /// The new cluster's boundaries. If `shards` is `None`, they must equal the backup's.
     pub boundaries: Boundaries,
     /// Whether a missing or damaged object truncates its shard instead of failing the restore.
     pub allow_loss: bool,
     /// Whether to revive erased aggregates that are not yet purged.
     pub undo_erasures: bool,
-    /// Whether the new cluster never writes a backup.
+    /// Whether this is a test restore, whose cluster never writes a backup.
     pub drill: bool,
 }
 
@@ -98,7 +98,7 @@ pub struct Restored {
     #[serde(skip)]
     pub is_rehashed: bool,
     pub events: u64,
-    /// The time of the backup's newest event, if that is before the target's time.
+    /// The time of the backup's newest event, if the restore target is a later time.
     pub ends_at: Option<Timestamp>,
     /// How far each of the backup's shards was restored, indexed by shard.
     pub cut: Vec<ShardCut>,
@@ -106,9 +106,9 @@ pub struct Restored {
     pub left_out: Vec<LeftOut>,
     /// Transactions without a common partition or boundary, which the new layout has turned into single commands.
     pub split_transactions: u64,
-    /// The number of records that views with shared rows will see out of order after resharding. This affects records
-    /// with equal timestamps, as in a transaction or an import. The timestamps cannot be adjusted, because published
-    /// message ids depend on them.
+    /// The number of records that a view will see out of order after resharding, if its rows combine several
+    /// aggregates. This affects records with equal timestamps, as in a transaction or an import. The timestamps
+    /// cannot be adjusted, because published message ids depend on them.
     pub reordered: u64,
     pub erasures: ErasureReport,
 }
@@ -228,7 +228,7 @@ pub async fn restore(
     })
 }
 
-/// The layout to restore into. It may differ from the backup's only if a shard count is asked for.
+/// The layout to restore into. It may differ from the backup's only if `options.shards` is set.
 fn new_layout(
     old: &Layout,
     configured: u32,
@@ -256,7 +256,8 @@ struct Ties {
 }
 
 impl Ties {
-    /// `timeline` is the first position that was neither imported nor restored.
+    /// Counts `record` if it has the previous record's timestamp, and `layout` reverses their order. `old` is its
+    /// shard in the backup. Positions below `timeline` hold records that were imported or restored earlier.
     fn observe(&mut self, record: &Record, old: ShardId, layout: &Layout, timeline: u64) {
         if visible_events(record) == 0 {
             return;
@@ -325,7 +326,8 @@ impl NewLog {
         } else if self.incomplete.contains(&shard)
             && record.stream.aggregate_type() == BOOKKEEPING_TYPE
         {
-            // Omitted records may have left holes in this stream's sequence numbers.
+            // Move the record to this restore's bookkeeping stream, because omitted records may have left holes in
+            // the sequence numbers of its original stream.
             let sequence = self.next_sequence(shard);
             record = rewrite::renamed(&record, self.bookkeeping.id(), sequence)?;
         }
@@ -387,7 +389,7 @@ impl NewLog {
         Ok(())
     }
 
-    /// Sends each update of an effect to the new shard of the effect's source.
+    /// Appends each effect update to the shard that holds the effect's source aggregate in the new layout.
     async fn split_updates(
         &mut self,
         time_us: i64,

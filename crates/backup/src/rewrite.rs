@@ -1,5 +1,5 @@
 //! Decides where a record belongs in another layout, and changes its position or stream. Its events, time and
-//! idempotency key stay. Restores and standbys share these rules.
+//! idempotency key stay the same. Restores and standbys share these rules.
 
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec::{self, CodecError, HEADER_LEN, ValueType};
@@ -53,7 +53,7 @@ pub(super) fn place(record: &Record, layout: &Layout) -> Result<Placement, Codec
     Ok(Placement::Shard(home.shard_in(layout)))
 }
 
-/// The shard of the updated effect's source; `None` for a pause, which concerns all effects.
+/// The shard of the aggregate that produced the updated effect. `None` for a pause, which concerns all effects.
 pub(super) fn shard_of_update(update: &Update, layout: &Layout) -> Option<ShardId> {
     match update {
         Update::Settle(id) | Update::Park(id, _) | Update::Unpark(id) => {

@@ -1,7 +1,7 @@
 //! A node's part in the backup. It uploads, checks and purges the backup of each shard that it leads, and reports
 //! their status to other members. It also creates named restore points.
 //!
-//! Commands never wait for any of this: shippers only read the journal.
+//! Commands never wait for any of this: the shippers, which upload the records, only read the journal.
 
 mod gauges;
 mod leaders;
@@ -64,8 +64,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Starts the tasks, if there is a store. They run until aborted. `feed` and `data_format` belong to the local
-    /// journal; `feed` must not hide erased aggregates.
+    /// Starts the service and, if there is a `store`, its background tasks, which run until aborted. `feed` and
+    /// `data_format` belong to the local journal; `feed` must not hide erased aggregates.
     pub fn start(
         settings: &Settings,
         store: Option<Store>,
@@ -145,7 +145,7 @@ impl Backup {
         self.active_worker().map(Worker::source_folder)
     }
 
-    /// Writes a test object, if there is a store.
+    /// Checks that the backup store is writable by writing a test object. Succeeds at once if the backup is off.
     pub(crate) async fn check_writable(&self) -> Result<(), BackupError> {
         match self.worker() {
             Some(worker) => worker.store.check_writable().await,
@@ -215,7 +215,8 @@ impl Backup {
         point::make(worker, name, within).await
     }
 
-    /// The backup's purge progress for a shard led here. The caller is waiting for the purge record at `position`.
+    /// Reports how far the backup of a shard that this node leads has been purged. `position` is that of the purge
+    /// record that the caller is waiting for; the purge task is woken if it has not got that far.
     pub async fn purged(&self, shard: ShardId, position: u64) -> Result<Purged, BackupError> {
         match (self.worker_for(shard), self.slots.get(shard as usize)) {
             (Some(worker), Some(slot)) => Box::pin(purging::report(worker, slot, position)).await,
@@ -236,7 +237,8 @@ impl Backup {
         }
     }
 
-    /// Ships the remaining events, or logs how many are left. The tasks must have been aborted.
+    /// At shutdown, uploads the remaining events, or logs how many are left at `deadline`. The tasks from `start`
+    /// must have been aborted first.
     pub async fn complete(&self, deadline: Instant) {
         if let Some(worker) = self.worker() {
             stop::complete(worker, &self.slots, deadline).await;
@@ -258,7 +260,8 @@ impl Backup {
         let (Some(worker), Some(slot)) = (worker, self.slots.get(shard as usize)) else {
             return;
         };
-        // Ignore the promotion if a recovery has since started a later timeline.
+        // A promoted standby's timeline counts as started at the promotion. That does not apply if a recovery has
+        // since started a later timeline.
         if let Some(promotion) = phase.promotion()
             && promotion.ends.first() >= Some(&self.timeline().start())
         {

@@ -77,7 +77,7 @@ pub(super) struct KeySet {
 }
 
 impl KeySet {
-    /// `origin` is the file or URL, for the error.
+    /// Parses a key set. `origin` is the file or URL that it came from, and is named in errors.
     pub(super) fn parse(bytes: &[u8], origin: &str) -> Result<Self, KeysError> {
         let document: Value = serde_json::from_slice(&as_utf8(bytes)).unwrap_or_default();
         let Some(entries) = document["keys"].as_array() else {
@@ -108,7 +108,7 @@ impl Key {
             return Err(KeyDefect::NotForSignatures);
         }
         let curve = |size: usize, algorithm: Algorithm| -> Result<_, KeyDefect> {
-            // The uncompressed form of SEC 1.
+            // SEC 1 encodes an uncompressed point as the byte 4, followed by x and y.
             let mut point = vec![4];
             point.extend(coordinate(jwk, "x", size)?);
             point.extend(coordinate(jwk, "y", size)?);
@@ -155,7 +155,8 @@ impl Key {
     }
 }
 
-/// Also accepts `sign`: some public keys retain their private key's `key_ops`.
+/// Whether the key may verify signatures. A `key_ops` of `sign` counts too, because some public keys retain
+/// their private key's `key_ops`.
 fn is_for_signatures(jwk: &Value) -> Result<bool, KeyDefect> {
     let operations: &[Value] = match &jwk["key_ops"] {
         Value::Null => &[],
@@ -167,7 +168,8 @@ fn is_for_signatures(jwk: &Value) -> Result<bool, KeyDefect> {
     Ok(verifies && text(jwk, "use")?.is_none_or(|usage| usage == "sig"))
 }
 
-/// Treats null and `""` as absent, as some serializers write them.
+/// Reads an optional string field. Null and `""` count as absent, since some serializers write them for
+/// unset fields.
 fn text<'v>(jwk: &'v Value, name: &'static str) -> Result<Option<&'v str>, KeyDefect> {
     match &jwk[name] {
         Value::Null => Ok(None),

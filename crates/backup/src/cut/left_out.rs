@@ -16,16 +16,17 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{Bounds, visible_events};
 use crate::error::BackupError;
 
-/// Records are timestamped before queueing, so even correct clocks can leave a log this far out of order.
+/// How far out of order a log's timestamps can be even with correct clocks, because records are timestamped
+/// before they are queued for the log.
 const MAX_TIMESTAMP_SKEW_US: i64 = 5_000_000;
-/// Example aggregates reported per reason.
+/// The most aggregates that the report names as examples for each `Reason`.
 const MAX_EXAMPLES: usize = 5;
 
 /// Why events within the restore target are left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "reason", rename_all = "kebab-case")]
 pub(crate) enum Reason {
-    /// The shard's backup ends before `first`, but its log reached `last`.
+    /// The backup lacks the shard's positions `first` to `last`, although the shard's log reached `last`.
     NotInBackup {
         shard: ShardId,
         first: u64,
@@ -150,10 +151,10 @@ pub(super) struct Omissions {
 
 #[derive(Debug, Default)]
 struct ShardOmissions {
-    /// Omitted ranges, ascending.
+    /// The ranges of positions that were left out, in ascending order, each with its root cause.
     positions: Vec<(RangeInclusive<u64>, RootCause)>,
-    /// Events dated well after the target time. If a record from before that time follows them in the log, their
-    /// timestamps were wrong.
+    /// The events dated more than `MAX_TIMESTAMP_SKEW_US` after the target time. If a record dated at or before
+    /// the target follows them in the log, their timestamps were wrong, and they are reported as `DatedAhead`.
     later: Tally,
     /// Whether the log has passed the target time. It is set by a record dated after the target, unless that date is
     /// in the future. A record dated at or before the target clears it.
@@ -229,13 +230,15 @@ impl Omissions {
             RootCause::AfterTime => Reason::CauseAfterTarget,
             RootCause::Lost(shard) => Reason::CauseNotInBackup { shard },
             RootCause::Undone => Reason::CauseUndone,
-            // This is no loss: the record depends on one after the named restore point, so it is after that point too.
+            // Not reported as a loss: a record that depends on one after the named restore point is itself
+            // after that point.
             RootCause::AfterPoint => return,
         };
         self.tallies.entry(reason).or_default().add(record);
     }
 
-    /// Tracks a dropped tombstone. Its effects are dropped too, but commands rejected since the erasure stay rejected.
+    /// Tracks a tombstone that is left out to undo its erasure. Records caused by its effects are left out too,
+    /// but the aggregate's later records are kept, so commands rejected since the erasure stay rejected.
     pub(super) fn undo(&mut self, shard: ShardId, record: &Record) {
         self.note_within_target(shard, record);
         self.mark_positions(shard, record, RootCause::Undone);
@@ -290,7 +293,8 @@ impl Omissions {
     }
 
     fn note_within_target(&mut self, shard: ShardId, record: &Record) {
-        // Imports keep file order, which may differ from time order.
+        // Imported records are in the order of the import file, so their timestamps do not show whether the
+        // log has passed the target.
         if record.first_position < self.bounds.start || timeline::is_gap(record) {
             return;
         }
@@ -310,7 +314,7 @@ impl Omissions {
     }
 
     fn mark(&mut self, shard: ShardId, record: &Record, root: RootCause) {
-        // Bookkeeping changes no aggregate, and its records do not build on each other.
+        // A bookkeeping record changes no aggregate, so later bookkeeping records do not depend on it.
         if record.stream.aggregate_type() != BOOKKEEPING_TYPE {
             self.streams.entry(key(&record.stream)).or_insert(root);
         }
@@ -331,8 +335,9 @@ impl Omissions {
     }
 }
 
-/// The aggregates whose earlier records this record depends on: its own, a receipt's target, the sources of updated
-/// effects, or all of a transaction's participants, including read-only ones.
+/// The aggregates whose earlier records `record` depends on. An ordinary record depends on its own aggregate. A
+/// bookkeeping record depends on all participants of its transaction (including read-only ones), or else on its
+/// receipt's target and on the sources of the effects that it updates.
 fn concerned_streams(record: &Record) -> Result<Vec<StreamName>, CodecError> {
     if record.stream.aggregate_type() != BOOKKEEPING_TYPE {
         return Ok(vec![record.stream.clone()]);

@@ -19,7 +19,7 @@ use crate::error::BackupError;
 use crate::objects::{Point, ShardFolder};
 use crate::reader::{ReadAhead, ShardReader};
 
-/// How many records on each side of a hole are used to estimate its time.
+/// How many records on each side of a missing or damaged object are used to estimate when it was written.
 const TIME_SAMPLE_RECORDS: usize = 1024;
 
 #[derive(Debug)]
@@ -47,7 +47,8 @@ pub(super) struct Source {
     damage: Option<BackupError>,
     /// Timestamps of recently consumed records.
     recent_us: VecDeque<i64>,
-    /// The earliest known timestamp after `position`. It is an upper bound on the true time of the records read so far.
+    /// The earliest timestamp seen on a record after `position`, initially the current time. No record read so far
+    /// can really have been written later than this.
     later_us: i64,
     merged_us: i64,
     /// The count and time range of consumed client-visible events.
@@ -137,7 +138,7 @@ impl Source {
         }
     }
 
-    /// Whether all records that predate the backup's start are consumed.
+    /// Whether all records that the shard's log held when the backup began have been consumed.
     pub(super) fn has_first_copy(&self) -> bool {
         let reader = self.reader.as_ref();
         reader.is_some_and(|it| it.head_damage().is_none() && it.first_copy_end() <= self.position)
@@ -195,8 +196,8 @@ impl Source {
             // Add 1, so that the merge alternates between the shards that are past the restore target.
             self.merged_us.saturating_add(1)
         } else if [PHASE_TYPE, Members::TYPE].contains(&record.stream.aggregate_type()) {
-            // A standby writes these records among older, copied ones. Ignore their timestamps, which would delay the
-            // copied records.
+            // A standby writes its own phase and membership records among the older records that it copies.
+            // Ignore their timestamps, which would delay the copied records.
             self.merged_us
         } else {
             record.time_us
@@ -204,7 +205,8 @@ impl Source {
         Ok(Some(self.merged_us))
     }
 
-    /// Fills `next`, or marks the shard finished. With `is_following`, shards never finish, and damage is an error.
+    /// Reads the next record or transaction into `next`, or marks the shard as finished. When following a growing
+    /// backup, the shard never finishes, and damage is returned as an error.
     async fn read_next(&mut self) -> Result<(), BackupError> {
         let (mut records, mut tracker) = (Vec::with_capacity(1), Tracker::default());
         for record in std::mem::take(&mut self.partial) {
@@ -273,7 +275,8 @@ impl Source {
         }
     }
 
-    /// Reads past both `position` and `time_us`.
+    /// Consumes records until the shard has reached `position` and its next record is dated after `time_us` (but
+    /// not in the future), or until the shard ends.
     pub(super) async fn read_past(
         &mut self,
         position: u64,
@@ -326,7 +329,7 @@ impl Source {
             return None;
         }
         if last <= self.position && self.damage.is_none() {
-            // A named point defines the end, so the `head` object is not needed.
+            // A named restore point defines the shard's end, so in that case a damaged `head` object is harmless.
             let reader = self.reader.as_ref().filter(|_| self.end.is_none())?;
             let damage = reader.head_damage()?;
             return Some(LeftOut::end_unknown(self.shard, self.position, damage));

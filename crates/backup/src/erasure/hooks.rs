@@ -1,5 +1,5 @@
-//! Reads the effects that `erase` hooks produced, for tombstones that a restore omits. They are read from the segments.
-//! The backup's tombstone index must not hold them, because it is never purged.
+//! Reads the effects that `erase` hooks produced, for tombstones that a restore omits. The effects come from the
+//! segments: they may contain personal data, so they must not be in the tombstone index, which is never purged.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -19,7 +19,8 @@ const LISTINGS: usize = 2;
 
 type Hooks = HashMap<StreamName, Vec<StoredEffect>>;
 
-/// Reads the effects of the tombstones at `places`. Purged tombstones have no effects; unreadable ones are omitted.
+/// Reads the effects of the tombstones at `places`, each a timeline and a position. A purged tombstone has no
+/// effects, and an unreadable one is missing from the result.
 pub(super) async fn read(
     store: &Store,
     places: Vec<(u64, Position)>,

@@ -135,7 +135,8 @@ fn is_tombstone_index(name: &str) -> bool {
     range.is_some_and(|(first, last)| parse_position(first).and(parse_position(last)).is_some())
 }
 
-/// Returns the aggregates that the timeline's backup shows as erased after `ends`, which holds one position per shard.
+/// Returns the aggregates whose tombstones lie after `ends` in the timeline's backup. `ends` holds one position per
+/// shard.
 pub async fn erased_beyond(
     store: &Store,
     timeline: u64,
@@ -274,7 +275,7 @@ impl Purges {
         self.streams.contains_key(&key(stream))
     }
 
-    /// Applies later purges to the record; `None` if unchanged.
+    /// Returns `record` without the content that later purge records have removed, or `None` if it is unaffected.
     pub(super) fn redact(&self, record: &Record) -> Result<Option<Record>, CodecError> {
         let is_purged = |stream: &StreamName| {
             let purge = self.streams.get(&key(stream));

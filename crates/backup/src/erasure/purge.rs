@@ -1,8 +1,8 @@
 //! Removes the data of purged aggregates from a shard's segments and packs.
 //!
-//! A scan reads every object up to a purge record, including merged but undeleted segments, and applies all purges so
-//! far. This also purges anything that a deposed leader has written since the previous scan. All calls are cancel-safe,
-//! and two nodes may scan concurrently.
+//! A scan reads every object up to a purge record, including segments that were merged into a pack but not yet
+//! deleted. It applies all purges so far, not only the newest, so it also cleans anything that a deposed leader has
+//! written since the previous scan. All calls are cancel-safe, and two nodes may scan concurrently.
 //!
 //! Invariant: `Marker` never overstates progress. A stale marker only causes another scan.
 
@@ -20,10 +20,10 @@ use super::{retained, versions};
 use crate::error::BackupError;
 use crate::objects::{self, Encoding, Object, Segment, ShardFolder};
 
-/// Bytes scanned between checkpoints.
+/// How many bytes a scan reads before it saves its progress.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 
-/// Purge progress of a shard's backup, as purge record positions.
+/// How far the purging of a shard's backup has progressed. All fields are positions in the shard's log.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Marker {
     /// Purges up to here are complete, including old object versions.
@@ -77,7 +77,8 @@ pub(crate) struct Purger {
 }
 
 impl Purger {
-    /// `None` if the backup, which ends at position `stored`, has no purge record.
+    /// Loads the shard's purge progress. Returns `None` if the backup, which ends at position `stored`, has no
+    /// purge record.
     pub(crate) async fn open(
         folder: ShardFolder,
         stored: u64,
@@ -145,7 +146,8 @@ impl Purger {
         self.marker.write(&self.folder).await.map(drop)
     }
 
-    /// Advances `through` towards `scanned` as the bucket's old object versions expire.
+    /// Advances the marker's `through` towards `scanned`, as far as the old object versions that hold purged data
+    /// have expired.
     pub(crate) async fn confirm(&mut self) -> Result<(), BackupError> {
         let Marker {
             through, scanned, ..
@@ -179,7 +181,7 @@ impl Purger {
         encoding: Encoding,
     ) -> Result<(), BackupError> {
         let segment = match self.folder.read(object).await {
-            // The segment was merged; the next listing has its pack.
+            // The segment was merged into a pack, which the next listing will include.
             Err(BackupError::Missing { .. }) => return Ok(()),
             read => read?,
         };
@@ -222,7 +224,7 @@ impl Purger {
     }
 }
 
-/// Applies the purges to the segment; `None` if unchanged.
+/// Returns the segment without the data that `purges` remove, or `None` if it holds no such data.
 async fn redact(purges: &Arc<Purges>, mut segment: Segment) -> Result<Option<Segment>, CodecError> {
     let purges = Arc::clone(purges);
     let work = move || -> Result<Option<Segment>, CodecError> {
@@ -238,7 +240,7 @@ async fn redact(purges: &Arc<Purges>, mut segment: Segment) -> Result<Option<Seg
     blocking::run(work).await
 }
 
-/// Describes the first object that still holds supposedly purged data.
+/// Describes the first object that still holds data which, according to the `Marker`, has been purged.
 pub(crate) async fn find_unpurged(folder: &ShardFolder) -> Result<Option<String>, BackupError> {
     let scanned = Marker::read(folder).await?.scanned;
     if scanned == 0 {

@@ -16,9 +16,10 @@ pub struct ErasureReport {
     /// The number of commands and calls that were pending at the restore target, but whose bodies have been purged.
     pub lost_effects: u64,
     pub lost_effect_ids: Vec<String>,
-    /// Effects from or to an aggregate that was erased later.
+    /// The pending effects that the restore has parked, because their source or target was erased later.
     pub held_effects: Vec<HeldEffect>,
-    /// Aggregates still to be erased by cascades from later erasures.
+    /// Aggregates that the restored cluster has yet to erase, because an erasure made after the restore target
+    /// cascades to them.
     pub cascades: Vec<String>,
     /// Aggregates that were erased after the restore target and whose tombstones are unreadable. It is unknown which
     /// other aggregates their erasure cascades to.
@@ -28,8 +29,8 @@ pub struct ErasureReport {
 }
 
 impl ErasureReport {
-    /// Whether the report lists no data or effects that are lost or held back because of erasures, no pending or
-    /// unknown cascading erasures, and no unreadable tombstone index objects.
+    /// Whether erasures left the restore whole: no data or effect is lost or held back, no cascade is pending or
+    /// unknown, and every tombstone index object was readable.
     pub fn is_complete(&self) -> bool {
         self.withheld.is_empty()
             && self.lost_effects == 0
@@ -44,7 +45,7 @@ impl ErasureReport {
 #[derive(Debug, Serialize)]
 pub struct Withheld {
     pub aggregate: String,
-    /// The timeline of the erasure, unless it is the restored one.
+    /// The timeline in which the aggregate was erased, or `None` if that is the timeline being restored.
     pub other_timeline: Option<u64>,
     /// A purge has begun, so the erasure cannot be undone.
     #[serde(skip)]
@@ -56,6 +57,6 @@ pub struct Withheld {
 pub struct HeldEffect {
     pub id: String,
     pub command: String,
-    /// `None` for a call.
+    /// The aggregate that the command is sent to. `None` for a call.
     pub target: Option<String>,
 }

@@ -1,11 +1,11 @@
 //! Keeps aggregates erased in a restored cluster.
 //!
-//! Restored records are copied unchanged. If an aggregate's tombstone is not among them, it gets a new one, and is
-//! hidden and purged as usual. Its `erase` hook cannot run, so this module releases its claims and copies the original
-//! tombstone's other effects.
+//! Restored records are copied unchanged. If an erased aggregate's tombstone is not among them, the aggregate gets a
+//! new tombstone, and is hidden and purged as usual. Its `erase` hook cannot run, so this module releases its claims
+//! and copies the original tombstone's other effects.
 //!
-//! Invariant: effects from or to such an aggregate wait for an operator, except erasures. The aggregate accepts no
-//! commands or replies, so a saga would stop halfway.
+//! Invariant: effects from or to such an aggregate are parked for an operator, unless they are erasures. The
+//! aggregate accepts no commands or replies, so running them would leave a saga half done.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -37,7 +37,7 @@ const HELD_REASON: &str =
 /// An erased stream's state, from the records read so far.
 #[derive(Debug)]
 struct Erased {
-    /// The erasure time, or the last record's time if later.
+    /// The later of the erasure time and the time of the stream's last record.
     time_us: i64,
     sequence: u64,
     has_tombstone: bool,
@@ -159,7 +159,8 @@ impl ErasedAggregates {
         self.undone_until_us
     }
 
-    /// Call with every restored record, in each shard's order.
+    /// Updates the tracked state from a restored record. Call it for every restored record, in each shard's log
+    /// order.
     pub(crate) fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
         let stream = &record.stream;
         // A stub proves that the aggregate was erased, even if the tombstone index does not list it. The purge may have
@@ -224,7 +225,8 @@ impl ErasedAggregates {
 
     fn observe_bookkeeping(&mut self, record: &Record) -> Result<(), CodecError> {
         if let Some(purge) = erasure::purge(record) {
-            // A purge lists a stream only after its effects have finished.
+            // A purge lists a stream only after the stream's effects have finished, so those of its `erase`
+            // hook count as restored even if the tombstone is a stub.
             for stream in &purge.streams {
                 if let Some(erased) = self.streams.get_mut(stream) {
                     erased.has_hook_effects = erased.has_tombstone;
@@ -305,7 +307,8 @@ impl ErasedAggregates {
         self.observe_effects(&tombstone)
     }
 
-    /// The records to append, each to the shard of its stream. Their positions are yet to be set.
+    /// Builds the claim releases and new tombstones that the restore must append. The caller appends each record
+    /// to its stream's shard, and sets its position.
     pub(crate) fn records(&self, now_us: i64) -> impl Iterator<Item = Result<Record, CodecError>> {
         let releases = self.released();
         let releases = releases.map(move |(claim, held)| release(claim, held, now_us));
@@ -398,8 +401,8 @@ fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     items
 }
 
-/// Builds a tombstone with the original erasure time, so that a restore does not postpone the purge. If it carries no
-/// effects, it is written in already purged form, so that even release 0.3.0 will not undo the erasure.
+/// Builds a tombstone with the original erasure time, so that a restore does not postpone the purge. A tombstone
+/// without effects is written as a stub (its purged form), so that even release 0.3.0 will not undo the erasure.
 fn tombstone(stream: &StreamName, erased: &Erased) -> Result<Record, CodecError> {
     let effects = erased.carried.clone();
     let draft = erasure::tombstone(stream, erased.sequence + 1, erased.time_us, effects)?;

@@ -1,8 +1,10 @@
-//! Tracks the versions, snapshots and soft-deleted blobs that a purge leaves in an Azure container.
+//! Tracks the old copies of blobs (versions, snapshots and soft-deleted blobs) that a purge leaves in an Azure
+//! container.
 //!
-//! A soft-deleted copy cannot be read, and copies need not expire in the order in which they were made. So a scan ends
-//! by recording every copy of a segment or pack in its range, and the purge waits until none of them is listed. Copies
-//! that are made afterwards come from purged objects, and do not delay it.
+//! A soft-deleted copy cannot be read to check it for erased data, and copies need not expire in the order in which
+//! they were made. So a purge scan ends by recording every old copy of the segments and packs in its range, and the
+//! purge is complete only when Azure lists none of them. Copies made after the scan come from purged objects, and do
+//! not delay the purge.
 
 use std::collections::HashMap;
 

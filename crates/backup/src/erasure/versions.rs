@@ -42,8 +42,8 @@ pub(super) async fn record_replaced(
     folder.store.replace(&name, note).await
 }
 
-/// Finds the old object version that has missed the most purges and still exists. Returns the position up to which it
-/// is purged, or `None` if no old version remains. `from` is a known lower bound of the result.
+/// Finds the least purged of the old object versions that still exist. Returns the position up to which that
+/// version is purged, or `None` if no old version remains. `from` is a known lower bound of the result.
 pub(super) async fn clean_through(
     folder: &ShardFolder,
     from: u64,

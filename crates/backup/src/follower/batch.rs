@@ -25,9 +25,10 @@ pub(super) struct Batch {
     pub(super) shard: ShardId,
     source_shards: u32,
     layout: Layout,
-    /// The stream of all copied receipts, headers, updates and purge records.
+    /// The stream into which all bookkeeping records are copied: receipts, transaction headers, effect updates and
+    /// purge records.
     bookkeeping: StreamName,
-    /// The state after this batch.
+    /// The shard's copy progress once this batch is appended.
     pub(super) state: State,
     pub(super) contents: Contents,
 }
@@ -37,8 +38,8 @@ pub(super) struct Contents {
     /// Encoded records. The leader sets their positions.
     pub(super) records: Vec<Bytes>,
     pub(super) bytes: usize,
-    /// Where each record came from in the source log. The final batch's records have no entries, because they have no
-    /// source positions.
+    /// Where each record came from in the source log. The batch that ends a promotion leaves this empty, because
+    /// its records have no source positions.
     pub(super) moves: Vec<Move>,
     last_old_position: u64,
     pub(super) visible_events: u64,
@@ -159,7 +160,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Applies a record that describes the source shard as a whole.
+    /// Handles a record that concerns the whole source shard rather than one aggregate. Depending on its type, the
+    /// record is copied, folded into `state`, or dropped.
     fn inherit(&mut self, record: &Record) -> Result<(), CopyError> {
         match record.stream.aggregate_type() {
             PHASE_TYPE => self.note_phase(record)?,
@@ -217,8 +219,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Copies the record that holds the source shard's minimum module revision. Such records from an earlier shard
-    /// layout are dropped, because their stream names could collide with the new one.
+    /// Copies the record that holds the source shard's minimum module revision, renamed for this shard. Such
+    /// records from an earlier shard layout are dropped, because their stream names could collide with the new name.
     fn mirror_marker(&mut self, record: &Record) -> Result<(), CopyError> {
         if record.stream == modules::marker_stream(self.parent(), self.source_shards)? {
             let stream = modules::marker_stream(self.shard, self.layout.shards())?;

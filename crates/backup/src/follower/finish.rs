@@ -135,8 +135,8 @@ fn predecessors(plan: &Plan, states: &[State]) -> Result<Vec<Predecessor>, CopyE
     Ok(all)
 }
 
-/// Merges the shards' descriptions of the data that the promotion left out. They can differ if the backup store failed
-/// between two attempts to promote.
+/// Merges the shards' descriptions of the data that the promotion left out. The descriptions can differ if the
+/// backup store failed between two attempts to promote.
 fn left_out(states: &[State]) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for line in states.iter().flat_map(|it| it.left_out.iter().flatten()) {

@@ -35,7 +35,7 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    /// Empty until [`Self::reload`].
+    /// Creates a tracker that shows no progress until [`Self::reload`] has read the logs.
     pub(super) fn new(router: Router, source_shards: u32) -> Self {
         metrics::counter!(EVENTS_TOTAL).increment(0);
         let shards = router.shards() as usize;
@@ -52,7 +52,7 @@ impl Logs {
         &self.states
     }
 
-    /// Each shard's newest `Mark` position.
+    /// The log position of each standby shard's newest `Mark`.
     pub(super) fn positions(&self) -> &[u64] {
         &self.positions
     }
@@ -143,7 +143,8 @@ impl Logs {
     }
 }
 
-/// Returns the batch and its last log position.
+/// Appends `batch` to its shard, provided that the shard's newest `Mark` has the number `after`. Returns the batch,
+/// and the log position of the new mark that ends it.
 async fn append(router: Router, after: u64, batch: Batch) -> Result<(Batch, u64), CopyError> {
     let records = Records::join(&batch.contents.records);
     let content = mark::encode(&batch.state, &batch.contents.moves)?;

@@ -1,6 +1,7 @@
-//! Copies the rest of a lost source's backup as a restore would, and describes what is left out.
+//! When the source cluster is lost, copies the rest of its backup as a restore would, and describes what is left out.
 //!
-//! The store may be lost with the source. Its failures are then reported, and do not stop the promotion.
+//! The backup store may have been lost together with the source. So a failure of the store is reported, but does not
+//! stop the promotion.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +38,8 @@ const TORN: &str = "some of the newest events may depend on missing records: the
 /// The extra data that a standby writes with its last copied batches when the source cluster is lost.
 #[derive(Debug, Default)]
 pub(super) struct Loss {
-    /// Tombstones that were not copied, and their claim releases.
+    /// New tombstones for the erasures that could not be copied, and the records that release those aggregates'
+    /// claims.
     pub(super) records: Vec<Record>,
     pub(super) updates: Vec<Update>,
     pub(super) left_out: Vec<String>,
@@ -80,7 +82,7 @@ async fn list_end(folder: ShardFolder) -> Result<u64, BackupError> {
         read => read?,
     };
     let head = head.unwrap_or_default();
-    // The `head` object may be stale.
+    // The `head` object may be stale, so also look for newer segments.
     let Some(object) = folder.list(head.segment).await?.objects.pop() else {
         return Ok(head.position);
     };

@@ -1,8 +1,8 @@
-//! A *mark* ends each batch copied to a standby shard. It holds the copy's progress and the batch's source
-//! positions.
+//! A *mark* is the record that ends each batch copied to a standby shard. It holds the copy's progress and the
+//! batch's source positions.
 //!
-//! It is a version byte and then bincode: never reorder fields or variants. Marks are never purged, so they hold
-//! no event data.
+//! A mark's content is a version byte followed by bincode, so never reorder fields or variants. Marks are never
+//! purged, so they must hold no event data.
 
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::format::phase::{Mark, Predecessor};
@@ -21,9 +21,9 @@ pub(super) type Move = (u64, u32);
 /// What one shard of the standby has copied.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
-    /// One position per source shard. For the shard being copied, it is the position copied so far. For any other
-    /// shard, no copied record depends on a later position. Views also read this field, through
-    /// [`phalanx_actors::format::phase::copy_progress`].
+    /// One position per source shard. For the source shard that this shard copies, it is the position copied so
+    /// far. For each other source shard, it is an upper bound on the positions that the copied records depend on.
+    /// Views also read this field, through [`phalanx_actors::format::phase::copy_progress`].
     pub(super) cut: Vec<u64>,
     /// The timestamp of the last source record processed.
     pub(super) time_us: i64,
@@ -36,7 +36,7 @@ pub(super) struct State {
     pub(super) generation: u64,
     /// The newest module revision whose code is in this shard.
     pub(super) revision: u64,
-    /// The last sequence number of the follower's bookkeeping stream.
+    /// The last sequence number of the stream into which this shard's bookkeeping records are copied.
     pub(super) bookkeeping: u64,
     pub(super) has_caught_up: bool,
     pub(super) end: Option<End>,
@@ -51,7 +51,7 @@ pub(super) struct Seal {
     pub(super) position: u64,
 }
 
-/// Why the copy ends.
+/// Why the standby stops copying: its source cluster was either sealed or lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ending {
     Sealed,
@@ -118,7 +118,7 @@ pub(super) fn slowest_children(states: &[State]) -> Vec<&State> {
     slowest
 }
 
-/// How far each source shard is fully copied.
+/// For each source shard, the position up to which every standby shard that copies it has done so.
 pub(super) fn positions(states: &[State]) -> Vec<u64> {
     let slowest = (0..).zip(slowest_children(states));
     slowest.map(|(parent, it)| it.position(parent)).collect()
@@ -160,7 +160,8 @@ impl PositionMap {
         })
     }
 
-    /// Translates a source position. Call on the first batch with `end >= wanted`.
+    /// Translates the source position `wanted` into a standby position. Call this on the map of the first batch
+    /// with `end >= wanted`.
     pub(super) fn locate(&self, wanted: u64) -> Location {
         let (mut old, mut position, mut is_exact) = (0_u64, self.before, false);
         for &(distance, events) in &self.moves {

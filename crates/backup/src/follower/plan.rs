@@ -10,7 +10,7 @@ use crate::manifest::Manifest;
 use crate::objects::ShardFolder;
 use crate::store::Store;
 
-/// See [`FollowerDeps`](super::FollowerDeps).
+/// What a standby copies, and into which layout. The fields mirror [`FollowerDeps`](super::FollowerDeps).
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) store: Store,

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::error::CopyError;
 
-/// The stored form of `RequestEvent` in `phalanx-erasure`, which depends on this crate.
+/// A copy of the stored form of `RequestEvent`. It cannot be imported, because its crate, `phalanx-erasure`,
+/// depends on this one.
 #[derive(Debug, Serialize, Deserialize)]
 enum Event {
     Started {

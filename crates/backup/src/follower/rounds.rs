@@ -108,7 +108,8 @@ impl Rounds {
         round
     }
 
-    /// The next batches from already listed objects; `None` if they would change nothing.
+    /// Builds the next round of batches from the objects that are already listed. Returns `None` if the round would
+    /// change nothing.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Batch>>, CopyError> {
         let (mut groups, mut is_full, mut has_caught_up) = (0_u64, false, false);
         while !is_full && self.error.is_none() {
@@ -173,7 +174,8 @@ impl Rounds {
         Ok(Some((parent, placed)))
     }
 
-    /// Fails for a record that this standby cannot store.
+    /// Decides where a record of the source shard `parent` goes in the standby. Fails if the standby cannot store
+    /// it.
     fn place(&self, parent: ShardId, record: &Record) -> Result<Placement, CopyError> {
         let position = Position {
             shard: parent,
@@ -207,7 +209,8 @@ impl Rounds {
         }
     }
 
-    /// Returns whether a batch is full now.
+    /// Adds a transaction or single record to the batches that it belongs in. Returns whether one of them is now
+    /// full.
     fn add(&mut self, (parent, records): Group) -> Result<bool, CopyError> {
         let (parent, parents) = (parent as usize, self.positions.len());
         let mut is_full = false;

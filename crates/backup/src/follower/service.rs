@@ -25,7 +25,8 @@ use crate::rewrite;
 /// Maps source positions to locations in a standby shard.
 pub(super) type Locations = BTreeMap<u64, Location>;
 
-/// Sent in bincode: never reorder its variants or fields.
+/// A request from a `Follower` to a standby shard's leader. It is sent as bincode, so never reorder its variants or
+/// fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     NewestMark(Reply<Option<Mark>>),
@@ -111,7 +112,7 @@ impl de::Visitor<'_> for RecordsVisitor {
     }
 }
 
-/// Serves `Follower` calls until the result is dropped.
+/// Serves `Follower` calls until the returned service is dropped.
 pub(crate) fn serve(router: &Router, journal: Journal) -> Arc<dyn LeaderService> {
     let service: Arc<dyn LeaderService> = Arc::new(Service { journal });
     router.serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
@@ -164,7 +165,8 @@ impl Service {
         content: Vec<u8>,
     ) -> Result<Option<u64>, Failure> {
         if records.iter().any(is_retry) {
-            // Waits until batch `after` is indexed. If a later batch exists, the append is refused anyway.
+            // Numbering the retry records reads the journal, so wait until it has indexed the batch with mark
+            // number `after`. If a later batch exists, the numbers may be wrong, but the append is then refused.
             leadership.barrier().await?;
             let shard = leadership.shard();
             let numbered = self
@@ -182,7 +184,8 @@ fn is_retry(record: &Record) -> bool {
     record.stream.aggregate_type() == RETRIES_TYPE
 }
 
-/// Assigns sequence numbers to retry records. There are too many retry streams to track in a `Mark`.
+/// Assigns sequence numbers to the records of retry streams, continuing from each stream's last number in the
+/// journal. There are too many retry streams to track their numbers in a `Mark`.
 fn number_retries(
     journal: &Journal,
     shard: ShardId,
@@ -191,7 +194,7 @@ fn number_retries(
     let mut added: BTreeMap<StreamName, u64> = BTreeMap::new();
     for record in records.iter_mut().filter(|it| is_retry(it)) {
         let stream = record.stream.clone();
-        // All these ids have the same length, so the prefix matches only one.
+        // `list_streams` matches ids by prefix. All retry stream ids have the same length, so only this one matches.
         let found = journal.list_streams(shard, RETRIES_TYPE, stream.id(), None, 1);
         let stored = found.map_err(unreadable)?.pop().map_or(0, |(_, last)| last);
         let count = added.entry(stream.clone()).or_default();
@@ -211,9 +214,9 @@ fn read_mirror(journal: &Journal, shard: ShardId, generation: u64) -> Result<Mir
     Ok(mirror)
 }
 
-/// Translates positions in the source's log into positions in this standby shard. For each one, a binary search finds
-/// the first copied batch that reaches it. Later batches change the result only if they cover more of the source's
-/// log.
+/// Translates positions in the source's log into positions in this standby shard. For each position, a binary search
+/// over the marks finds the first batch that reaches it. A position beyond the copied range is looked up in the first
+/// batch that reaches the end of that range, so later batches that copy nothing do not change the result.
 async fn locate(
     leadership: &Leadership,
     parent: ShardId,

@@ -48,7 +48,8 @@ pub(super) struct CloudEvent<'a> {
 }
 
 impl<'a> CloudEvent<'a> {
-    /// The aggregate: `source` ends in its type and id, or in its type with the id in `subject`.
+    /// The stream of the event's aggregate. Either `source` ends in the aggregate's type and id, or it ends in the
+    /// type and `subject` holds the id.
     pub(super) fn stream(&self, types: &TypeRegistry) -> Result<StreamName, EventError> {
         let is_known = |kind: &str| types.get(kind).is_some();
         let mut segments = self.source.trim_end_matches('/').rsplit('/');
@@ -63,7 +64,7 @@ impl<'a> CloudEvent<'a> {
             .map_err(|error| EventError::Id("source", error))
     }
 
-    /// Whether Phalanx exported this event, judging by the attributes that all releases write.
+    /// Whether Phalanx exported this event, judging by the attributes that every release's export writes.
     pub(super) fn is_exported(&self) -> bool {
         self.source.starts_with("/v1/aggregates/")
             && self.version().is_some()
@@ -127,7 +128,8 @@ impl<'a> CloudEvent<'a> {
     }
 }
 
-/// A string's content, or the JSON of another value. An empty attribute counts as absent.
+/// Reads an attribute as text: a string without its quotes, or any other value as JSON. An empty string counts as
+/// absent.
 pub(super) fn text(value: Option<&RawValue>) -> Option<Cow<'_, str>> {
     let json = value?.get();
     let text = match json.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {

@@ -1,5 +1,5 @@
-//! Splits the input into CloudEvents: JSON objects one after the other, or in batches (arrays), with any
-//! layout. It holds one event at a time, however long a batch is.
+//! Splits the input into CloudEvents: JSON objects, one after the other or in batches (arrays), with any
+//! whitespace between them. Events are parsed one at a time, so a long batch need not fit in memory.
 
 use std::fmt;
 use std::io;
@@ -33,7 +33,7 @@ pub enum SyntaxError {
 #[derive(Debug, Clone, Copy)]
 pub struct Location {
     line: usize,
-    /// The event's number in its batch, since a batch may be one long line.
+    /// The event's number in its batch (a JSON array). The line is not enough, since a batch may be one long line.
     in_batch: Option<u64>,
 }
 
@@ -187,7 +187,8 @@ impl<R: AsyncRead + Unpin> Input<R> {
     }
 }
 
-/// serde_json counts lines and columns from the start of the event.
+/// Describes a JSON error. `serde_json` counts lines from the start of the event, so `first_line`, the input line on
+/// which the event begins, is used to convert them to lines of the input.
 fn describe(error: &serde_json::Error, first_line: usize) -> String {
     let text = error.to_string();
     let reason = text

@@ -1,7 +1,8 @@
 //! Detects duplicate input events. In CloudEvents, `source` and `id` identify an event.
 //!
-//! Only hashes are kept: 72 bits of the identity, and 32 of the content to tell a duplicate from a reused id. Exported
-//! ids are sequential per aggregate, so they need only the content hash.
+//! Only hashes are kept: a 72-bit hash of `source` and `id`, and a 32-bit hash of the content, which tells a duplicate
+//! from a reused id. The ids in a Phalanx export are sequential per aggregate, so such events are looked up by number
+//! and need only the content hash.
 
 use std::collections::HashMap;
 
@@ -29,7 +30,7 @@ impl Digest {
 #[derive(Debug, Default)]
 pub(super) struct Numbered(Vec<Digest>);
 
-/// Digests of events not in [`Numbered`].
+/// The content digests of the events that are not in [`Numbered`], keyed by a hash of their `source` and `id`.
 #[derive(Debug)]
 pub(super) struct Seen(Vec<HashMap<[u8; 8], Digest>>);
 

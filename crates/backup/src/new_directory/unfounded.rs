@@ -14,7 +14,7 @@ use phalanx_journal::Journal;
 
 use super::{DirectoryError, FORMAT, LOCK, io_error};
 
-/// Stems of the files that a node writes before it has a log.
+/// The names, without extensions, of the files that a node writes before it has a log.
 const OWN_FILES: [&str; 16] = [
     "ballast",
     "builds",
@@ -46,7 +46,7 @@ pub(super) fn clear(data_dir: &Path) -> Result<(), DirectoryError> {
     if !entries.iter().all(is_own) {
         return Ok(());
     }
-    // `journal` holds the directory lock until return.
+    // Keeping `journal` open holds the directory lock until this function returns.
     let (journal, identity) = match Journal::open_read_only(data_dir) {
         Ok(opened) => opened,
         Err(error) if FoundingRefusal::path(data_dir).exists() => return Err(error.into()),

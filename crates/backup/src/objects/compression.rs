@@ -1,8 +1,9 @@
 //! The compressed form of segments and packs. It wraps the plain object, so the chain of checksums is the same in
 //! both forms.
 //!
-//! Invariant: an object expands to at most [`MAX_RATIO`] times its size; padding ensures this. So merges and restores
-//! can bound their memory use from the sizes in the store's listing. No object can make a reader allocate more.
+//! Invariant: an object expands to at most [`MAX_RATIO`] times its stored size. The writer pads an object that
+//! compresses better than that, and the reader refuses one that claims to. Merges and restores can thus bound their
+//! memory use from the sizes in the store's listing.
 
 use bytes::{Buf as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64;

@@ -7,7 +7,8 @@ use crate::error::BackupError;
 
 const SEGMENT_SUFFIX: &str = ".segment";
 const PACK_SUFFIX: &str = ".pack";
-/// The maximum number of merged segments to remember. A store that refuses deletes accumulates millions of them.
+/// The most entries in `Listing::leftovers`, the segments that were merged into a pack but not deleted. A store that
+/// refuses deletes accumulates millions of them.
 const MAX_LEFTOVERS: usize = 4096;
 
 /// A listed segment or pack.
@@ -42,7 +43,8 @@ impl Object {
     }
 }
 
-/// Requires all 20 digits: `1.segment` is a manual copy, and cannot be fetched by position.
+/// Parses a zero-padded position from an object's name, and requires all 20 digits. A name such as `1.segment` can
+/// only be a copy made by hand, and a fetch by position would not find it.
 pub(crate) fn parse_position(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|_| digits.len() == 20)
 }
@@ -51,15 +53,15 @@ pub(crate) fn parse_position(digits: &str) -> Option<u64> {
 pub(crate) struct Listing {
     /// Sorted by first position. Excludes objects covered by a pack.
     pub(crate) objects: Vec<Object>,
-    /// First positions of segments covered by a pack, ascending; possibly incomplete.
+    /// The first positions of the segments that a pack covers, in ascending order. At most `MAX_LEFTOVERS` are kept.
     pub(crate) leftovers: Vec<u64>,
     /// The number of names listed.
     pub(crate) names: usize,
 }
 
 impl Listing {
-    /// Adds an object, setting it aside if it is a segment that the preceding pack covers. S3 lists a pack directly
-    /// before its segments, so this keeps most merged segments out of memory.
+    /// Adds an object, or records it as a leftover if it is a segment that the preceding pack covers. S3 lists a
+    /// pack directly before its segments, so this keeps most merged segments out of memory.
     fn add(&mut self, object: Object) {
         let covers = |pack: &Object| pack.first <= object.first && pack.last >= Some(object.first);
         if object.last.is_none() && self.objects.last().is_some_and(covers) {
@@ -95,7 +97,7 @@ impl Listing {
 }
 
 impl ShardFolder {
-    /// Zero-padded, so that names sort by position.
+    /// The name of the segment that begins at position `first`. It is zero-padded, so that names sort by position.
     pub(crate) fn segment_name(&self, first: u64) -> String {
         format!("{}/{first:020}{SEGMENT_SUFFIX}", self.name())
     }
@@ -109,7 +111,8 @@ impl ShardFolder {
     }
 
     /// The objects that begin at position `from` or later. Listing is not atomic: during a merge it may miss both the
-    /// pack and its segments. The next listing has the pack, which was written first.
+    /// pack and its segments. The next listing then has the pack, because a pack is written before its segments
+    /// are deleted.
     pub(crate) async fn list(&self, from: u64) -> Result<Listing, BackupError> {
         let mut listing = Listing::default();
         let after = (from > 1).then(|| self.segment_name(from - 1));

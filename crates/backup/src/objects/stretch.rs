@@ -27,7 +27,7 @@ pub(crate) struct Segment {
     /// The object's name in the store.
     pub(crate) name: String,
     pub(crate) records: Vec<Record>,
-    /// The next segment stores this as `previous`.
+    /// This object's link in the checksum chain. The next segment stores it as `previous`.
     pub(crate) checksum: u64,
     /// The checksum of the segment before it; 0 for the first.
     pub(crate) previous: u64,
@@ -57,7 +57,8 @@ pub(crate) struct RawSegment {
 }
 
 impl ShardFolder {
-    /// The stored form of a segment, and its checksum.
+    /// Encodes `records` as a segment that follows the one with the checksum `previous`. Returns the bytes to store,
+    /// and the new segment's checksum.
     pub(crate) fn seal(
         &self,
         previous: u64,
@@ -69,7 +70,8 @@ impl ShardFolder {
         (encoding.apply(plain), checksum)
     }
 
-    /// Writes a pack unless it exists, and reads it back. Only then may the objects that it replaces be deleted.
+    /// Writes a pack unless it exists, and verifies it by reading it back. The objects that the pack replaces may be
+    /// deleted only after this has succeeded.
     pub(crate) async fn write_pack(
         &self,
         raw_segment: &RawSegment,
@@ -108,7 +110,8 @@ impl ShardFolder {
         self.store.replace(&self.object_name(object), bytes).await
     }
 
-    /// The result overwrites the only copy, so check that it decodes.
+    /// Encodes an object's redacted content, keeping its links in the checksum chain. The result will overwrite the
+    /// only copy, so this also checks that it decodes to the same records.
     fn reseal(
         &self,
         object: Object,
@@ -252,7 +255,7 @@ fn decode(first: u64, mut bytes: Bytes) -> Result<Vec<Record>, &'static str> {
     Ok(records)
 }
 
-/// The first record's length, unless it is truncated.
+/// The length of the first record in `bytes`, or `None` if that record is truncated.
 fn record_len(bytes: &[u8]) -> Option<usize> {
     // The record's envelope holds the payload length.
     let payload = u32::from_le_bytes(*bytes.get(5..)?.first_chunk()?);

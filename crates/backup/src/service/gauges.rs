@@ -1,7 +1,7 @@
 //! The metrics of the backup.
 //!
-//! A leader without a `backup.url` exports no backup metrics, so each node also counts failing shards led
-//! elsewhere.
+//! A leader without a `backup.url` exports no backup metrics, so its shards would fail unnoticed. Each node therefore
+//! also counts the failing shards that other nodes lead.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -71,7 +71,7 @@ async fn poll_other_leaders(worker: &Worker, slots: &[Slot], failing: &AtomicUsi
         let others: Vec<_> = others.map(|slot| slot.shard).collect();
         let fails = |shard| async move {
             let report = leaders.status(shard, StatusRequest::default(), CALL_TIMEOUT);
-            // A shard without a leader has an alert of its own.
+            // An unreachable leader does not count as a failing backup: leaderless shards have their own alert.
             report.await.is_ok_and(|it| it.status.error.is_some())
         };
         let asked = stream::iter(others).map(fails).buffered(CONCURRENT_CALLS);

@@ -1,6 +1,7 @@
 //! Backup RPCs to a shard's leader.
 //!
-//! They are encoded as JSON. Fields added since release 0.2.0 have defaults, and that release ignores them.
+//! They are encoded as JSON. For compatibility with release 0.2.0, fields added since then have defaults, and that
+//! release ignores them.
 
 use std::time::Duration;
 

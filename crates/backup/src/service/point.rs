@@ -105,8 +105,8 @@ async fn flush(
     }
 }
 
-/// Checks that this node sees the shard's backup up to `position`. The leader already checks that all members use the
-/// same backup store, but it may have skipped this node.
+/// Checks that this node sees the shard's backup up to `position`. The leader's own check, that all members use the
+/// same backup store, is not enough: it skips members that do not answer in time.
 async fn require_seen(
     worker: &Worker,
     status: &ShardStatus,

@@ -36,7 +36,8 @@ pub struct Purged {
     pub standbys: Vec<u64>,
 }
 
-/// Runs for one term, until cancelled. Holds `merging` during scans to block compaction.
+/// Purges the shard's backup until cancelled at the end of this leader's term. Holds `merging` during scans, so that
+/// no segments are merged into packs meanwhile.
 pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
     slot.wait_for(|progress| progress.stored.is_some()).await;
     let (mut backoff, mut is_stale) = (BACKOFF, false);
@@ -44,8 +45,8 @@ pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
         let losses = slot.progress().losses;
         let work = async {
             if is_stale {
-                // Reset the stored purge progress again. The cancelled scan may have written it after the shipper reset
-                // it.
+                // Reset the stored purge progress. The shipper did so when it noticed the lost objects, but the
+                // scan may have saved its progress again before it was cancelled.
                 Marker::reset_beyond(&worker.folder(slot.shard), 0).await?;
                 is_stale = false;
             }
@@ -68,7 +69,7 @@ pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
                 }
             }
             Some(Err(error)) => {
-                // The shipper already reports store outages.
+                // Stay quiet if shipping is failing too, because the shipper already reports store outages.
                 if slot.progress().error.is_none() {
                     phalanx_base::warn!(shard = slot.shard, %error, "failed to purge the backup; retrying");
                     count_error();
@@ -79,7 +80,7 @@ pub(super) async fn run(worker: &Worker, slot: &Slot, merging: &Mutex<()>) {
     }
 }
 
-/// Returns whether the backup has a purge record.
+/// Applies all outstanding purges to the shard's backup. Returns whether the backup has any purge record.
 async fn purge(worker: &Worker, slot: &Slot, merging: &Mutex<()>) -> Result<bool, BackupError> {
     let (folder, rate) = (worker.folder(slot.shard), worker.purge_bytes_per_second);
     let stored = slot.progress().stored.unwrap_or(0);

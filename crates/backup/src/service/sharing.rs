@@ -1,8 +1,8 @@
-//! Checks that all members' `backup.url` refers to the same store. Equal URLs do not prove it: a path may be local, or
-//! a bucket at another endpoint.
+//! Checks that all members' `backup.url` refers to the same store. Equal URLs do not prove it: a path may be on each
+//! node's local disk, and a bucket name may exist at several endpoints.
 //!
-//! A node writes a random value, and the others must read it. Each check uses a new value. A member might be reading a
-//! copy of the backup, which has the same positions and may contain any earlier value.
+//! A node writes a random value, the *probe*, and the others must be able to read it. Each check uses a new value,
+//! because a member might be reading a copy of the backup, which may contain any earlier value.
 
 use std::time::Duration;
 
@@ -50,8 +50,8 @@ struct Answers {
 pub(super) struct Sharing(Mutex<Option<(Instant, Answers)>>);
 
 impl Sharing {
-    /// Returns the peers that confirm that they share this node's store, or fails if any peer has a different one.
-    /// Reuses the last probe if it started at or after `since`.
+    /// Probes the peers, and fails if one has a different store under the same URL. Otherwise returns the peers
+    /// that answered. Reuses the last probe if it started at or after `since`.
     pub(super) async fn check(
         &self,
         router: &Router,
@@ -110,8 +110,8 @@ async fn probe(router: &Router, folder: &ShardFolder) -> Result<Answers, BackupE
     Ok(answers)
 }
 
-/// The probe is a dotfile, so that no release mistakes it for backup data. It is kept out of the bucket's root, where
-/// its old versions would flood the listing of timelines.
+/// The name of the object that holds `writer`'s probe value. It begins with a dot, so that no release mistakes it for
+/// backup data. It is kept out of the bucket's root, where its old versions would flood the listing of timelines.
 fn probe_name(folder: &ShardFolder, writer: NodeId) -> String {
     format!("{TIMELINE_PREFIX}{}/.probe-{writer}", folder.timeline)
 }
@@ -133,7 +133,8 @@ pub(super) async fn lacks(folder: &ShardFolder, position: u64) -> Result<bool, B
     if head.position >= position {
         return Ok(false);
     }
-    // The `head` object may be stale: it is written after its segments, perhaps by a deposed leader.
+    // The `head` object may be stale, so look for newer segments. It is written after the segments, and a
+    // deposed leader may overwrite it with an older position.
     let newest = folder.newest(head.segment).await?;
     let last = newest.and_then(|mut segment| segment.records.pop());
     Ok(last.is_none_or(|record| record.last_position() < position))

@@ -54,7 +54,7 @@ pub(super) struct Slot {
     pub(super) feed: Arc<dyn Feed>,
     router: Router,
     progress: watch::Sender<Progress>,
-    /// Triggers shipping early.
+    /// Wakes the upload task before its next scheduled upload.
     pub(super) ship: Notify,
     /// Triggers the periodic backup check early.
     pub(super) check: Notify,
@@ -93,7 +93,7 @@ impl Slot {
         Term(self)
     }
 
-    /// The current term's progress; default between terms.
+    /// The current term's progress, or `Progress::default()` while this node does not lead the shard.
     pub(super) fn progress(&self) -> Progress {
         let last = Some(self.last_progress());
         last.filter(|it| it.is_leading).unwrap_or_default()
@@ -113,7 +113,8 @@ impl Slot {
         drop(self.progress.subscribe().wait_for(is_wanted).await);
     }
 
-    /// Triggers a check. Returns whether it finished in time, whatever it found.
+    /// Triggers a check of the shard's backup, and waits for it. Returns whether the check finished within
+    /// `CHECK_TIMEOUT`, whether or not it found a problem.
     pub(super) async fn checked(&self) -> bool {
         let requested_at = Some(Instant::now());
         self.check.notify_one();
@@ -121,8 +122,8 @@ impl Slot {
         tokio::time::timeout(CHECK_TIMEOUT, checked).await.is_ok()
     }
 
-    /// The last committed position. The feed alone is not enough, because clients can get their replies before it shows
-    /// their events.
+    /// The shard's last committed position. The feed's position is not enough, because a client can get its reply
+    /// before the feed shows its events.
     pub(super) fn committed(&self) -> u64 {
         let released = self.router.released_position(self.shard);
         self.feed.committed_position(self.shard).max(released)
@@ -146,7 +147,8 @@ impl Slot {
         }
     }
 
-    /// The status of another store, whose last position is `stored`, if known.
+    /// The shard's status relative to another member's backup store. `stored` is the shard's last position in that
+    /// store, if known.
     pub(super) async fn status_at(&self, stored: Option<u64>) -> ShardStatus {
         let committed = self.committed();
         ShardStatus {
