@@ -1,10 +1,11 @@
 //! Copies one shard's committed records to the store, while this node leads the shard.
 //!
-//! The store is the only checkpoint. A segment is named by its first position and created only if that name is free, so
-//! if two leaders race, one wins and the other rereads the store. Both copy the same committed records, so it does not
-//! matter which.
+//! Progress is recorded only in the store. A segment is named by its first position and created only if that name is
+//! free, so if two leaders race, one wins and the other rereads the store. Both copy the same committed records, so it
+//! does not matter which one wins.
 //!
-//! Invariant: nothing is appended to a backup whose last record differs from the log's, other than by a purge.
+//! Invariant: nothing is appended to a backup whose last record differs from the log's record at that position, unless
+//! the only difference is that one of the two has been purged.
 
 use std::sync::Arc;
 
@@ -43,8 +44,10 @@ pub(super) struct Shipper {
 }
 
 impl Shipper {
-    /// Finds the end of the shard's backup, and checks that the log continues it. `feed` must not hide erased
-    /// aggregates: their pending effects would be lost, and the erasure could not be undone.
+    /// Finds the end of the shard's backup, and checks that its last record matches the log.
+    ///
+    /// `feed` must not hide erased aggregates. Otherwise the backup would lack their pending effects, and a restore
+    /// could not undo the erasure.
     pub(super) async fn resume(
         folder: ShardFolder,
         feed: Arc<dyn Feed>,
@@ -89,7 +92,7 @@ impl Shipper {
             raised_for: None,
         };
         // If the stored `head` object names a later position than the segments reach, it is evidence of a lost segment.
-        // Keep it until new segments are uploaded.
+        // Do not overwrite it until new segments are uploaded.
         if noted.is_none_or(|noted| noted.position < head.position) {
             shipper.write_head().await?;
         }
@@ -150,17 +153,18 @@ impl Shipper {
     }
 }
 
-/// Identifies a record in the log and the backup, whether purged or not.
+/// A key for comparing a record in the log with its copy in the backup. Purging the record does not change it.
 fn identity(record: &Record) -> (u64, u32) {
     (record.first_position, erasure::original_checksum(record))
 }
 
-/// Whether a 0.2.0 restore would mistake the record for damage, split its transaction, or revive an erased aggregate.
+/// Whether a restore by release 0.2.0 would mishandle the record: mistake it for damage, split its transaction, or
+/// revive an erased aggregate.
 fn needs_format_2(record: &Record) -> bool {
     record.stream.partition().is_some() || group::members(record) > 0 || erasure::is_erased(record)
 }
 
-/// The records of one segment; never empty.
+/// Reads the records of the next segment, and advances `cursor`. Returns at least one if `cursor` is before `goal`.
 async fn read(
     feed: &dyn Feed,
     cursor: &mut FeedCursor,

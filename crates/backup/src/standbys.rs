@@ -126,7 +126,7 @@ impl SourceFolder {
         Self { store, timeline }
     }
 
-    /// Returns the stored registration, which may be an earlier one.
+    /// Registers a standby unless `name` is already registered. Returns whichever registration is then stored.
     pub(crate) async fn register(
         &self,
         name: &str,
@@ -136,7 +136,7 @@ impl SourceFolder {
         self.read_or_create(&object, registration).await
     }
 
-    /// Whether `instance` owns the name. The first claim wins.
+    /// Claims the standby name for the cluster `instance`, and returns whether it owns the name. The first claim wins.
     pub(crate) async fn claim(&self, name: &str, instance: u64) -> Result<bool, BackupError> {
         let object = self.of_standby(name, OWNER);
         let owner = self.read_or_create(&object, Owner { instance }).await?;
@@ -249,8 +249,8 @@ impl SourceFolder {
     }
 
     /// Records the outcome of switch attempt number `seal`: `candidate` takes over, or the attempt is cancelled if
-    /// `candidate` is `None`. Earlier attempts that have no stored outcome are recorded as cancelled. Their outcome
-    /// may have been lost, or may be in a previous backup folder.
+    /// `candidate` is `None`. An earlier attempt may have no stored outcome, because the object was lost or is in a
+    /// previous backup folder. Such an attempt is recorded as cancelled.
     async fn decide(
         &self,
         seal: u64,

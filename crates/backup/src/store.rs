@@ -93,7 +93,7 @@ impl Store {
                     path: path.clone(),
                     source,
                 })?;
-                // Without fsync, a power cut could lose a segment that a backup point needs.
+                // Without fsync, a power cut could lose a segment that a restore point needs.
                 let files = LocalFileSystem::new().with_fsync(true);
                 Arc::new(PrefixStore::new(files, prefix))
             }
@@ -139,7 +139,7 @@ impl Store {
         }
     }
 
-    /// Fails if the backup directory is unmounted or has vanished.
+    /// The underlying object store. Fails if the backup directory is unmounted or has vanished.
     async fn objects(&self) -> Result<&dyn ObjectStore, BackupError> {
         if let Some(directory) = self.directory.clone() {
             // A hung mount must not block a runtime thread.
@@ -186,14 +186,14 @@ impl Store {
             if cause::<Refusal>(&refusal).is_none() {
                 return found(Err(refusal));
             }
-            // Repeat as `GET`: a `HEAD` response has no body, so no error code.
+            // A `HEAD` response has no body, and so no error code. Repeat the request as a `GET` to learn the code.
             let got = objects.get_opts(path, options(false)).await;
             found(got.map(|result| result.meta))
         };
         self.read(name, head).await
     }
 
-    /// Writes an object durably, unless it exists; returns whether it did.
+    /// Writes an object durably, unless it already exists. Returns whether it was written.
     pub(super) async fn create(&self, name: &str, bytes: Vec<u8>) -> Result<bool, BackupError> {
         self.check_conditional_writes().await?;
         self.put_if_absent(name, bytes.into()).await
@@ -253,7 +253,7 @@ impl Store {
     }
 
     /// Removes the temporary files that killed writers left behind for objects matching `is_wanted`. Listings do not
-    /// show these files. Only a directory has them.
+    /// show these files. Does nothing on S3 and Azure, which have no such files.
     pub(super) async fn remove_partial_writes(
         &self,
         folder: &str,
@@ -270,7 +270,7 @@ impl Store {
         })
     }
 
-    /// Returns false if the store's policy forbids deletes.
+    /// Deletes an object if it exists. Returns false if the store's policy forbids deletes.
     pub(super) async fn delete(&self, name: &str) -> Result<bool, BackupError> {
         let is_forbidden = |error: &Error| match cause::<Refusal>(error) {
             Some(refusal) => !refusal.is_transient(),
@@ -341,7 +341,8 @@ impl Store {
                 match objects.try_next().await {
                     Ok(Some(object)) => {
                         visit(&object.location, object.size);
-                        // Resuming here is safe: only S3 and Azure are retried, and they list in order.
+                        // A retry resumes after this object. That skips nothing, because only S3 and Azure are
+                        // retried, and they list in sorted order.
                         (after, outage) = (Some(object.location), None);
                     }
                     Ok(None) => return Ok(()),
@@ -457,7 +458,8 @@ impl Store {
         Ok(())
     }
 
-    /// Strips `object_store`'s wrappers from a self-explanatory error.
+    /// Converts an error about the object `name`. If its cause is a `Refusal` or an `ExchangeError`, which is clear by
+    /// itself, strips `object_store`'s wrappers from it.
     fn failed(&self, name: &str, error: Error) -> BackupError {
         let source = match (cause::<Refusal>(&error).cloned(), error) {
             (_, Error::Generic { source, .. }) if source.is::<ExchangeError>() => source,
@@ -469,7 +471,8 @@ impl Store {
     }
 }
 
-/// Filters the listing again, because some servers, such as Azurite, ignore the offset.
+/// Lists the objects that sort after `after`. Also filters the result here, because some servers, such as Azurite,
+/// ignore the requested offset.
 fn list_after(
     objects: &dyn ObjectStore,
     prefix: &Path,
@@ -489,7 +492,7 @@ fn found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-/// Converts a directory's path to an object prefix. The directory must exist only if the path contains `..`.
+/// Converts a directory's path to an object prefix. The directory need not exist, unless the path contains `..`.
 fn directory_prefix(path: &std::path::Path) -> io::Result<Path> {
     let absolute = if path.components().any(|part| part == Component::ParentDir) {
         path.canonicalize()?

@@ -49,12 +49,13 @@ impl Upkeep {
         self.confirm(found, stored).await
     }
 
-    /// Rereads the next object listed by [`Self::check`].
+    /// Rereads one object to detect damage. Successive calls cycle through the objects that [`Self::check`] has listed.
     pub(super) async fn scrub(&mut self) -> Result<(), BackupError> {
         let objects = self.inventory.objects();
         let index = match self.scrubbed {
             Some(first) => objects.partition_point(|object| object.first <= first),
-            // A full scrub can outlast a term, so start at a random object.
+            // Start at a random object. A full scrub can take longer than a leader's term, so leaders that all started
+            // at the first object might never reach the last.
             None => rand::random_range(0..=objects.len()),
         };
         let Some(&object) = objects.get(index).or(objects.first()) else {
@@ -81,7 +82,7 @@ impl Upkeep {
     }
 
     /// Writes a pack or deletes merged segments, using the listing from [`Self::check`]. Returns whether there was
-    /// work. All members must be able to read packs.
+    /// work. Call it only if all members can read packs.
     pub(super) async fn compact(&mut self, encoding: Encoding) -> Result<bool, BackupError> {
         match self.compactor.step(&mut self.inventory, encoding).await {
             Err(error) => self.confirm(Err(error), 0).await.map(|()| false),
@@ -89,7 +90,8 @@ impl Upkeep {
         }
     }
 
-    /// Confirms a loss by listing again, because another node may have merged the object meanwhile.
+    /// If `found` reports a missing or damaged object, lists the folder and checks again, because another node may have
+    /// merged that object into a pack meanwhile.
     async fn confirm(
         &mut self,
         found: Result<(), BackupError>,

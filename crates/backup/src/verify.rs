@@ -1,4 +1,4 @@
-//! Verifies a backup by reading it as a restore would, so both agree.
+//! Verifies a backup by reading it with the same code as a restore, so that both find the same problems.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub struct Verified {
     pub problems: Vec<String>,
     /// What to do about a shard's damage.
     pub way_out: Option<String>,
-    /// What a restore of the newest state lacks.
+    /// The events that a restore of the newest state would leave out.
     pub left_out: Vec<LeftOut>,
 }
 
@@ -118,8 +118,9 @@ async fn verify_timeline(
     })
 }
 
-/// Checks that every tombstone is indexed, and that no purged data remains. Pass all streams that have a tombstone as
-/// `unindexed`.
+/// Checks that every tombstone is in the backup's tombstone index, and that no purged data remains. Returns the
+/// problems found. The caller passes every stream that has a tombstone as `unindexed`; this function removes the
+/// indexed ones.
 async fn check_erasures(
     store: &Store,
     manifest: &Manifest,
@@ -153,8 +154,8 @@ async fn check_erasures(
     Ok(problems)
 }
 
-/// Whether the missing records arrive within one interval. A running cluster ships shards independently, so a cause may
-/// arrive that long after its effect.
+/// Whether the missing records arrive in the backup within one backup interval. A running cluster ships its shards
+/// independently, so an event may be stored up to that long after an event that it caused in another shard.
 async fn catches_up(
     store: &Store,
     found: &Verified,

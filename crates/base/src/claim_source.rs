@@ -1,9 +1,9 @@
-//! The source view of a policy's `[claims.NAME]`, and its requirements.
+//! The view from which a policy's `[claims.NAME]` reads a caller's claim, and the requirements on that view.
 
 use phalanx_actors::projection::{ColumnKind, ColumnType, ProjectionDefinition, Table};
 use serde::{Deserialize, Serialize};
 
-/// Maximum values per claim or expanded pattern.
+/// The maximum number of values in one claim, and of the patterns that one policy pattern may expand to.
 pub const MAX_VALUES: usize = 256;
 
 /// Where a policy reads a caller's claim from. Sent between nodes as JSON.
@@ -12,9 +12,9 @@ pub const MAX_VALUES: usize = 256;
 pub struct ClaimSource {
     pub name: String,
     pub view: String,
-    /// The principal column, scalar or list.
+    /// The name of the view's column that holds the principal, or a list of principals.
     pub principal: String,
-    /// The value column, scalar or list.
+    /// The name of the view's column that holds the claim's value, or a list of values.
     pub value: String,
 }
 

@@ -22,7 +22,8 @@ const MAX_RETRIES: u32 = 3;
 /// One shard's unshipped events.
 struct UnshippedEvents {
     events: u64,
-    /// False if it is unknown how far the backup has got. `events` then counts only the events of the last Raft term.
+    /// False if it is unknown how far the backup has got. `events` then counts only the events that were committed
+    /// since this node last became the leader.
     is_exact: bool,
     reason: String,
 }

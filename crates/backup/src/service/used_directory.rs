@@ -1,5 +1,5 @@
-//! Records on disk that this node has used the backup directory. If the node restarts without the backup volume, it
-//! then does not recreate the directory on the wrong disk.
+//! Records in the data directory that this node has used the backup directory. If the node then restarts without the
+//! backup volume mounted, it reports an error instead of recreating the backup directory on the wrong disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ pub(super) struct UsedDirectory {
 }
 
 impl UsedDirectory {
-    /// Tells the store whether its directory must exist.
+    /// If this node has used the store before, makes a missing backup directory an error.
     pub(super) fn open(data_dir: &Path, store: &Store) -> Self {
         let file = data_dir.join(FILE);
         let is_marked = std::fs::read(&file).is_ok_and(|url| url == store.url().as_bytes());

@@ -32,7 +32,7 @@ use crate::upkeep::Upkeep;
 
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// A step of shipping counts as stalled after two intervals, within these limits.
+/// A shipping step counts as stalled after two backup intervals, clamped between this and `MAX_STALL_TIME`.
 const MIN_STALL_TIME: Duration = Duration::from_secs(5);
 const MAX_STALL_TIME: Duration = Duration::from_secs(30);
 /// The backup is checked once in this many backup intervals.
@@ -40,9 +40,9 @@ const CHECK_INTERVALS: u32 = 6;
 const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// Maximum pause after a failed check.
 const MAX_RECHECK_PAUSE: Duration = Duration::from_secs(10);
-/// The data format from which all members read packs, and records may be purged.
+/// The first data format in which all members can read packs, and in which records may be purged.
 const FORMAT_WITH_PACKS: u32 = 3;
-/// The data format from which all members read compressed objects.
+/// The first data format in which all members can read compressed objects.
 const FORMAT_WITH_COMPRESSION: u32 = 4;
 
 /// Backup state shared by a node's shards.
@@ -55,10 +55,10 @@ pub(super) struct Worker {
     pub(super) timeline: Timeline,
     pub(super) leaders: Leaders,
     pub(super) data_format: Arc<AtomicU32>,
-    /// See [`Self::choose_encoding`].
+    /// Whether to compress objects before the cluster's data format is raised. See [`Self::choose_encoding`].
     pub(super) compresses_early: AtomicBool,
     pub(super) purge_bytes_per_second: u64,
-    /// Purges one shard at a time, so the rate limit applies per node.
+    /// Lets only one shard be purged at a time, so that `purge_bytes_per_second` limits the whole node.
     pub(super) purge_lock: Mutex<()>,
     pub(super) log_throttle: LogThrottle,
     pub(super) sharing: Sharing,
@@ -105,7 +105,7 @@ impl Worker {
                 shipper = None;
             }
             let mut round = Box::pin(self.round(slot, shipper.take())).await;
-            // The former leader was still shipping. That is not an error, so try again.
+            // The former leader was still shipping, and created the segment first. That is not an error, so retry.
             if matches!(round, Err(BackupError::Conflict { .. })) {
                 round = Box::pin(self.round(slot, None)).await;
             }
@@ -209,7 +209,7 @@ impl Worker {
             progress.losses += u64::from(is_lost);
         });
         if before.is_some_and(|before| before < position) {
-            // Segments shipped by another node may contain a purge record.
+            // Another node has shipped segments meanwhile. They may contain a purge record, so wake the purge task.
             slot.purge.notify_one();
         }
         Ok(shipper)
@@ -235,7 +235,7 @@ impl Worker {
     }
 
     /// Checks that the backup belongs to this cluster, and not to an earlier one with the same name. This shard's
-    /// folder is empty, so another shard's first record in the backup is compared with its log.
+    /// folder is empty, so the check uses another shard: its first record must be the same in the backup and the log.
     async fn check_other_shards(&self, slot: &Slot) -> Result<(), BackupError> {
         for shard in 0..self.leaders.router.shards() {
             let oldest = match self.folder(shard).oldest().await {
@@ -245,7 +245,7 @@ impl Worker {
                 Ok(Some(oldest)) => oldest,
                 Err(error) => return Err(error),
             };
-            // Try the local replica before asking the leader, because that works even after the other members have
+            // Try the local replica before asking the leader: a local read works even after the other members have
             // stopped.
             let own = timeline::record_at(&*slot.feed, shard, 1).await;
             let stored = oldest.records.first();
@@ -274,8 +274,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Enables compression early if no older release has written this timeline. Otherwise, compression starts only once
-    /// the data format is raised, so that a single node can still be downgraded and read its backup.
+    /// Enables compression before the cluster's data format is raised, if no older release has written this timeline
+    /// and all members can read compressed objects. Otherwise, compression waits until the format is raised, so that a
+    /// single node can still be downgraded and read its backup.
     async fn choose_encoding(&self) {
         if self.encoding() == Encoding::Compressed {
             return;
@@ -312,8 +313,8 @@ impl Worker {
         slot.wait_for(|progress| progress.stored.is_some()).await;
         let mut upkeep = Upkeep::new(self.folder(slot.shard));
         let mut due = Instant::now();
-        // The maximum age of a reusable test that all members share the store. A periodic check may reuse the result
-        // from another shard's check.
+        // Each check needs a probe, which tests that all members share the store. A periodic check may reuse
+        // another shard's probe if it is at most this old.
         let mut probe_age = Duration::ZERO;
         loop {
             let began = Instant::now();
@@ -355,7 +356,7 @@ impl Worker {
         let (folder, stored) = (self.folder(slot.shard), slot.progress().stored);
         match self.encoding() {
             Encoding::Plain => drop(Manifest::read(&self.store, folder.timeline).await?),
-            // A recreated or restored manifest may declare too old a format.
+            // Raise the manifest's format again: if the manifest was recreated or restored, its format may be too old.
             encoding @ Encoding::Compressed => Box::pin(folder.raise_format(encoding)).await?,
         }
         let noted = folder.required_head().await?.position;

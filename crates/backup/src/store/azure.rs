@@ -62,7 +62,7 @@ pub(super) fn open(
         "" => format!("https://{}", url.host),
         endpoint => endpoint.to_owned(),
     };
-    // A builder without credentials would ask the cloud's metadata service for some.
+    // Always pass credentials: without them, the builder would fetch its own from the cloud's metadata service.
     let credentials: AzureCredentialProvider =
         Arc::new(Credentials::open(settings, &service, &client)?);
     let slash = if url.prefix.is_empty() { "" } else { "/" };
@@ -88,7 +88,8 @@ pub(super) fn open(
 }
 
 impl Container {
-    /// `object_store` deletes only through Blob Batch, which hides a refusal inside a 202.
+    /// Deletes one blob. `object_store` is not used, because it deletes only through Blob Batch, which returns status
+    /// 202 even if the delete is refused.
     pub(super) async fn delete(&self, path: &Path) -> Result<()> {
         let url = format!("{}/{}", self.url, self.escaped_name(path.as_ref()));
         let is_absent = |refusal: &Refusal| refusal.code() == "BlobNotFound";
@@ -98,7 +99,8 @@ impl Container {
         }
     }
 
-    /// Fails if the account has a hierarchical namespace. The blob `existing` must exist.
+    /// Fails if the account has a hierarchical namespace. `existing` must name an existing blob, because the check
+    /// inspects that blob's entry in a listing.
     pub(super) async fn check_flat_namespace(&self, existing: &str) -> Result<()> {
         self.list(existing, "", drop).await
     }

@@ -19,8 +19,8 @@ use super::refusal::{AZURE_ERROR_CODE, Refusal};
 use super::sas_expiry::SasExpiry;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The read timeout. It applies separately to the response head and to each body frame, because many downloads may
-/// share a slow link.
+/// The read timeout. It applies separately to the response head and to each body frame. A limit on the whole response
+/// would fail healthy downloads when many of them share a slow link.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Retries are few and short, so an outage is reported within seconds.
 pub(super) const MAX_RETRIES: usize = 4;
@@ -43,7 +43,7 @@ impl Client {
         http_client::build(ca_file, CONNECT_TIMEOUT).map(Self)
     }
 
-    /// Reads the whole response, so that the retries cover its body.
+    /// Sends the request and buffers the whole response, so that a failure while reading the body is retried too.
     pub(super) async fn send(
         &self,
         mut request: HttpRequest,
@@ -75,14 +75,16 @@ impl Client {
         Ok(Response::from_parts(head, parts.concat().into()))
     }
 
-    /// Passes only object-level errors to `object_store`. It mishandles other errors: it drops bodies, prints signed
-    /// requests, and mistakes a missing bucket for a missing object.
+    /// Sends a request for `object_store`. An error response is passed on only if it is about the object itself, such
+    /// as "not found". Any other becomes a `Refusal`, because `object_store` mishandles those: it drops bodies, prints
+    /// signed requests, and mistakes a missing bucket for a missing object.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let mut response = self.send(request).await?;
         if !response.status().is_success() {
             let refusal = Refusal::of(&response);
             let is_about_object = match response.status() {
-                // Azure also uses these statuses for leases, immutable or archived blobs, and deleted containers.
+                // On Azure, go by the error code. It also uses the statuses below for leases, immutable or archived
+                // blobs, and deleted containers.
                 _ if response.headers().contains_key(AZURE_ERROR_CODE) => matches!(
                     refusal.code(),
                     "BlobNotFound" | "BlobAlreadyExists" | "ConditionNotMet"
@@ -101,7 +103,7 @@ impl Client {
                 };
                 return Err(HttpError::new(kind, refusal));
             }
-            // `object_store` prints the body, in which a proxy may have quoted the signed URL.
+            // Replace the body, because `object_store` prints it, and a proxy may have quoted the signed URL in it.
             *response.body_mut() = Bytes::from(refusal.to_string());
         }
         Ok(response.map(Into::into))

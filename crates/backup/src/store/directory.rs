@@ -1,4 +1,5 @@
-//! A store's directory: checks that it still exists, because a write would recreate it, and removes partial writes.
+//! Support for a backup in a local directory: removes partial writes, and checks that the directory still exists. The
+//! check is needed because a write would silently recreate a missing directory.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -30,7 +31,7 @@ impl Directory {
 
     /// Fails if the directory has vanished, or if fstab puts it on a volume that is not mounted. Mounting that volume
     /// later would hide the objects written until then. A non-empty directory always passes, because the fstab entry
-    /// may be obsolete. This call blocks.
+    /// may be obsolete. This call does blocking I/O.
     pub(super) fn check(&self) -> Result<(), BackupError> {
         // Load the flag before calling `read_dir`. Otherwise another thread could create the directory and set the flag
         // in between, and the directory would seem to have vanished.
@@ -47,7 +48,7 @@ impl Directory {
                 let path = self.path.clone();
                 return Err(BackupError::Vanished { path });
             }
-            // The store request will report this error.
+            // Either a write will create the directory, or the request that follows will report the error.
             Err(_) => {}
         }
         Ok(())

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::sas_expiry::SasExpiry;
 
-/// The header in which Azure sends the error code, even after `HEAD`.
+/// The header in which Azure sends the error code. It is present even in a response to `HEAD`, which has no body.
 pub(super) const AZURE_ERROR_CODE: &str = "x-ms-error-code";
 const MAX_TEXT_CHARS: usize = 300;
 /// Codes that are retryable despite a 4xx status.
@@ -22,7 +22,8 @@ const TRANSIENT_CODES: [&str; 5] = [
     "Throttling",
 ];
 
-/// Holds only the code and the message: the rest of a body may repeat the signed request with its session token.
+/// An error response. Of its body, only the error code and message are kept, because the rest may repeat the signed
+/// request with its session token.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) struct Refusal {
     status: StatusCode,
@@ -35,7 +36,7 @@ pub(super) struct Refusal {
     sas_expired_at: Option<Timestamp>,
 }
 
-/// S3 and Azure have the fields at the top, and STS inside `<Error>`.
+/// An XML error body. S3 and Azure put the code and message in the root element; STS nests them in `<Error>`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Body {
@@ -105,7 +106,8 @@ impl fmt::Display for Refusal {
             code => write!(f, "{} {code}", self.status.as_u16())?,
         }
         if let Some(at) = self.sas_expired_at {
-            // Azure's own message blames the Authorization header, which a request with a SAS token does not have.
+            // Leave out Azure's own message. It blames the Authorization header, which a request with a SAS token does
+            // not have.
             return write!(
                 f,
                 ": the SAS token expired at {at}; put a new one in the credentials file"

@@ -17,7 +17,7 @@ pub(super) fn open(
     prefix: &str,
 ) -> Result<(AmazonS3, VersionList), BackupError> {
     let client = Client::new(settings)?;
-    // A builder without credentials would ask the cloud's metadata service for some.
+    // Always pass credentials: without them, the builder would fetch its own from the cloud's metadata service.
     let credentials: AwsCredentialProvider =
         if settings.web_identity_token_file.as_os_str().is_empty() {
             Arc::new(CredentialsFile::open(&settings.credentials_file)?)
@@ -31,9 +31,9 @@ pub(super) fn open(
         .with_http_connector(client)
         .with_bucket_name(bucket)
         .with_region(settings.region.as_str())
-        // Object Lock needs a checksum, and signing already computes SHA-256.
+        // S3 Object Lock requires a checksum on uploads. SHA-256 is free, because request signing computes it anyway.
         .with_checksum_algorithm(Checksum::SHA256)
-        // Not every server has `DeleteObjects`, and it hides a refusal inside a 200.
+        // Not every server supports `DeleteObjects`, and that request returns status 200 even if a delete is refused.
         .with_disable_bulk_delete(true)
         .with_retry(retry_config());
     let endpoint = settings.endpoint.trim();

@@ -1,4 +1,4 @@
-//! S3's `ListObjectVersions`, which `object_store` lacks. It shows what a bucket keeps of deleted objects.
+//! S3's `ListObjectVersions`, which `object_store` lacks. It finds the versions that a bucket keeps of deleted objects.
 
 use std::error::Error;
 
@@ -71,8 +71,9 @@ impl VersionList {
         }
     }
 
-    /// Lists the top-level folders that match `is_wanted` and hold any object version. To limit the number of requests,
-    /// a folder with a full page of delete markers is assumed to hold one.
+    /// Lists the top-level folders that match `is_wanted` and hold any object version. Only the first page of each
+    /// folder is read. If that page has only delete markers and more pages follow, the folder is assumed to hold a
+    /// version.
     pub(super) async fn folders(
         &self,
         is_wanted: impl Fn(&str) -> bool,

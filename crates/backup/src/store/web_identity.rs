@@ -1,7 +1,7 @@
 //! Temporary S3 keys, which STS issues in exchange for a web identity token.
 //!
-//! `object_store`'s own provider puts the token into the URL, where proxies log it, and sends the file's final
-//! newline with it.
+//! `object_store`'s own provider is not used. It puts the token into the URL, where proxies log it, and it sends the
+//! token file's final newline as part of the token.
 //!
 //! Invariant: the token goes only to [`endpoint`]. No redirect is followed, and no SDK environment variable is
 //! read.
@@ -31,7 +31,8 @@ pub(super) struct WebIdentity {
     endpoint: String,
     role: String,
     token_file: PathBuf,
-    /// The keys, and when to renew them. Locked during an exchange, so that concurrent requests share one.
+    /// The keys, and when to renew them. The lock is held while new keys are fetched, so that concurrent requests cause
+    /// only one token exchange.
     current: Mutex<Option<(Arc<AwsCredential>, Timestamp)>>,
 }
 
@@ -70,7 +71,8 @@ struct Keys {
     expiration: Timestamp,
 }
 
-/// The STS endpoint. A token meant for another server never goes to Amazon.
+/// The STS endpoint: `backup.sts_endpoint`, or else `backup.endpoint`. Amazon's STS is used only if neither is set, so
+/// that a token meant for another server is never sent to Amazon.
 fn endpoint(settings: &BackupSettings) -> String {
     match (settings.sts_endpoint.trim(), settings.endpoint.trim()) {
         ("", "") => format!("https://sts.{}.amazonaws.com", settings.region),
@@ -86,7 +88,7 @@ pub(super) fn parse_token(
     match text {
         Err(source) => Err(CredentialsError::UnreadableToken { file, source }),
         Ok(text) => match text.trim_start_matches('\u{feff}').trim() {
-            // Inner whitespace suggests the wrong file, which must not be sent.
+            // A token has no inner whitespace. Such text is probably from the wrong file, and must not be sent.
             token if token.is_empty() || token.contains(char::is_whitespace) => {
                 Err(CredentialsError::NoToken { file })
             }
@@ -95,8 +97,8 @@ pub(super) fn parse_token(
     }
 }
 
-/// Posts `form` with the token appended as the value of its last field, and returns the response's body. Reads the
-/// file each time, because its issuer replaces the token before it expires.
+/// Posts `form` with the token appended as the value of its last field, and returns the response's body. Reads
+/// `token_file` each time, because the token's issuer rewrites the file before the token expires.
 pub(super) async fn post_token(
     client: &Client,
     endpoint: &str,
@@ -112,7 +114,7 @@ pub(super) async fn post_token(
         .body(form.into())?;
     let response = client.send(request).await?;
     if !response.status().is_success() {
-        // A server may quote the token that it refuses.
+        // Redact the token, which the server may have quoted in its error.
         let response = response.map(|body| {
             let text = String::from_utf8_lossy(&body);
             text.replace(&token, "(the token)").into()
@@ -128,7 +130,7 @@ impl WebIdentity {
         settings: &BackupSettings,
         client: Client,
     ) -> Result<Self, CredentialsError> {
-        // The role may be missing: `--from` can point to S3 while the settings are for another cloud provider.
+        // Even valid settings may lack the role: they may be for another cloud provider while `--from` points to S3.
         if settings.role_arn.trim().is_empty() {
             let needed = "backup.role_arn for S3";
             return Err(CredentialsError::IncompleteIdentity { needed });

@@ -1,4 +1,4 @@
-//! Finds the replicas and members of a standby that could not take the source's traffic yet.
+//! Finds the reasons why a standby's members or replicas are not yet ready to take over the source's traffic.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Calls between a cluster's members during a switch to a standby cluster. Requires protocol 10.
+//! Calls between a cluster's members during a switch to a standby cluster. They need peer protocol version 10.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::standbys::StandbyState;
 
 /// The first data format in which all members support shard phases and these calls.
 pub(super) const FORMAT_WITH_PHASES: u32 = 5;
-/// Timeout of background phase changes.
+/// How long a background task waits for a shard to change its phase.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_SHARDS: usize = 32;
 const PUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -84,7 +84,7 @@ impl Summary {
         }
     }
 
-    /// Why a standby is not following.
+    /// Why the standby is not in the state `Following`: it is failing, or its initial copy is still running.
     pub(super) fn blocker(&self) -> Option<String> {
         let copying = (!self.has_caught_up).then(|| FIRST_COPY.to_owned());
         self.cause.clone().or(copying)

@@ -24,8 +24,8 @@ use crate::store::Store;
 pub(super) const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval during a switch.
 pub(super) const FAST_INTERVAL: Duration = Duration::from_millis(25);
-/// How long a requested promotion stays pending. It can outlive the request, but must not happen so much later that it
-/// surprises the operator.
+/// How long a requested promotion stays pending. The promotion may still happen after the request has timed out, but
+/// not so much later that it surprises the operator.
 const GOAL_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl Context {
         Duration::from_millis(self.settings.poll_interval_ms)
     }
 
-    /// The driver's pause after a step that found nothing.
+    /// How long the driver pauses when it has nothing to copy. Shorter while a promotion request is waiting.
     pub(super) fn pause(&self) -> Duration {
         let is_awaited = self.requests.lock().fast_until > Some(Instant::now());
         match is_awaited {
@@ -116,7 +116,8 @@ impl Context {
         }
     }
 
-    /// Summarizes a standby's progress. A new leader falls back on the cached `ClusterRole`.
+    /// Summarizes a standby's progress. A new leader of shard 0 has not measured the lag yet, so it takes the lag and
+    /// `has_caught_up` from the cached `ClusterRole`.
     pub(super) fn summary(&self, phase: Phase) -> Summary {
         let (role, progress) = (self.timeline.role(), self.progress.lock());
         let cached_us = role.has_caught_up.then_some(role.current_as_of_us);
@@ -145,7 +146,7 @@ impl Context {
     }
 
     /// Passes a promotion request to the driver, and waits for the outcome. Only a dry run returns success from here. A
-    /// real promotion ends shard 0's term, after which the router retries the call.
+    /// real promotion ends shard 0's Raft term; the router then retries the call, and the retry reports success.
     pub(super) async fn promote(
         &self,
         origin: Origin,

@@ -23,7 +23,7 @@ use crate::follower::{Ending, FollowError, Follower, FollowerDeps};
 use crate::manifest::Manifest;
 use crate::standbys::SourceFolder;
 
-/// How long the driver waits for local leadership of shard 0 before dropping its `Follower`.
+/// How long the driver waits for this node to lead shard 0 again, before it drops its `Follower`.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Transient errors count as a failure after this long.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(30);
@@ -127,7 +127,7 @@ async fn leads(context: &Context, term: u64) -> bool {
     false
 }
 
-/// Returns whether there was something to apply.
+/// Copies the next records from the source's backup. Returns whether there were any to apply.
 async fn step(context: &Context, follower: &mut Follower) -> Result<bool, FollowError> {
     let began_us = context.router.now().as_microsecond();
     let overdue = async {
@@ -245,7 +245,7 @@ async fn promote_shard(
     Ok(())
 }
 
-/// Changes a shard's phase and returns its `Origin`. Fails if it was never a standby.
+/// Changes a shard's phase and returns its `Origin`. Fails if the shard has never been part of a standby.
 async fn change(
     context: &Context,
     shard: ShardId,

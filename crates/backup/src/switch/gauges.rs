@@ -31,7 +31,7 @@ pub(super) fn show_standby(lag_seconds: Option<f64>, is_failing: bool) {
     metrics::gauge!(FAILING).set(f64::from(is_failing));
 }
 
-/// Updates the gauges, zeroing those of standbys that are only in `before`.
+/// Sets the gauges of the standbys in `now`, and zeroes the gauges of those that appear only in `before`.
 pub(super) fn show_registered(before: &[Registered], now: &[Registered]) {
     let show = |name: &str, lag_seconds: f64, is_failing: bool| {
         metrics::gauge!(REGISTERED_LAG_SECONDS, "standby" => name.to_owned()).set(lag_seconds);

@@ -24,7 +24,7 @@ impl Lag {
         let applied = copied.positions.iter().zip(&copied.times_us);
         for ((current_us, shipped), (position, record_us)) in shards.zip(applied) {
             *current_us = match shipped {
-                // Let the time move backwards here. Otherwise, a single timestamp in the future would hide all lag.
+                // Do not take the maximum with the old value: one timestamp in the future would then hide all lag.
                 Some(shipped) if shipped.position == *position => shipped.time_us,
                 Some(shipped) if shipped.position < *position => shipped.time_us.max(*record_us),
                 // The source reports no progress: it runs an older release, or has not seen this standby's registration

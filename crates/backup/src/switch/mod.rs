@@ -107,7 +107,7 @@ pub struct Switch {
     role: RoleCache,
     source: Source,
     facts: NodeFacts,
-    /// `None` without `standby.from`.
+    /// The state of this node as a member of a standby. `None` if `standby.from` is not set.
     standby: Option<Arc<Context>>,
     /// Keeps the services alive: the router holds only weak references.
     _services: [Arc<dyn LeaderService>; 2],
@@ -243,7 +243,7 @@ impl Switch {
         let precedes_seal = !request.positions.is_empty();
         let call = |reply| Call::Promote {
             request,
-            // Leaves time for the leader's error reply and the checks below.
+            // Give the leader half of the time. The rest is for its error reply and for the checks below.
             within: within / 2,
             reply,
         };
@@ -256,7 +256,7 @@ impl Switch {
             return Ok(());
         }
         self.check_own_backup(left(deadline) / 2).await?;
-        // The views need a moment for the events that have just been applied.
+        // Retry briefly while there are blockers: the views may still be catching up with the events just applied.
         let within = ANSWER_TIMEOUT.min(left(deadline) / 3);
         let last_attempt = Instant::now() + within;
         loop {
@@ -274,7 +274,8 @@ impl Switch {
         }
     }
 
-    /// Tests the standby's own store, which is otherwise unwritten until promotion.
+    /// Checks that the standby's own backup store is writable. Nothing else writes to it before the promotion, so a
+    /// fault would otherwise go unnoticed.
     async fn check_own_backup(&self, within: Duration) -> Result<(), Refusal> {
         let cause = match timeout(within, Box::pin(self.backup.check_writable())).await {
             Ok(Ok(())) => return Ok(()),
@@ -330,13 +331,13 @@ impl Switch {
                 gauges::show_standby(self.lag_seconds(&summary), summary.cause.is_some());
             }
             if self.router.accepts_format_now(FORMAT_WITH_PHASES) {
-                // Without a leader, the role stays as it is.
+                // Ignore a failure: while shard 0 has no reachable leader, the cached role stays as it is.
                 let _refreshed = Box::pin(self.role.refresh(false)).await;
             }
         }
     }
 
-    /// Called on shard 0's leader, with that shard's phase.
+    /// Summarizes the standby's progress. Call it on the leader of shard 0, with that shard's phase.
     fn summary(&self, phase: &Phase) -> Summary {
         let cause = match (&self.standby, phase.is_standby()) {
             (Some(context), true) => return context.summary(phase.clone()),

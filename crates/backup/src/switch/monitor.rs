@@ -93,7 +93,7 @@ async fn keep_reading_lag(context: &Context) {
         let folder = context.folder(origin);
         let read = for_shards(0..origin.source_shards, |shard| folder.shipped(shard)).await;
         let read: Result<Vec<Option<Shipped>>, BackupError> = read.into_iter().collect();
-        // Errors are ignored here, because they show up as growing lag.
+        // A read error can be ignored: `shipped` then keeps its old values, so the reported lag grows.
         if let Ok(shipped) = read {
             context.update(|it| it.lag.shipped = shipped);
         }
@@ -118,7 +118,7 @@ async fn keep_reporting(context: &Context) {
     let throttle = LogThrottle::default();
     loop {
         let origin = wait_until_driver(context).await;
-        // A stalled request is not cancelled: on a hung mount, each new one would block another thread.
+        // Do not cancel and retry a stalled request: on a hung mount, each retry would block another thread.
         let mut round = Box::pin(report(context, origin));
         let reported = match timeout(STALL_TIME, &mut round).await {
             Ok(reported) => reported,
@@ -192,7 +192,7 @@ async fn report(context: &Context, origin: Origin) -> Result<(), MonitorError> {
     checked
 }
 
-/// Fails if the source was restored, recovered or replaced.
+/// Fails if the source was restored or recovered into a new timeline, or if another standby has taken over from it.
 async fn check_source(
     context: &Context,
     origin: Origin,

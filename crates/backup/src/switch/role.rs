@@ -1,5 +1,5 @@
-//! Caches the cluster's role (serving, standby or sealed), and saves it for the next start. Only the logs are
-//! authoritative.
+//! Caches the cluster's role (serving, standby or sealed), and saves it to a file for the node's next start. The
+//! authoritative role is the one in the shards' logs.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,8 @@ struct Saved {
     role: ClusterRole,
 }
 
-/// Sets the node's initial role. If no role is saved, the node starts as a standby if `may_be_standby` is set.
+/// Sets the node's initial role to the saved one. Without a saved role for this timeline, the node starts as a standby
+/// if `may_be_standby` is true.
 pub fn load_role(data_dir: &Path, timeline: &Timeline, may_be_standby: bool) {
     let bytes = std::fs::read(data_dir.join(FILE)).unwrap_or_default();
     match serde_json::from_slice::<Saved>(&bytes) {
@@ -46,8 +47,8 @@ pub(super) struct RoleCache {
     router: Router,
     timeline: Timeline,
     data_dir: PathBuf,
-    /// The last saved role, without a standby's lag. The lock is held during a refresh, so that an older answer cannot
-    /// overwrite a newer one.
+    /// The last saved role, with `current_as_of_us` zeroed so that a change in lag alone does not rewrite the file. The
+    /// lock is held during a refresh, so that an older answer cannot overwrite a newer one.
     saved: Mutex<Option<ClusterRole>>,
     throttle: LogThrottle,
 }
@@ -103,7 +104,7 @@ fn next_role(known: &ClusterRole, summary: &Summary) -> ClusterRole {
     match phase {
         Phase::Serving { .. } => {}
         Phase::Sealed { .. } => role.mode = Mode::Sealed,
-        // Ignore a deposed leader's stale answer.
+        // A promotion is final. So an answer that the cluster is still a standby is stale, from a deposed leader.
         _ if known.promotion.is_some() => return known.clone(),
         Phase::Unfounded | Phase::Standby(_) => {
             role.mode = Mode::Standby;
@@ -115,7 +116,7 @@ fn next_role(known: &ClusterRole, summary: &Summary) -> ClusterRole {
     role
 }
 
-/// Removes the file if the cluster is serving and was never a standby.
+/// Writes the role file. If the cluster is serving and was never a standby, removes the file instead.
 fn save(data_dir: &Path, timeline: u64, role: ClusterRole) -> io::Result<()> {
     let file = data_dir.join(FILE);
     if role.mode == Mode::Serving && role.promotion.is_none() {

@@ -71,11 +71,12 @@ impl Source {
             });
         }
         let mut shards = self.phases(deadline).await?;
-        // A seal that has begun is completed even if the backup is failing.
+        // Refuse to begin sealing if the backup is failing. If a shard is already sealed, skip this check and seal
+        // the rest.
         if highest_seal(&shards).is_none() {
             self.ship(&[], deadline).await?;
         }
-        // Skip seal numbers that the shards have used up, even if the store lacks them.
+        // Skip seal numbers that the shards have already used, even if the store has no record of them.
         let lowest = shards.iter().map(|it| next_seal(&it.phase)).max();
         let lowest = lowest.unwrap_or(1);
         let current = folder.unseal(lowest.saturating_sub(1)).await?;
@@ -111,7 +112,7 @@ impl Source {
         let gate = self.router.require_format(FORMAT_WITH_PHASES, "an unseal");
         if let Err(failure) = gate.await {
             // If a member runs an old release, the cluster cannot have been sealed, so there is nothing to undo.
-            // Otherwise fail, because this node's knowledge of the data format may be stale.
+            // Otherwise fail: the cluster may be sealed, and this node may not have learned the current data format.
             return self.host.old_member().map(drop).ok_or(failure.into());
         }
         let Some(seal) = highest_seal(&self.phases(deadline).await?) else {
@@ -177,7 +178,8 @@ impl Source {
         Ok(changed)
     }
 
-    /// Waits until the backup reaches each `head` in `shards`. Fails if any shard's backup is failing.
+    /// Waits until each shard's backup reaches that shard's `head` position in `shards`. Fails if any shard's backup is
+    /// failing. With an empty `shards`, only checks for such a failure.
     async fn ship(&self, shards: &[ShardPhase], deadline: Instant) -> Result<(), SwitchError> {
         let ship = |shard: ShardId| {
             let head = shards.get(shard as usize).map_or(0, |it| it.head);
@@ -235,7 +237,8 @@ impl Source {
         standbys.iter().map(|it| describe(it, now)).collect()
     }
 
-    /// Polls the store while this node leads a shard, and seals or unseals accordingly. Runs until cancelled.
+    /// Polls the store while this node leads any shard, and seals or unseals the shards that it leads to match the
+    /// store. Runs until cancelled.
     pub(super) async fn watch(&self, interval_s: u64) {
         let (router, mut ticks) = (&self.router, AlignedInterval::every(TICK_INTERVAL));
         let mut ticks_led: u64 = 0;

@@ -33,7 +33,8 @@ pub(super) fn is_drained(copied: &Copied, seal: u64) -> bool {
 }
 
 /// Whether a planned promotion may begin. The standby must first apply the seal, the record with which the source
-/// stopped serving. Until then, this checks at each `next_unseal_check` whether the source has resumed serving.
+/// stopped serving. Until then, a call at or after the time `next_unseal_check` also checks whether the source has
+/// been unsealed, and if so refuses the promotion.
 pub(super) async fn planned(
     context: &Context,
     origin: Origin,
@@ -130,7 +131,7 @@ pub(super) async fn announce(context: &Context, promotion: &Promotion) {
 async fn try_announce(context: &Context, promotion: &Promotion) -> Result<bool, BackupError> {
     let folder = context.folder(promotion.origin);
     // If this standby is no longer registered in the source's backup folder, the folder was deleted or reused by
-    // another cluster.
+    // another cluster. If the source was sealed, there is nothing more to do. If it was lost, keep trying.
     let Some(standby) = monitor::registered(context, &folder).await? else {
         return Ok(!promotion.predecessors.is_empty());
     };

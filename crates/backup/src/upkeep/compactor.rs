@@ -1,9 +1,10 @@
-//! Merges runs of small segments into packs.
+//! Merges runs of consecutive small segments into packs.
 //!
-//! The listing alone determines the runs, so two leaders write the same packs.
+//! The runs depend only on the folder's listing, so two leaders write the same packs.
 //!
-//! Invariant: a segment is deleted only right after its pack was read, and only if another object follows the
-//! pack. So the newest segment stays, and its name stops a second writer from forking the chain.
+//! Invariant: a segment is deleted only right after the pack that holds it was read from the store, and only if another
+//! object follows that pack. So the newest segment is never deleted. Its name stays taken, which stops a second writer
+//! from creating a different segment at that position.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ const PACK_SEGMENTS: usize = 256;
 const PACK_BYTES: u64 = 2 << 20;
 /// The size limit for compressed packs. Such a pack holds about as many records as a plain one of `PACK_BYTES`.
 const COMPRESSED_PACK_BYTES: u64 = 512 << 10;
-/// Segments this large are not merged: transfer time already outweighs request overhead.
+/// Segments of at least this size are not merged. Their transfer time already outweighs the overhead of a request.
 const LARGE_SEGMENT_BYTES: u64 = 256 << 10;
 /// How long deletes pause after the store refuses one.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(3600);
@@ -70,7 +71,8 @@ impl Compactor {
         Ok(true)
     }
 
-    /// Deletes one pack's leftover segments, after a crash, a refused delete, or a deposed leader's late write.
+    /// Deletes the segments that one pack has replaced but that still exist. They remain after a crash, a refused
+    /// delete, or a deposed leader's late write.
     async fn sweep(&mut self, inventory: &mut Inventory) -> Result<bool, BackupError> {
         let Some(&oldest) = inventory.leftovers.first().filter(|_| self.may_delete()) else {
             return Ok(false);
@@ -145,7 +147,7 @@ fn next_run(objects: &[Object], encoding: Encoding) -> Option<&[Object]> {
     None
 }
 
-/// Concatenates the first `RawSegment` with those that continue its chain.
+/// Concatenates the first segment with each later one that continues it, by position and checksum. Skips the others.
 fn join(raw_segments: Vec<RawSegment>) -> Option<RawSegment> {
     let mut records = Vec::with_capacity(raw_segments.iter().map(|it| it.records.len()).sum());
     let mut raw_segments = raw_segments.into_iter();

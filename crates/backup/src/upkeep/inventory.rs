@@ -1,7 +1,8 @@
 //! Tracks a shard's backup objects, and checks that they form an unbroken chain.
 //!
-//! A segment's name lacks its end position, so a listing cannot reveal a hole after it. The newest objects are
-//! therefore read once, as is any whose size or successor changes. The scrub covers the rest.
+//! A segment's name does not include its end position, so a listing cannot reveal a gap after the segment. The newest
+//! objects are therefore read once. So is any object whose size has changed, or which is now followed by a different
+//! object. The remaining objects are left to the scrub.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub(super) const CONCURRENT_REQUESTS: usize = 8;
 const MAX_CONCURRENT_OBJECT_BYTES: u64 = 16 << 10;
 /// The page size of S3 listings.
 const PAGE_NAMES: usize = 1000;
-/// Each full page in a listing of the whole folder delays the next such listing by this much.
+/// After listing the whole folder, wait this long per full page of results before listing the whole folder again.
 const PAGE_PAUSE: Duration = Duration::from_secs(10);
 /// How many of the newest objects are relisted between full listings.
 const TAIL_OBJECTS: usize = 16;
@@ -34,9 +35,9 @@ pub(super) struct Inventory {
     objects: Vec<Object>,
     /// Some of the segments that have been merged into a pack but not yet deleted, in ascending order.
     pub(super) leftovers: Vec<u64>,
-    /// Spans of the objects read so far.
+    /// The span of each object read so far, keyed by the object's first position.
     spans: BTreeMap<u64, Span>,
-    /// Objects that changed or failed a read. They are reread until intact.
+    /// The first positions of the objects that changed or failed a read. These objects are reread until intact.
     suspects: BTreeSet<u64>,
     next_full_listing: Instant,
 }
@@ -66,7 +67,7 @@ impl Inventory {
         find(&self.objects, first).map(|(object, _)| object)
     }
 
-    /// Where the next listing begins; 0 for the whole folder.
+    /// The position at which the next listing begins; 0 to list the whole folder.
     pub(super) fn listing_start(&self) -> u64 {
         if Instant::now() >= self.next_full_listing {
             return 0;
@@ -206,7 +207,7 @@ impl Inventory {
     }
 }
 
-/// The object that begins at a position, and where the next one begins.
+/// The object that begins at position `first`, and the first position of the next object, if any.
 fn find(objects: &[Object], first: u64) -> Option<(Object, Option<u64>)> {
     let index = objects.binary_search_by_key(&first, |it| it.first).ok()?;
     let next = objects.get(index + 1).map(|next| next.first);

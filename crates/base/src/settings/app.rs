@@ -82,9 +82,9 @@ fn insert(section: &mut Map<String, Value>, key: &str, value: Value) {
     section.insert(name.to_owned(), Value::Object(inner));
 }
 
-/// Handles a deserialization error. If a string was found where another type was expected, reparses the string as JSON
-/// or as a list. Returns any other error. This is needed because environment variables are untyped: `12345` may be a
-/// number or a password.
+/// Tries to fix a deserialization error in `values`. If a string was found where another type was expected, reparses
+/// that string as JSON or as a list. This is needed because environment variables are untyped: `12345` may be a number
+/// or a password. Any other error is returned.
 fn retype(values: &mut Value, error: &figment::Error) -> Result<(), AppSettingsError> {
     let found = error
         .path
@@ -101,7 +101,7 @@ fn retype(values: &mut Value, error: &figment::Error) -> Result<(), AppSettingsE
         return Err(explain(error, Some(found)));
     };
     *found = serde_json::from_str(text).unwrap_or_else(|_| {
-        // A shell turns `["a", "b"]` into `[a, b]`.
+        // Not JSON, so parse it as a comma-separated list. Allow brackets: a shell turns `["a", "b"]` into `[a, b]`.
         let inner = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         let items = inner.unwrap_or(text).split(',').map(unquoted);
         items.filter(|item| !item.is_empty()).collect()

@@ -2,7 +2,7 @@
 //!
 //! Ranges are checked by [`super::rules`] after all layers are merged.
 //!
-//! Invariant: only values of the right type enter the layer.
+//! Invariant: a `Layer` stores only values of the right type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +17,12 @@ use super::schema::{ANY_NAME, HIDDEN, Schema, Shape, is_secret, join};
 use super::sections::auth::IssuerSettings;
 use super::tree::{Node, Tree, to_toml};
 
-/// What one source (the file or the environment) contributes.
+/// The values and problems found in one source of settings: the file or the environment.
 #[derive(Debug, Default)]
 pub(crate) struct Layer {
     /// The accepted values, nested as in the file.
     pub(super) values: Dict,
-    /// The origin of every accepted key, including keys in blocks.
+    /// The origin of every accepted key, including those inside `[[...]]` blocks.
     pub(super) origins: BTreeMap<String, Origin>,
     /// The keys whose values were refused.
     pub(super) refused: BTreeSet<String>,
@@ -35,7 +35,7 @@ pub(crate) struct Layer {
 type Wrap<'a> = &'a dyn Fn(Dict) -> Dict;
 
 impl Layer {
-    /// Adds the root section's entries.
+    /// Checks the top-level entries of a settings tree, and merges the valid values into this layer.
     pub(super) fn add(&mut self, entries: Vec<(String, Tree)>, schema: &Schema) {
         let mut values = std::mem::take(&mut self.values);
         let found = self.section("", entries, &schema.example, schema, &|root| root);
@@ -120,7 +120,7 @@ impl Layer {
         None
     }
 
-    /// Checks each scalar separately, so the error names the bad one.
+    /// Checks a list of scalars. Each item is checked separately, so that the error names the bad one.
     fn plain_list(
         &mut self,
         key: &str,
@@ -147,7 +147,7 @@ impl Layer {
         Some(list.into())
     }
 
-    /// Checks each block of a list; the list is accepted as a whole or not at all.
+    /// Checks a list of `[[...]]` blocks (a TOML array of tables). A problem in any block refuses the whole list.
     fn list(
         &mut self,
         path: &str,
@@ -200,7 +200,7 @@ impl Layer {
         value
     }
 
-    /// Records a problem; later rules skip the key.
+    /// Records a problem with `key`. Validation rules that involve this key are then not reported.
     pub(super) fn refuse(&mut self, key: &str, origin: Origin, kind: ProblemKind) {
         self.refused.insert(key.to_owned());
         self.problems.push(Problem {

@@ -1,10 +1,10 @@
 //! Reads overrides from the environment: `PHALANX__HTTP__LISTEN` sets `http.listen`.
 //!
-//! Two underscores separate levels, because keys contain single ones. Strings need no quotes and
-//! lists of scalars no brackets; other values are written as in the file.
+//! Two underscores separate levels, because keys contain single ones. Strings need no quotes, and
+//! lists of scalars need no brackets; other values are written as in the file.
 //!
-//! Invariant: a prefixed variable that names no key is an error, because it is a misspelt override.
-//! A variable that spells a key without the exact prefix gets a warning; see also [`super::protections`].
+//! Invariant: a variable that starts with `PHALANX__` but names no key is an error, because it is a misspelt override.
+//! A variable that resembles a key but lacks that exact prefix gets a warning; see also [`super::protections`].
 
 use std::ffi::OsString;
 
@@ -113,7 +113,7 @@ fn parse(key: &str, text: &str, schema: &Schema) -> toml_edit::Value {
         (Some(Value::String(..)), _) => bare.into(),
         (_, Ok(list @ toml_edit::Value::Array(_))) => list,
         (Some(Value::Array(_, example)), _) if !is_block_list(example) => {
-            // A shell turns `["a", "b"]` into `[a, b]`.
+            // Parse a comma-separated list. Allow brackets, because a shell turns `["a", "b"]` into `[a, b]`.
             let inner = bare.strip_prefix('[').and_then(|s| s.strip_suffix(']'));
             let items = inner.unwrap_or(bare).split(',').map(unquoted);
             let value = |item: &str| match (example.first(), item.parse::<i64>()) {
@@ -133,21 +133,23 @@ pub(crate) fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let inside = |quote: char| {
         let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;
-        // Strip the outer quotes of `"["a"]"`, but not of `"a","b"`.
+        // Strip the outer quotes of `"["a"]"`, which enclose a list. Keep those of `"a","b"`, which are not a pair.
         (!inner.contains(quote) || inner.starts_with('[')).then_some(inner)
     };
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
 }
 
-/// The intended key of a variable with wrong separators, wrong case or no section. Variables that Kubernetes injects
-/// for a service named `phalanx` (`PHALANX_PORT`, `PHALANX_NODE_1_SERVICE_HOST`) match no key.
+/// Guesses which key a variable was meant to set, if its name has wrong separators or case, or omits the section.
+/// Returns `None` for the variables that Kubernetes injects for a service named `phalanx`, such as `PHALANX_PORT` and
+/// `PHALANX_NODE_1_SERVICE_HOST`.
 fn key_meant_by(variable: &str, schema: &Schema, keys: &[String]) -> Option<String> {
     let letters = |text: &str| text.to_lowercase().replace(['_', '.', '-'], "");
     let written = letters(variable);
     let written = written.strip_prefix("phalanx")?;
     let spells = |key: &&String| {
         let name = key.rsplit('.').next().unwrap_or(key);
-        // Docker's links inject `PHALANX_NAME`, and `PHALANX_URL` belongs to the command line.
+        // A key also matches without its section, except for a few generic names: Docker's links inject
+        // `PHALANX_NAME`, and the command-line client reads `PHALANX_URL`.
         letters(key) == written
             || (letters(name) == written && !matches!(name, "name" | "url" | "nodes"))
     };

@@ -1,7 +1,7 @@
 //! Settings errors, which report all problems at once.
 //!
-//! Invariant: each message names the key, its origin (file and line, or variable) and the fix,
-//! because the reader's node has just failed to start.
+//! Invariant: each message names the key, its origin (file and line, or variable) and the fix.
+//! The operator who reads it has a node that will not start, and needs all three.
 
 use std::fmt;
 use std::io;
@@ -21,13 +21,13 @@ pub enum SettingsError {
         path = .path.display()
     )]
     Missing {
-        /// The file as it was named.
+        /// The file's path, as given by the caller.
         path: PathBuf,
     },
     /// The file cannot be read as text.
     #[error("{path}: the file cannot be read: {source}", path = .path.display())]
     Unreadable {
-        /// The file as it was named.
+        /// The file's path, as given by the caller.
         path: PathBuf,
         /// The I/O error.
         source: io::Error,
@@ -39,7 +39,7 @@ pub enum SettingsError {
         at = .key.as_ref().map(|key| format!(" at `{key}`")).unwrap_or_default(),
     )]
     Syntax {
-        /// The file as it was named.
+        /// The file's path, as given by the caller.
         path: PathBuf,
         /// Line of the first mistake, from 1.
         line: usize,
@@ -101,7 +101,7 @@ pub enum ProblemKind {
         /// What was expected.
         expected: &'static str,
     },
-    /// A block lacks a key that has no default.
+    /// A `[[...]]` block lacks a key that has no default.
     MissingKey,
     /// The value has the wrong type or form.
     BadValue {

@@ -1,5 +1,5 @@
-//! Settings that cannot be added to `Settings` without breaking its public API. Both types can share a file
-//! section.
+//! Settings that cannot be added to `Settings` without breaking its public API. One section of the file can hold keys
+//! of both `Settings` and `ExtraSettings`.
 //!
 //! Invariant: each key belongs to either [`Settings`] or [`ExtraSettings`], never to both.
 
@@ -17,9 +17,9 @@ use super::{
 /// The settings that [`Settings`] has no field for.
 ///
 /// Applications may construct `Settings` and most of its sections as struct literals, so adding fields to
-/// them would be a breaking change. Newer keys are fields of this type instead, named as in the file. Get a
-/// value from [`LoadedSettings::load`](super::LoadedSettings::load), or change the default, and pass it to
-/// `NodeBuilder::extra_settings`.
+/// them would be a breaking change. Newer keys are fields of this type instead, named as in the file. Get an
+/// `ExtraSettings` from [`LoadedSettings::load`](super::LoadedSettings::load), or modify `ExtraSettings::default()`,
+/// and pass it to `NodeBuilder::extra_settings`.
 // No `deny_unknown_fields`, here or in a section: the input also contains the keys of `Settings`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -95,7 +95,7 @@ pub(super) fn to_dict(part: &impl Serialize) -> Result<Dict, Box<figment::Error>
     Ok(Value::serialize(part)?.into_dict().unwrap_or_default())
 }
 
-/// Removes the keys of `unwanted`, and the sections that this leaves empty.
+/// Removes from `values` every key that `unwanted` has, and any section that becomes empty as a result.
 fn remove_keys(values: &mut Dict, unwanted: &Dict) {
     for (name, unwanted) in unwanted {
         if let (Some(Value::Dict(_, section)), Value::Dict(_, keys)) =

@@ -56,7 +56,8 @@ fn parse(path: &Path, text: &str) -> Result<Vec<(String, Tree)>, SettingsError> 
     }
 }
 
-/// Finds a Unicode space or quote lookalike, as pasted from web pages and word processors.
+/// Finds a character on this line that only looks like an ASCII space or quote. Text pasted from web pages and word
+/// processors often has such characters.
 fn lookalike_in(text: &str, line: usize) -> Option<char> {
     let lookalikes = "\u{200b}\u{2018}\u{2019}\u{201c}\u{201d}";
     let mut characters = text

@@ -57,8 +57,8 @@ impl LoadedSettings {
     /// override earlier ones. The default sizes of caches and buffers are lowered to fit the memory limit of the
     /// process's cgroup.
     ///
-    /// Pass `extra` to `NodeBuilder::extra_settings`, and
-    /// `settings` to its `run` or `start`.
+    /// Pass the result's `extra` field to `NodeBuilder::extra_settings`, and its `settings` field to the builder's
+    /// `run` or `start`.
     ///
     /// # Errors
     /// The file is missing, unreadable or not TOML; or [`SettingsError::Invalid`] with every
@@ -135,11 +135,11 @@ impl LoadedSettings {
         &self.warnings
     }
 
-    /// Reports problems that were found outside the settings, such as a missing file. Each is a key and a
-    /// message.
+    /// Turns problems that the caller has found, such as a setting that names a missing file, into a settings error.
+    /// Each item of `found` is a key and a message.
     ///
     /// # Errors
-    /// [`SettingsError::Invalid`] with all of them, unless there are none.
+    /// [`SettingsError::Invalid`] with all the problems, unless `found` is empty.
     pub fn refuse_for(
         &self,
         found: impl IntoIterator<Item = (&'static str, String)>,
@@ -152,7 +152,7 @@ impl LoadedSettings {
         refuse_if_any(problems)
     }
 
-    /// Like [`Self::refuse_for`], for a key in a user-named section.
+    /// Like [`Self::refuse_for`], for a key that is known only at run time, such as one in `[stores.NAME]`.
     #[doc(hidden)]
     pub fn refuse_for_key(&self, found: Option<(String, String)>) -> Result<(), SettingsError> {
         let problem = |(key, rule): (String, String)| {

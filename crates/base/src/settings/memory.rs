@@ -6,10 +6,10 @@ use super::Settings;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
-/// A node's memory with empty caches: code, stacks, and non-configurable buffers.
+/// The memory that a node uses with empty caches: code, stacks, and non-configurable buffers.
 const BASE_BYTES: f64 = (48 * MIB) as f64;
-/// The budgeted share of the memory limit. The remainder covers allocator overhead, connections and the page
-/// cache.
+/// The share of the memory limit that `BASE_BYTES` and the configurable caches and buffers may use together. The rest
+/// is left for allocator overhead, connections and the page cache.
 const PLANNED_SHARE: f64 = 0.75;
 
 /// Log messages from [`fit`].
@@ -27,7 +27,7 @@ struct Size<'a> {
     value: &'a mut usize,
     /// The most memory that each unit of `value` can use, in bytes.
     weight: usize,
-    /// The minimum for a lowered default.
+    /// A default is never lowered below this value.
     floor: usize,
 }
 

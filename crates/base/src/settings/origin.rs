@@ -10,7 +10,7 @@ pub enum Origin {
     Default,
     /// A line of the settings file.
     File {
-        /// The file as it was named by the caller.
+        /// The file's path, as given by the caller.
         path: PathBuf,
         /// Line of the key, from 1.
         line: usize,

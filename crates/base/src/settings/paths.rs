@@ -1,6 +1,6 @@
 //! Handles path settings that contain unexpanded shell syntax: quotes, `~` and variables.
 //!
-//! Taken literally, such a path names a new directory, and the node would start empty.
+//! If such a path were taken literally as the data directory, the node would create it and start without its data.
 //!
 //! Invariant: a path that exists as written is used as written, because a node may already keep its
 //! data there.
@@ -81,7 +81,7 @@ pub(crate) fn resolve(
     if meant.as_ref().is_ok_and(|meant| meant == path) {
         return Ok(None);
     }
-    // An inaccessible path may still hold data.
+    // If it is unknown whether the path exists, assume that it does: it may hold data.
     if path.try_exists().unwrap_or(true) {
         let literal = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
         return Ok(Some(format!(

@@ -15,7 +15,7 @@ use super::schema::{VARIABLE_PREFIX, value_at, variable_of};
 
 const POLICY: &str = "auth.policy_file";
 
-/// Keys that disable a protection when empty, with the consequence.
+/// The keys that disable a protection when empty, each with a description of the consequence for the error message.
 const PROTECTIONS: [(&str, &str); 7] = [
     (POLICY, "let everybody in without a token"),
     ("http.tls.certificate_file", "turn HTTPS off"),
@@ -32,11 +32,11 @@ const PROTECTIONS: [(&str, &str); 7] = [
     ("http.allowed_hosts", "serve every host name"),
 ];
 
-/// Maximum edit distance of a misspelt variable name.
+/// The maximum edit distance at which a variable's name counts as a misspelling of a setting's variable.
 const MAX_TYPOS: usize = 2;
 
-/// Finds settings that would accidentally disable a protection. Records each error in its source, `file` or
-/// `environment`.
+/// Finds settings that would accidentally disable a protection. Records each error in the layer that caused it: `file`
+/// or `environment`.
 pub(super) fn check(variables: &[(OsString, OsString)], file: &mut Layer, environment: &mut Layer) {
     for (key, consequence) in PROTECTIONS {
         let (in_file, in_environment) = (is_set(file, key), is_set(environment, key));
@@ -74,7 +74,7 @@ pub(super) fn check(variables: &[(OsString, OsString)], file: &mut Layer, enviro
     }
 }
 
-/// Whether a layer turns a protection on or off; `None` if it does not have the key.
+/// Whether `layer` gives the protection's key a non-empty value, which turns it on. `None` if `layer` lacks the key.
 fn is_set(layer: &Layer, key: &str) -> Option<bool> {
     Some(match value_at(&layer.values, key)? {
         Value::String(_, text) => !unquoted(text).trim().is_empty(),

@@ -51,7 +51,8 @@ impl Violation {
     }
 }
 
-/// Key, minimum and maximum. [`open_files`] further restricts `journal.max_open_files`.
+/// The allowed range of each integer setting, as (key, minimum, maximum). [`open_files`] further restricts
+/// `journal.max_open_files`.
 pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("node.id", 1, i64::MAX as i128),
     ("node.shutdown_grace_ms", 0, 600_000),
@@ -270,7 +271,7 @@ fn zone_name(key: &str, zone: &str, found: &mut Vec<Violation>) {
     }
 }
 
-/// Roles must be non-empty and distinct, and bootstrapping needs `command`.
+/// `node.roles` must list at least one role and none twice. A node that bootstraps a cluster needs the role `command`.
 fn roles(settings: &Settings, found: &mut Vec<Violation>) {
     let node = &settings.node;
     let distinct: BTreeSet<Role> = node.roles.iter().copied().collect();
@@ -310,7 +311,7 @@ fn origins_and_hosts(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-/// The principal header must be valid, and configured if required.
+/// `http.principal_header` must be valid, and must be set if `http.require_principal` is true.
 fn principal(settings: &Settings, found: &mut Vec<Violation>) {
     let http = &settings.http;
     let (header, required) = ("http.principal_header", "http.require_principal");
@@ -354,7 +355,7 @@ fn elections(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-/// Room in a replication message beyond one whole entry, for other entries and headers.
+/// The room that a replication message needs for headers and other entries, in addition to one full-size log entry.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 2 << 20;
 
 /// A log entry and a request's body must fit into a message between members, or they could be
@@ -379,7 +380,8 @@ fn messages(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-/// Limits nest: an aggregate within its shard within the node.
+/// Checks that the admission limits are consistent. For example, the in-flight limit of an aggregate must not exceed
+/// that of a shard, which must not exceed that of the node.
 fn admission(settings: &Settings, found: &mut Vec<Violation>) {
     let actors = &settings.actors;
     let node = ("actors.max_in_flight", actors.max_in_flight);

@@ -27,7 +27,8 @@ pub(crate) const HIDDEN: &str = "(not shown)";
 pub(crate) struct Schema {
     /// The default of every key.
     pub(super) defaults: Dict,
-    /// The defaults plus an example block in every list, showing its keys.
+    /// The defaults, plus one example item in each list or named section that is empty by default. The examples show
+    /// which keys and types are allowed there.
     pub(super) example: Dict,
 }
 
@@ -102,7 +103,7 @@ impl Schema {
         value_at(&self.defaults, key).map(|value| tree::to_toml(value).to_string())
     }
 
-    /// The known name of this shape most similar to `key`.
+    /// The known key or section name that has the given `shape` and is most similar to `key`.
     pub(super) fn nearest(&self, key: &str, shape: Shape) -> String {
         self.nearest_of(key, |_, known| known == shape)
     }
@@ -181,7 +182,7 @@ pub(crate) fn collect_values<'a>(
     }
 }
 
-/// A key within a section; the root has the empty name.
+/// Joins a section's path and a name into a dotted key. `section` is empty for the top level.
 pub(crate) fn join(section: &str, name: &str) -> String {
     if section.is_empty() {
         name.to_owned()

@@ -22,7 +22,8 @@ pub(crate) enum Node {
     Section(Vec<(String, Tree)>),
 }
 
-/// Converts a TOML item into a tree. `place` maps byte offsets to origins; items without a span inherit their parent's.
+/// Converts a TOML item into a tree. `place` maps a byte offset in the text to an origin. An item without a span gets
+/// its parent's origin.
 pub(crate) fn from_item(item: &Item, origin: Origin, place: &dyn Fn(usize) -> Origin) -> Tree {
     let at = |span: Option<std::ops::Range<usize>>| {
         span.map_or_else(|| origin.clone(), |span| place(span.start))

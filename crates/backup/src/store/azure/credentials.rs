@@ -15,7 +15,7 @@ use super::workload_identity::WorkloadIdentity;
 use crate::store::client::Client;
 use crate::store::credentials::CredentialsError;
 
-/// A SAS token becomes part of each URL, and `object_store` panics if a URL is too long.
+/// The size limit of the secret. A SAS token becomes part of each URL, and `object_store` panics if a URL is too long.
 const MAX_SECRET_BYTES: usize = 8192;
 
 #[derive(Debug)]
@@ -75,7 +75,8 @@ fn parse_file(file: &Path, text: io::Result<String>) -> Result<AzureCredential, 
     }
 }
 
-/// Takes only the secret from a connection string or a SAS URL. The settings decide where requests go.
+/// Parses an account key, a SAS token, a SAS URL or a connection string. Any address in `text` is ignored, because
+/// only the settings decide where requests go.
 fn parse(text: &str) -> Option<AzureCredential> {
     // The Azure CLI prints a token in quotes by default.
     let text = text

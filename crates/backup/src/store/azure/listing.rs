@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct RetainedCopy {
     /// The object's name in the store.
     pub(crate) object: String,
-    /// Empty if another program uploaded the blob in blocks. All such copies of an object count as one.
+    /// The content's MD5 hash. Empty if another program uploaded the blob in blocks; all copies of an object that lack
+    /// a hash compare as equal.
     pub(crate) md5: String,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Page {
-    /// This is required, so that a proxy's error page is not taken for an empty listing.
+    /// Has no default, so that a proxy's error page fails to parse instead of passing for an empty listing.
     pub(super) blobs: Entries,
     #[serde(default)]
     pub(super) next_marker: String,
@@ -57,7 +58,7 @@ struct Properties {
 }
 
 impl Entry {
-    /// Only an account with a hierarchical namespace says whether an entry is a file or a directory.
+    /// Whether the account has a hierarchical namespace. Only such accounts list a resource type (file or directory).
     pub(super) fn is_in_hierarchical_namespace(&self) -> bool {
         let (Self::Blob(fields) | Self::BlobPrefix(fields)) = self;
         !fields.properties.resource_type.is_empty()

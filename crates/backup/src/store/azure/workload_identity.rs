@@ -1,9 +1,10 @@
 //! Access tokens for Azure Storage, which Microsoft Entra ID issues in exchange for a federated token.
 //!
-//! `object_store`'s own provider sends the file's final newline with the token, and could not report Entra's error
-//! without the risk of quoting the token.
+//! `object_store`'s own provider is not used. It sends the token file's final newline as part of the token, and its
+//! errors could not be reported safely, because Entra's response may quote the token.
 //!
-//! Invariant: the token goes only to [`authority`]. No redirect is followed, and no SDK environment variable is read.
+//! Invariant: the federated token goes only to [`authority`]. No redirect is followed, and no SDK environment variable
+//! is read.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -27,7 +28,8 @@ pub(super) struct WorkloadIdentity {
     endpoint: String,
     client_id: String,
     token_file: PathBuf,
-    /// The access token, and when to renew it. Locked during an exchange, so that concurrent requests share one.
+    /// The access token, and when to renew it. The lock is held while a new token is fetched, so that concurrent
+    /// requests cause only one token exchange.
     current: Mutex<Option<(Arc<AzureCredential>, Instant)>>,
 }
 
@@ -45,7 +47,8 @@ struct Grant {
     expires_in: u32,
 }
 
-/// Only Azure's public cloud has a default, so a token that is meant for another cloud never goes there.
+/// The URL of the Entra ID service: `backup.sts_endpoint`, if set. The default applies only if `service` is in Azure's
+/// public cloud, so that a token for another cloud is never sent to the public one.
 fn authority<'a>(settings: &'a BackupSettings, service: &str) -> Option<&'a str> {
     let is_public =
         service.ends_with(".core.windows.net") || service.ends_with(".storage.azure.net");

@@ -1,4 +1,4 @@
-//! Validates `[auth]` and `[http.tls]`. The files are read later, by `serve` and `check-config`.
+//! Validates `[auth]` and `[http.tls]`. The files that they name are read later, by `serve` and `check-config`.
 
 use std::net::IpAddr;
 use std::path::Path;

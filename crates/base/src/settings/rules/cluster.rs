@@ -122,8 +122,8 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-/// A node that uses a loopback address although a peer appears to be remote. This is not a rule violation,
-/// because earlier releases accepted it and a proxy or loopback alias can make it work.
+/// Reports that this node uses a loopback address although a peer appears to be remote. This is not a rule violation,
+/// because earlier releases accepted such settings, and a proxy or loopback alias can make them work.
 #[derive(Debug)]
 pub struct LoopbackMember {
     pub key: &'static str,
@@ -188,8 +188,8 @@ fn unique<T: Eq + Hash + std::fmt::Debug>(
     }
 }
 
-/// Whether `text` is `host:port`, with IPv6 in brackets, a non-zero port and no wildcard host, which would connect each
-/// peer to itself.
+/// Whether `text` is `host:port`, with any IPv6 address in brackets and a non-zero port. A wildcard host such as
+/// `0.0.0.0` is refused, because a peer that dials it would connect to itself.
 pub fn is_host_port(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
@@ -202,7 +202,7 @@ pub fn is_host_port(text: &str) -> bool {
             .parse::<Ipv6Addr>()
             .is_ok_and(|address| !address.is_unspecified()),
         None => {
-            // The maximum DNS name length.
+            // 253 is the maximum length of a DNS name.
             (1..=253).contains(&host.len())
                 && host
                     .chars()
@@ -210,7 +210,7 @@ pub fn is_host_port(text: &str) -> bool {
                 && host.parse() != Ok(Ipv4Addr::UNSPECIFIED)
         }
     };
-    // `u16::from_str` would also accept a leading plus.
+    // Check the digits first, because `u16::from_str` also accepts a leading `+`.
     host_fits
         && port.chars().all(|digit| digit.is_ascii_digit())
         && port.parse::<u16>().is_ok_and(|port| port > 0)

@@ -1,7 +1,7 @@
 //! Validates `log.level`.
 //!
-//! Rejects a word that is neither a level nor a directive. The filter would treat it as a module
-//! name and hide all other modules, so `warning` would silence the node.
+//! Rejects a bare word that is not a level. `EnvFilter` would treat it as a module name and hide the logs of all other
+//! modules. For example, `warning` instead of `warn` would silence the node.
 //!
 //! Invariant: an accepted value gives a level for every module that it names.
 

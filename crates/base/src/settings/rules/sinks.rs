@@ -49,7 +49,8 @@ impl<'a> Section<'a> {
 
     fn report(&mut self, key: &str, rule: &str) {
         let path = format!("{}s.{}", self.noun, self.name);
-        // A missing key has no line number, so fall back to the section's other keys.
+        // If `key` is missing, it has no line number. List the section's other keys too, so that the error can point
+        // to one of their lines.
         let places = std::iter::once(key).chain(self.keys.iter().map(String::as_str));
         let places: Vec<String> = places.map(|key| format!("{path}.{key}")).collect();
         let places: Vec<&str> = places.iter().map(String::as_str).collect();
@@ -57,7 +58,8 @@ impl<'a> Section<'a> {
         self.found.push(Violation::new(&places, rule));
     }
 
-    /// Checks which keys are set. The optional connection keys of `kind` are always allowed.
+    /// Reports `required` keys that are missing, and set keys that do not apply. Besides `required` and `optional`,
+    /// `COMMON_KEYS` and the connection keys of `kind` apply.
     fn check_keys(&mut self, kind: SinkKind, required: &[&str], optional: &[&str]) {
         let (kind_name, is_built, connection): (_, _, &[&str]) = match kind {
             SinkKind::Webhook => (

@@ -25,7 +25,8 @@ pub(crate) fn check(settings: &Settings, found: &mut Vec<Violation>) {
         found.push(Violation::new(&[key, with], rule));
     }
     let name = &settings.cluster.name;
-    // A numeric last DNS label would look like an IP address.
+    // The name is the last label of the DNS names in certificates. If it were all digits, such a DNS name would look
+    // like an IP address.
     let is_number = name.chars().all(|letter| letter.is_ascii_digit());
     if name.len() > 63 || name.starts_with('-') || name.ends_with('-') || is_number {
         let rule = format!(

@@ -1,4 +1,4 @@
-//! Validates `[tracing]`. The files are read later, by `serve` and `check-config`.
+//! Validates `[tracing]`. The files that it names are read later, by `serve` and `check-config`.
 
 use super::Violation;
 use super::backup::is_endpoint;

@@ -1,7 +1,7 @@
 //! Section `[actors]`: limits on aggregates in memory and on admitted work.
 //!
-//! Invariant after validation: admission limits nest (aggregate within shard within node), so each
-//! has an effect.
+//! Invariant after validation: the in-flight limit per aggregate is at most the limit per shard, which is at most the
+//! limit per node. Otherwise the narrower limit could never be reached.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +14,9 @@ pub struct ActorSettings {
     ///
     /// Default 50000, range 1 to 100000000. Larger saves activations; smaller saves memory.
     pub max_resident: usize,
-    /// Maximum total encoded size of the resident states of 4 KiB or more, in bytes. Beyond it, the least
-    /// recently used idle ones are passivated. A state in memory may take several times its encoded size.
+    /// Maximum total encoded size of the states in memory, in bytes. Only states of 4 KiB or more count. Beyond the
+    /// limit, the least recently used idle aggregates are passivated. A state in memory may take several times its
+    /// encoded size.
     ///
     /// Default 268435456 (256 MiB), range 4096 to 1099511627776. Larger saves activations of large
     /// aggregates; smaller saves memory.
@@ -50,8 +51,8 @@ pub struct ActorSettings {
     ///
     /// Default 8192, range 1 to 10000000. Larger absorbs higher peaks; smaller keeps queueing delay short.
     pub max_in_flight: usize,
-    /// Maximum total size of the request bodies in flight, and separately of the large states being sent to
-    /// readers, in bytes; further requests get 503. It must be at least `http.max_body_bytes`.
+    /// Maximum total size of the request bodies in flight, in bytes; further requests get 503. The same limit applies
+    /// separately to the large states being sent to readers. It must be at least `http.max_body_bytes`.
     ///
     /// Default 134217728 (128 MiB), range 1024 to 1099511627776. Larger absorbs higher peaks; smaller limits
     /// memory use under load.

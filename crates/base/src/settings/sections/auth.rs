@@ -32,7 +32,8 @@ impl AuthSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct IssuerSettings {
-    /// The `iss` claim of its tokens, and the base of its discovery document. Required.
+    /// The issuer's URL. It is the `iss` claim of the issuer's tokens, and the base URL of its OpenID Connect discovery
+    /// document. Required.
     pub url: String,
     /// What the audience claim must be or contain. Required.
     pub audience: String,
@@ -56,7 +57,7 @@ pub struct IssuerSettings {
     ///
     /// Default true.
     pub split_roles: bool,
-    /// The roles that the roles claim may grant. If the list is empty, it grants none.
+    /// The roles that a token may get through `roles_claim`. An empty list allows none.
     ///
     /// Default `None`: every role of the policy.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,7 +78,8 @@ pub struct IssuerSettings {
     ///
     /// Default "": the system's CAs.
     pub ca_file: PathBuf,
-    /// A file with a bearer token for discovery and the key set. It is reloaded when it changes.
+    /// A file with a bearer token to send when fetching the discovery document and the key set. It is reloaded when it
+    /// changes.
     ///
     /// Default "": no token.
     pub token_file: PathBuf,
@@ -92,7 +94,7 @@ pub struct IssuerSettings {
 }
 
 impl IssuerSettings {
-    /// The keys that a block must have.
+    /// The keys that every `[[auth.issuers]]` block must have.
     pub(crate) const REQUIRED_KEYS: [&str; 2] = ["url", "audience"];
 
     /// `url` without its trailing slash, which only some providers include.
@@ -110,7 +112,7 @@ impl IssuerSettings {
         }
     }
 
-    /// Every path, with its key.
+    /// Every setting that is a file path, with its key.
     pub(crate) fn paths(&mut self) -> [(&'static str, &mut PathBuf); 4] {
         [
             ("jwks_file", &mut self.jwks_file),

@@ -25,12 +25,13 @@ pub struct BackupSettings {
     /// The CAs to trust for `endpoint` and `sts_endpoint`, in PEM. If empty (the default), uses the system's
     /// CAs.
     pub ca_file: PathBuf,
-    /// An OpenID Connect token that is exchanged for temporary credentials. Empty by default.
+    /// A file with an OpenID Connect token, which is exchanged for temporary credentials. Empty by default.
     pub web_identity_token_file: PathBuf,
-    /// The role that the token assumes. S3 requires it with `web_identity_token_file`.
+    /// The IAM role to assume with the token in `web_identity_token_file`. Required for S3 if that file is set.
     pub role_arn: String,
-    /// The STS URL for the token exchange. If empty (the default), uses `endpoint`, or else Amazon's STS in
-    /// `region`. For Azure it is the authority host, which has a default only in the public cloud.
+    /// The URL of the service that exchanges the web identity token for credentials. If empty (the default), S3 uses
+    /// `endpoint`, or else Amazon's STS in `region`. For Azure this is the Entra ID authority host, which must be set
+    /// outside Azure's public cloud.
     pub sts_endpoint: String,
     /// The Microsoft Entra tenant of the workload identity. Azure requires it with `web_identity_token_file`.
     pub azure_tenant_id: String,

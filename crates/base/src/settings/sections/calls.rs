@@ -18,8 +18,8 @@ pub struct CallSettings {
     ///
     /// Default 32, range 1 to 65536.
     pub max_in_flight: usize,
-    /// Age at which a call without an outcome is parked, in seconds. Keep it below the provider's
-    /// retention of idempotency keys.
+    /// Age at which a call that still has no outcome is parked and no longer retried, in seconds. Keep it below the
+    /// time for which the called service remembers idempotency keys.
     ///
     /// Default 82800 (23 hours), range 1 to 31536000.
     pub give_up_after_s: u64,

@@ -26,10 +26,10 @@ pub struct ClusterSettings {
     ///
     /// Default "": the same as `cluster.listen`.
     pub advertise: String,
-    /// Whether an empty node bootstraps a new cluster with its peers.
+    /// Whether a node without data bootstraps a new cluster with its peers.
     ///
-    /// Default true. With false, an empty node waits for `phalanx cluster join`; its peers are then members
-    /// of the running cluster, through which it finds the others.
+    /// Default true. With false, such a node waits for `phalanx cluster join`. Its `peers` must then be members of the
+    /// running cluster; it learns about the remaining members from them.
     pub bootstrap: bool,
     /// Number of shards, each with its own leader and log. It is fixed at the first start.
     ///
@@ -62,7 +62,7 @@ pub struct ClusterSettings {
     /// voters, in milliseconds; it then gets 503 `no-leader`.
     ///
     /// Default 500, range 0 to 600000. Larger hides brief disconnections; smaller sends clients to the other
-    /// side of a partition sooner.
+    /// side of a network partition sooner.
     pub isolated_wait_ms: u64,
     /// The other members, as `[[cluster.peers]]` blocks. The list may include this node, so that all nodes
     /// can share it; loading removes that entry.

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 pub struct EffectSettings {
     /// Maximum number of effects that a shard's leader delivers at once; timers have a separate limit of the
-    /// same size. One aggregate may use at most an eighth of the limit. Each target shard and type also has reserved
-    /// deliveries on top of the limit.
+    /// same size. One aggregate may use at most an eighth of the limit. On top of the limit, a few deliveries are
+    /// reserved for each pair of target shard and aggregate type.
     ///
     /// Default 256, range 1 to 65536. Larger clears a backlog sooner; smaller leaves more of
     /// `actors.max_in_flight` for clients.
@@ -18,7 +18,7 @@ pub struct EffectSettings {
     ///
     /// Default 1000, range 1 to 100000. Larger allows a wider fan-out; smaller catches a mistake sooner.
     pub max_per_command: usize,
-    /// Maximum length of a chain of effects, each caused by the previous one; the next effect is parked.
+    /// Maximum length of a chain of effects, each caused by the previous one. An effect beyond that length is parked.
     ///
     /// Default 100, range 1 to 1000000. Larger allows longer sagas; smaller stops a loop sooner.
     pub max_depth: u32,

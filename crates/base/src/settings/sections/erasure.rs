@@ -12,7 +12,8 @@ pub struct ErasureSettings {
     ///
     /// Default 604800 (seven days), range 1 to 31536000.
     pub purge_interval_s: u64,
-    /// Rate limit for purging the backup and a busy node's log, in bytes per second.
+    /// Rate limit for a purge, in bytes per second. It always applies to purging the backup. It applies to purging a
+    /// node's log only while that node is busy.
     ///
     /// Default 33554432, range 65536 to 10737418240.
     pub bytes_per_second: u64,

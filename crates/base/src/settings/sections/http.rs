@@ -40,7 +40,7 @@ pub struct HttpSettings {
     /// Default 10000, range 10 to 600000. Larger waits longer for a slow disk or a new leader; smaller makes
     /// clients retry sooner.
     pub request_timeout_ms: u64,
-    /// How long a stopping node still answers one more request on each open connection, in milliseconds.
+    /// How long a stopping node keeps each connection open for one last request, in milliseconds.
     ///
     /// Default 250, range 0 to 60000. Larger lets slow clients learn that the connection is closing, so that
     /// no request has an unclear outcome; smaller stops sooner when connections are idle.
@@ -113,8 +113,8 @@ pub struct HttpSettings {
     ///
     /// Default false. True requires `http.principal_header`.
     pub require_principal: bool,
-    /// How long after an aggregate's last write `after=` justifies a fresh read, in seconds. A later read
-    /// needs a declared justification, or gets 428.
+    /// For how long after an aggregate's last write a client may read its state by passing only `after=`, in seconds. A
+    /// later read gets 428, unless it names one of the justifications that the aggregate type declares.
     ///
     /// Default 0 (no limit), range 0 to 86400.
     pub after_write_window_s: u64,

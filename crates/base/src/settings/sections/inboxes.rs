@@ -1,4 +1,5 @@
-//! Sections `[inboxes.NAME]`: the secrets with which senders sign their requests, and retryable rejections.
+//! Sections `[inboxes.NAME]`: the secrets with which senders sign their requests, and which rejections a sender should
+//! retry.
 
 pub(crate) mod sources;
 
@@ -11,8 +12,8 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 #[non_exhaustive]
 pub struct InboxSettings {
-    /// The signature scheme. Required for a module's inbox with secrets; Rust inboxes default to Standard
-    /// Webhooks.
+    /// The signature scheme. It is required if the inbox is defined in a module and has secrets. An inbox defined in
+    /// Rust defaults to Standard Webhooks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signature: Option<SignatureScheme>,
     /// Files that each hold a secret. A request that is signed with one of them needs no token.

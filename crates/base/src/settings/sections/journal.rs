@@ -11,8 +11,8 @@ pub struct JournalSettings {
     /// Free disk space below which commands get 507, in bytes; 0 allows a full disk. Compaction sizes its
     /// files to fit into this reserve.
     ///
-    /// Default 268435456 (256 MiB), range 0 to 1099511627776. Larger gives fewer files; smaller uses more of
-    /// the disk.
+    /// Default 268435456 (256 MiB), range 0 to 1099511627776. Larger gives fewer files; smaller lets the journal fill
+    /// more of the disk.
     pub reserve_free_bytes: u64,
     /// Write buffer for log entries before they are flushed to a table file, in bytes.
     ///
@@ -39,10 +39,9 @@ pub struct JournalSettings {
     /// Default 86400 (24 hours), range 1 to 2592000. Larger makes later retries safe; smaller saves disk
     /// space.
     pub idempotency_retention_s: u64,
-    /// Maximum number of open table files; -1 keeps all open, and values below 64 count as 64.
+    /// Maximum number of open table files; -1 keeps all open, and other values below 64 count as 64.
     ///
-    /// Default 512, range -1 to 1000000 without 0 to 15. Larger reopens files less often; smaller saves file
-    /// descriptors.
+    /// Default 512; either -1, or 16 to 1000000. Larger reopens files less often; smaller saves file descriptors.
     pub max_open_files: i32,
     /// Read rate of the background scrub, which checks the journal for corruption; 0 turns it off.
     ///

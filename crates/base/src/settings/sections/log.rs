@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogSettings {
-    /// Lowest level that is logged, also per module, as in `info,phalanx::journal=debug`.
+    /// Lowest level that is logged. It can also be set per module, as in `info,phalanx::journal=debug`.
     ///
-    /// Default `info`; `off`, `error`, `warn`, `info`, `debug`, `trace` or directives in the syntax
-    /// of `tracing`'s `EnvFilter`. A finer level costs time and disk.
+    /// Default `info`. Use `off`, `error`, `warn`, `info`, `debug`, `trace`, or directives in the syntax
+    /// of `tracing`'s `EnvFilter`. A more verbose level costs time and disk.
     pub level: String,
-    /// Log format.
+    /// Log format: `human`, `json` or `auto`.
     ///
-    /// Default `auto`; `human`, `json`, or `auto`: human on a terminal and JSON otherwise.
+    /// Default `auto`, which means `human` on a terminal and `json` otherwise.
     pub format: LogFormat,
 }
 

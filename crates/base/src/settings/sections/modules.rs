@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[serde(default)]
 #[non_exhaustive]
 pub struct ModuleSettings {
-    /// Whether this node accepts deployments. `None` (written `"auto"`) accepts them only with `[auth]` or on
-    /// loopback.
+    /// Whether this node accepts deployments. `None` (written `"auto"`) accepts them only if authentication is on, or
+    /// the node listens on a loopback address.
     ///
     /// Default `"auto"`.
     #[serde(serialize_with = "write_auto", deserialize_with = "read_auto")]
@@ -18,11 +18,12 @@ pub struct ModuleSettings {
     ///
     /// Default true.
     pub samples: bool,
-    /// Engines that run modules at the same time. 0 means one for each core, and at least 2.
+    /// Number of JavaScript engines that run modules in parallel. 0 means one for each core, and at least 2.
     ///
     /// Default 0, range 0 to 128.
     pub engines: usize,
-    /// CPU time of one call into a module, in milliseconds. Loading and each replayed event get ten times as much.
+    /// CPU time limit of one call into a module, in milliseconds. Loading a module gets ten times as much, and so does
+    /// each replayed event.
     ///
     /// Default 250, range 10 to 60000.
     pub cpu_limit_ms: u64,
@@ -30,19 +31,20 @@ pub struct ModuleSettings {
     ///
     /// Default 134217728, range 8388608 to 2147483648.
     pub heap_bytes: usize,
-    /// Largest source of a module, in bytes. Half of `transport.max_message_bytes` limits it too.
+    /// Maximum size of a module's source code, in bytes. The size is also limited to half of
+    /// `transport.max_message_bytes`.
     ///
     /// Default 4194304, range 1024 to 67108864.
     pub max_source_bytes: usize,
-    /// Maximum aggregates per type that a new module version replays before activation, within four seconds. The
-    /// others are checked afterwards.
+    /// Maximum number of aggregates per type that are replayed to check a new module version before it is activated.
+    /// That check stops after four seconds. The remaining aggregates are checked after the activation.
     ///
     /// Default 1000000, range 0 to 1000000.
     pub verify_sample: usize,
 }
 
 impl ModuleSettings {
-    /// `engines`, with 0 resolved from the core count.
+    /// The number of engines to run: `engines`, or if that is 0, the number of cores but at least 2.
     #[doc(hidden)]
     #[must_use]
     pub fn engine_count(&self) -> usize {

@@ -47,7 +47,7 @@ pub struct NodeSettings {
 }
 
 impl NodeSettings {
-    /// Whether this node has a role.
+    /// Whether this node has the given role.
     #[must_use]
     pub fn has(&self, role: Role) -> bool {
         self.roles.contains(&role)

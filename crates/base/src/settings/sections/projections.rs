@@ -42,12 +42,12 @@ pub struct ProjectionSettings {
     /// Default 15, range 0 to 10000. Larger leaves more resources for commands; smaller reduces the lag of
     /// views.
     pub commit_interval_ms: u64,
-    /// Commit interval while no view of this node has been read for ten seconds, in milliseconds, if it
-    /// exceeds `commit_interval_ms`. Larger batches cost far less, and the next reader waits briefly for the
-    /// view to catch up. It does not apply to PostgreSQL, where other nodes read the same rows.
+    /// The commit interval that applies once no view of this node has been read for ten seconds, in milliseconds. It
+    /// has no effect unless it exceeds `commit_interval_ms`. Larger batches cost far less, but the next reader waits
+    /// briefly for the view to catch up. It does not apply to PostgreSQL, where other nodes read the same rows.
     ///
     /// Default 1000, range 0 to 60000. Larger leaves more resources for commands; smaller reduces the lag
-    /// that metrics show meanwhile.
+    /// that metrics show while nobody reads.
     pub unread_interval_ms: u64,
     /// Number of rows per projection that are cached for updates.
     ///
@@ -58,8 +58,9 @@ pub struct ProjectionSettings {
     ///
     /// Default 4, range 1 to 1024. Larger runs more slow queries at once; smaller saves threads and memory.
     pub read_connections: u32,
-    /// Interval at which a node polls PostgreSQL for the read models' offsets while another node writes them
-    /// and a query is waiting, in milliseconds. Otherwise it polls twice a second.
+    /// Interval at which a node polls PostgreSQL for the read models' offsets, in milliseconds. It applies while
+    /// another node writes the read models and a query is waiting for them to catch up. Without a waiting query, the
+    /// node polls twice a second.
     ///
     /// Default 10, range 1 to 10000. Larger reduces database load; smaller answers waiting queries sooner.
     pub follow_interval_ms: u64,
@@ -115,13 +116,14 @@ pub struct ExtraProjectionSettings {
     pub workers: usize,
     /// Maximum number of rows that a grouping query may match.
     pub max_group_rows: u64,
-    /// Memory for buffered rows, shared by a store's view rebuilds; 0 disables bulk loads.
+    /// Memory in which view rebuilds buffer rows to write them in bulk, in bytes. All rebuilds in one store share it.
+    /// 0 turns the buffering off.
     pub rebuild_buffer_bytes: usize,
 }
 
 impl ExtraProjectionSettings {
-    /// `rebuild_buffer_bytes`, whose default shrinks under a low memory limit. `memory::fit` does not budget for
-    /// it, since that would shrink the caches even when no rebuild runs.
+    /// Returns `rebuild_buffer_bytes`, scaled down under a low memory limit if it has its default value. `memory::fit`
+    /// does not budget for this buffer, since that would shrink the caches even when no rebuild runs.
     #[doc(hidden)]
     #[must_use]
     pub fn fitted_rebuild_buffer_bytes(&self) -> usize {

@@ -14,17 +14,18 @@ pub struct RaftSettings {
     /// Default 200, range 5 to 10000. Larger saves messages, which are most of an idle node's work; smaller
     /// lets a lease survive longer pauses.
     pub heartbeat_interval_ms: u64,
-    /// Minimum extra wait before a follower starts an election, after its leader has been silent for
-    /// `election_timeout_max_ms`, in milliseconds. It must be at least two heartbeat intervals. With the
-    /// defaults, a silent leader is replaced after 1.0 to 1.2 s. A follower whose connection to the leader
-    /// is closed, as after a crash of its process, skips this wait.
+    /// Minimum election delay, in milliseconds. After its leader has been silent for `election_timeout_max_ms`, a
+    /// follower waits a further random time, of at least this length, before it starts an election. It must be at least
+    /// two heartbeat intervals. With the defaults, a silent leader is replaced after 1.0 to 1.2 s. A follower whose
+    /// connection to the leader is closed, as when the leader's process crashes, skips the random wait.
     ///
     /// Default 400, range 20 to 60000. Larger tolerates pauses and slow networks; smaller replaces a silent
     /// leader sooner.
     pub election_timeout_min_ms: u64,
-    /// Maximum extra wait before an election, in milliseconds; it must exceed `election_timeout_min_ms`. It
-    /// is also the leader's lease: how long it answers fresh reads from memory after hearing from a quorum.
-    /// Use the same value on every member. The first start after lowering it waits for the difference.
+    /// Maximum of the random wait before an election, in milliseconds; it must exceed `election_timeout_min_ms`. It
+    /// is also the leader's lease: how long the leader answers fresh reads from memory after hearing from a quorum.
+    /// Use the same value on every member. After the value is lowered, the node's next start is delayed by the
+    /// difference, so that earlier, longer leases can expire.
     ///
     /// Default 600, range 20 to 120000. A wider gap to the minimum makes split votes rarer; a narrower one
     /// limits the time without a leader.
@@ -44,11 +45,11 @@ pub struct RaftSettings {
     /// Default 2, range 1 to 64. Larger hides disk and network latency; smaller gives fuller batches and
     /// fewer writes.
     pub proposals_in_flight: usize,
-    /// How long entries are batched for a follower that the quorum does not need, in milliseconds; 0 sends to
-    /// all followers at once. A reply always waits for a quorum to sync.
+    /// How long the leader holds back and batches entries for a follower that is not needed for the quorum, in
+    /// milliseconds; 0 sends to all followers immediately. A reply always waits for a quorum to sync.
     ///
-    /// Default 20, range 0 to 25. Larger saves messages and syncs; smaller delays commands less when the
-    /// faster follower stalls.
+    /// Default 20, range 0 to 25. Larger saves messages and syncs; smaller delays commands less when a follower that
+    /// the quorum does need stalls.
     pub follower_rest_ms: u64,
 }
 

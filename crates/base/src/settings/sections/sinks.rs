@@ -43,7 +43,7 @@ pub struct SinkSettings {
     /// NATS: servers as `nats://host:port`, `tls://host:port` or `host:port`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<String>,
-    /// NATS: the subject, which a JetStream stream must cover.
+    /// NATS: the subject to publish to. A JetStream stream must be configured to capture it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub subject: String,
     /// NATS: a file that holds a token.
@@ -58,7 +58,7 @@ pub struct SinkSettings {
     /// Kafka and NATS: a file that holds the user's password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
-    /// Kafka and NATS: whether to require TLS. Default: only with `ca_file`.
+    /// Kafka and NATS: whether to require TLS. By default, it is required only if `ca_file` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<bool>,
     /// The CAs or self-signed certificates to trust, in PEM. Default: the system's.
@@ -122,7 +122,7 @@ impl SinkSettings {
         }
     }
 
-    /// Every path, with its key.
+    /// Every file path that is set, with its key.
     pub(crate) fn paths(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
         let single = [
             ("headers_file", &mut self.headers_file),

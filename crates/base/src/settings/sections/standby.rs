@@ -18,7 +18,8 @@ pub struct StandbySettings {
     pub name: String,
     /// The timeline to follow. The default, -1, selects the backup's only timeline.
     pub timeline: i64,
-    /// Whether to copy transactions whose aggregates fall into different shards here. Default false.
+    /// Whether to copy a transaction even if its aggregates lie in different shards of the standby, which splits it.
+    /// Default false.
     pub split_transactions: bool,
     /// Interval between polls of the store, in milliseconds. Default 1000, range 10 to 60000.
     pub poll_interval_ms: u64,

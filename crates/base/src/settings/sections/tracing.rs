@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Trace export over OTLP. A key left at its default defers to the standard `OTEL_*` variable.
+/// Trace export over OTLP. For a key left at its default, the corresponding standard `OTEL_*` variable applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -20,7 +20,7 @@ pub struct TracingSettings {
     /// The `service.name` of the spans. If empty (the default), uses `OTEL_SERVICE_NAME` or else
     /// `phalanx`.
     pub service_name: String,
-    /// Headers for the collector, one `Name: value` per line. Default: none.
+    /// A file with headers to send to the collector, one `Name: value` per line. Default: none.
     pub headers_file: PathBuf,
     /// The CAs to trust for `endpoint`, in PEM. If empty (the default), uses the system's CAs.
     pub ca_file: PathBuf,

@@ -76,7 +76,7 @@ impl TlsSettings {
             .all(|(_, file)| !file.as_os_str().is_empty())
     }
 
-    /// Each key with its file.
+    /// The three file paths, each with its setting key.
     #[must_use]
     pub fn files(&self) -> [(&'static str, &Path); 3] {
         [

@@ -54,7 +54,7 @@ pub struct SourceSettings {
     /// A file that holds the user's password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
-    /// Whether to require TLS. Default: only with `ca_file`.
+    /// Whether to require TLS. By default, it is required only if `ca_file` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<bool>,
     /// The CAs or self-signed certificates to trust, in PEM. Default: the system's.
@@ -131,7 +131,7 @@ impl SourceSettings {
         }
     }
 
-    /// Every path, with its key.
+    /// Every file path that is set, with its key.
     pub(crate) fn paths(&mut self) -> impl Iterator<Item = (&'static str, &mut PathBuf)> {
         let files = [
             ("token_file", &mut self.token_file),
