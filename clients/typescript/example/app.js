@@ -1,5 +1,5 @@
-// A live list of the stock node's accounts. Every command goes through the offline queue, and the last rows are kept
-// for a visit without a connection. `?node=URL` names the node.
+// A live list of the bank accounts that the stock `phalanx` binary serves. Every command goes through the offline
+// queue, and the latest rows are cached so that the page also works offline. `?node=URL` sets the node's URL.
 
 import { connect } from "../dist/index.js";
 

@@ -23,7 +23,10 @@ import {
 } from "./writes.js";
 
 export interface SendOptions extends WriteOptions {
-  /** Runs the command only at this version; else it fails with `sequence-mismatch`, or `position-unknown` after a restore. */
+  /**
+   * Runs the command only if the aggregate is at this version. Otherwise the command fails with `sequence-mismatch`,
+   * or with `position-unknown` if the cluster has since been restored.
+   */
   ifMatch?: Condition | undefined;
   /**
    * For commands that overwrite each other, as in autosave. Implies `ordered`. If the previous write is a `latest`
@@ -51,7 +54,7 @@ export type SendResult<Api, T extends string> =
 export interface Scheduled extends Accepted {
   schedule_id: string;
   due: string;
-  /** Set if the schedule under this key is cancelled. The command will not run; schedule it under another key. */
+  /** Set if the key belongs to an earlier schedule that was cancelled. The command will not run; use a new key. */
   cancelled?: true;
 }
 
@@ -62,7 +65,7 @@ export interface AggregateState<S> {
   position: string;
   state: S;
   version: Version;
-  /** In a watch, from the second item on: the events since the previous one. */
+  /** Set in a watch, except on its first item: the events since the previous item. */
   events?: { type: string; sequence_number: number }[];
 }
 
@@ -112,7 +115,7 @@ export class Aggregate<Api, T extends string> extends Handle {
     throw new PhalanxError("unexpected-response", "the node ran the command instead of scheduling it", { problem: result.problem });
   }
 
-  /** A fresh read: the state after every command that was answered before. `undefined` if the aggregate does not exist. */
+  /** Returns the state, which reflects every acknowledged command, or `undefined` if the aggregate does not exist. */
   async read(options: ReadOptions = {}): Promise<AggregateState<State<Api, T>> | undefined> {
     const { session } = this.#transport;
     const { justification, signal } = options;
@@ -129,7 +132,7 @@ export class Aggregate<Api, T extends string> extends Handle {
     }
   }
 
-  /** The current state, and then each later one. It ends with `position-unknown` after a restore. */
+  /** Streams the current state, and then each new state. After a restore, the stream fails with `position-unknown`. */
   watch(options: StreamOptions = {}): Stream<AggregateState<State<Api, T>>> {
     const read = (kind: string, data: unknown, timeline: string) =>
       kind === "state" || kind === "change" ? this.#stateOf(data, timeline, false) : undefined;

@@ -1,4 +1,4 @@
-// Many commands in one request. Each has its own key and outcome, and only those without an outcome are sent again.
+// Sends many commands in one request. Each has its own key and outcome, and only retryable failures are sent again.
 
 import { NotAppliedError, PhalanxError, type Problem, type UnknownOutcomeError, problemError } from "./errors.js";
 import { stringify } from "./json.js";
@@ -38,7 +38,10 @@ export interface Item {
 export interface BatchSettings extends CallSettings {
   lasting?: boolean | undefined;
   resend?: boolean | undefined;
-  /** Whether the offline queue sends this batch. If so, the application may never see the replies' sequence numbers. */
+  /**
+   * Whether the offline queue sends this batch. If so, the session does not record the replies' sequence numbers as
+   * seen by the application, which may never receive them.
+   */
   isQueued?: boolean;
   turn?: Turn;
 }
@@ -59,7 +62,7 @@ interface Answer {
 export function itemOf(session: Session, given: Command & ItemOptions, isResend = false): Item {
   const { type, id, command, body, key, ifMatch, occurredAt } = given;
   const time = timestamp(occurredAt);
-  // Any other type would make the node refuse the whole batch.
+  // Check here, because one field that is not a string would make the node refuse the whole batch.
   if (![type, id, command, time ?? ""].every((text) => typeof text === "string")) {
     throw new TypeError("type, id and command must be strings, and occurredAt a string or a Date");
   }
@@ -123,8 +126,8 @@ export async function sendBatch<R>(transport: Transport, items: Item[], settings
         : new PhalanxError("unexpected-response", "the reply has no result for this command");
       slot.isUncertain ||= error.problem?.outcome !== "not_applied";
       fail(slot, error);
-      // Retry a skipped command only if its predecessor is retried too. Otherwise it could run although
-      // that one was rejected.
+      // Retry a skipped command only if the failed command before it is retried too. Otherwise the skipped command
+      // could run even though the earlier one was rejected.
       const aggregate = `${slot.item.type}/${slot.item.id}`;
       if (error.code === "skipped" ? retried.has(aggregate) : error.retryable) {
         retried.add(aggregate);

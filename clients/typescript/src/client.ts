@@ -30,8 +30,8 @@ export interface BatchOptions extends CallOptions {
   /** Makes the idempotency keys permanent, and stores rejections under them. */
   lasting?: boolean | undefined;
   /**
-   * Set this if another client or process may already have sent these keys. A failure then does not prove that nothing
-   * was stored.
+   * Set this if another client or process may already have sent these keys. A failure is then reported as an unknown
+   * outcome, because that earlier request may have been stored.
    */
   resend?: boolean | undefined;
   /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
@@ -70,7 +70,7 @@ export class Client<Api = unknown> extends Handle {
     this.#hub = new Hub(this.#transport);
   }
 
-  /** @internal For the hooks. */
+  /** @internal Used by the React hooks. */
   get transport(): Transport {
     return this.#transport;
   }
@@ -134,9 +134,9 @@ export class Client<Api = unknown> extends Handle {
   }
 
   /**
-   * Runs a list of commands and conditions, or a transaction that the application defines: all of it or nothing.
+   * Atomically runs a list of commands and conditions, or a named transaction that the application defines.
    *
-   * @throws `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if everything may be.
+   * @throws `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if the transaction may have been stored.
    */
   transaction(items: readonly TransactionItem<Api>[], options?: WriteOptions): Promise<TransactionResult<Api>>;
   transaction<N extends TransactionName<Api>>(

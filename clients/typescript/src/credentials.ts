@@ -11,7 +11,7 @@ export class Credentials {
   user = 0;
   readonly #listeners = new Set<() => void>();
   #source: Token;
-  /** Absent until the token function has returned. */
+  /** The last known token. `undefined` until the token function has returned for the first time. */
   #seen: { token: string | undefined } | undefined;
 
   constructor(source: Token) {
@@ -36,7 +36,7 @@ export class Credentials {
     this.#change(typeof source === "function" ? undefined : { token: source });
   }
 
-  /** Resolves `source`: the current token source, or the one that a write started with. */
+  /** Returns the token from `source`, which is the current token source or the one that a write started with. */
   async tokenOf(source: Token, refresh: boolean): Promise<string | undefined> {
     if (typeof source !== "function") return source;
     const token = await source({ refresh });
@@ -62,7 +62,7 @@ export class Credentials {
   }
 }
 
-/** The issuer and subject of a JWT. Other tokens are opaque. */
+/** The issuer and subject of a JWT as one string, or `undefined` if the token is not a JWT with a subject. */
 export function subjectOf(token: string | undefined): string | undefined {
   const claims = claimsOf(token);
   return claims?.sub === undefined ? undefined : JSON.stringify([claims.iss, claims.sub]);

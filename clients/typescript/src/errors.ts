@@ -76,7 +76,7 @@ export function isProblem(body: unknown): body is Problem {
 }
 
 export function problemError(problem: Problem, status = problem.status): PhalanxError {
-  // The node marks these retryable, but they are valid results: the caller decides whether to retry.
+  // The node marks these errors as retryable, but the client treats them as the answer. The caller may retry.
   const isAnswer = problem.code === "row-not-found" || problem.code === "sequence-not-reached";
   const retryable = problem.retryable === true && !isAnswer;
   return new PhalanxError(problem.code, `${problem.code}: ${problem.detail}`, { status, problem, retryable });

@@ -33,7 +33,7 @@ export function stringify(value: unknown, checksValues = true): string {
   return prefix ? text.replace(new RegExp(`"${prefix}(-?\\d+)"`, "g"), "$1") : text;
 }
 
-/** `member` is `owner[name]` after `toJSON`. */
+/** Throws if JSON cannot represent `member`, which is the value of `owner[name]` after any `toJSON` call. */
 function checkMember(owner: Record<string, unknown>, name: string, member: unknown): void {
   if (typeof member === "number") checkNumber(name, member);
   else if (member === null && kindOf(owner[name]) === "Date") checkDate(name, owner[name] as Date);

@@ -7,7 +7,7 @@ import { startTimer } from "./time.js";
 
 const MAX_KEYS = 10_000;
 const PROBE_TIMEOUT_MS = 2000;
-/** The minimum delay before probing a URL after a probe or failure. */
+/** After a URL has been probed or has failed, it is not probed for this long. */
 const PROBE_INTERVAL_MS = 10_000;
 
 /** The routing key for an unknown shard. It finds a leader only in one-shard clusters. */
@@ -19,8 +19,9 @@ export function shardKeyOf(aggregate: { type: string; id: string } | undefined):
 }
 
 /**
- * Returns the two keys under which an aggregate's shard may be cached. The first is its type, used for
- * `cluster.boundaries`. The second is its partition, or the whole key if it has none.
+ * Returns the two keys under which an aggregate's shard may be cached. The first is the aggregate's type, which
+ * determines the shard if the type is in `cluster.boundaries`. The second is the partition of its id, or the whole
+ * `key` if the id has no partition.
  */
 function partsOf(key: string): [byType: string, byId: string] {
   const type = key.slice(0, key.indexOf("/") + 1);
@@ -31,7 +32,7 @@ export class Leaders {
   readonly #settings: Settings;
   /** Cached shards, keyed by a result of `partsOf`. The least recently used entry comes first. */
   readonly #shards = new Map<string, string>();
-  /** Node names by shard. */
+  /** The name of each shard's leader. */
   readonly #leaders = new Map<string, string>();
   /** Node names by URL. */
   readonly #nodes = new Map<string, string | undefined>();
@@ -82,14 +83,14 @@ export class Leaders {
     this.#nextProbeAt.set(url, performance.now() + PROBE_INTERVAL_MS);
   }
 
-  /** Called after a failover, which may reach another cluster. */
+  /** Clears the cached leaders after a failover, because the next URL may belong to another cluster. */
   forgetLeaders(): void {
     this.#leaders.clear();
   }
 
   /**
-   * Resets routing if a different cluster answers. Its shards and leaders differ, and nodes that refused requests as a
-   * standby may now accept them.
+   * Resets routing if a different cluster answers. The new cluster has other shards and leaders, and nodes that refused
+   * requests as a standby may now accept them.
    */
   #noteCluster(cluster: string): void {
     if ((this.#cluster ?? cluster) !== cluster) {

@@ -4,8 +4,8 @@ import type { PhalanxError } from "./errors.js";
 import { checkAtLeast } from "./time.js";
 
 /**
- * Called before each attempt, and every two seconds while a live query runs, so it should cache. `refresh` is true after
- * a 401: return a new token then.
+ * Returns the bearer token. Called before each attempt, and every two seconds while a live query runs, so it should
+ * cache the token. After a 401, `refresh` is true, and it should return a new token.
  */
 export type TokenSource = (request: { refresh: boolean }) => string | undefined | PromiseLike<string | undefined>;
 
@@ -15,7 +15,7 @@ export interface ClientOptions {
   token?: string | TokenSource | undefined;
   /** The result of another client's `exportPositions()`, or a comma-separated list of positions. */
   positions?: string | undefined;
-  /** Returns integers beyond ±(2^53 − 1) as `bigint`. Without it, they throw `unsafe-integer`. */
+  /** Returns integers beyond ±(2^53 − 1) as `bigint`. Without this option, they cause an `unsafe-integer` error. */
   bigint?: boolean | undefined;
   /** Whether commands, batches and transactions are `ordered` unless they specify otherwise. Default false. */
   ordered?: boolean | undefined;
@@ -23,7 +23,7 @@ export interface ClientOptions {
   followLeaders?: boolean | undefined;
   /** How long a call keeps retrying. No new attempt starts after this time. Default 30,000. */
   retryForMs?: number | undefined;
-  /** The timeout of one attempt. Any wait that the request asks the node for is added to it. Default 15,000. */
+  /** The timeout of one attempt. If the request has a `wait`, the timeout is extended by that much. Default 15,000. */
   timeoutMs?: number | undefined;
   /** The longest pause between attempts, unless `Retry-After` asks for more. Default 5,000. */
   maxBackoffMs?: number | undefined;

@@ -18,7 +18,10 @@ export interface Turn {
   end(): void;
 }
 
-/** Waits until an offline queue has sent its current commands for these aggregates. Throws if they stay in the queue. */
+/**
+ * Waits until an offline queue has sent the commands that it now holds for these aggregates. Throws if the queue cannot
+ * send them.
+ */
 export type Backlog = (aggregates: string[], signal: AbortSignal) => Promise<void>;
 
 interface Tail {
@@ -50,7 +53,7 @@ export class Order {
     const ending = new AbortController();
     const calls = earlier.map(({ ended }) => ended);
     const queued = names.length > 0 ? Array.from(this.backlogs, (backlog) => backlog(names, ending.signal)) : [];
-    // A call that is cancelled while it waits must not let its successor overtake the earlier ones.
+    // `ended` also waits for the earlier calls. Otherwise, cancelling this call would let the next one overtake them.
     const ended: Promise<void> = Promise.all([...calls, new Promise((resolve) => ending.signal.addEventListener("abort", resolve))]).then(() => {
       for (const name of names) if (this.#tails.get(name)?.ended === ended) this.#tails.delete(name);
     });
@@ -63,7 +66,7 @@ export class Order {
 
   /**
    * Called when a command enters the offline queue. Returns a promise that resolves when the aggregate's earlier calls
-   * have ended. The command may depend on those calls, so they can no longer be superseded.
+   * have ended. The command may depend on those calls, so this also prevents them from being superseded.
    */
   follow(aggregate: Address): Promise<unknown> | undefined {
     const tail = this.#tails.get(aggregateOf(aggregate));

@@ -34,7 +34,7 @@ interface Known {
 
 const MAX_AGGREGATES = 10_000;
 const MAX_KEYS_IN_DOUBT = 10_000;
-/** Leaves room for the positions of 64 shards in a 4 kB cookie. */
+/** Caps the per-aggregate data in an export, so that a 4 kB cookie also holds the positions of 64 shards. */
 const MAX_EXPORTED_AGGREGATE_CHARS = 1200;
 const POSITION = /^\d+:\d+$/;
 
@@ -78,7 +78,10 @@ export class Session {
   /** What the client knows about each aggregate, keyed by `type/id`. The least recently used entry comes first. */
   readonly #aggregates = new Map<string, Known>();
   readonly #rowTimelines = new WeakMap<object, string>();
-  /** Idempotency keys with unknown outcomes, oldest first. Kept after a success, because another aggregate may use the same key. */
+  /**
+   * Idempotency keys with unknown outcomes, oldest first. A later success with the same key does not remove it, because
+   * that request may have targeted another aggregate.
+   */
   readonly #keysInDoubt = new Set<string>();
 
   get timeline(): string | undefined {
@@ -86,8 +89,8 @@ export class Session {
   }
 
   /**
-   * Records the timeline of a response. `before` is the session's timeline when the request was sent. It prevents a late
-   * response from switching the session back to the timeline from before a restore.
+   * Records the timeline of a response. `before` is the session's timeline when the request was sent. It identifies
+   * late responses from before a restore, which must not switch the session back to the old timeline.
    */
   observe(timeline: string, before?: string): void {
     if (timeline === this.#timeline || (timeline === this.#previous && before !== this.#timeline)) return;
@@ -106,8 +109,9 @@ export class Session {
   }
 
   /**
-   * Remembers the timeline of a sequence number that is returned to the application. After a restore, the application
-   * may still hold the same number from the old timeline, so only a higher number or a fresh read replaces the entry.
+   * Records which timeline a sequence number came from, when the number is returned to the application. Only a higher
+   * number or a fresh read replaces that record, because after a restore the application may still hold the same number
+   * from the old timeline.
    */
   gave(aggregate: string, sequenceNumber: number, timeline: string, isFreshRead = false): Version {
     const known = this.#touch(aggregate);
@@ -144,20 +148,20 @@ export class Session {
     return this.#aggregates.get(aggregate)?.written?.position || undefined;
   }
 
-  /** Drops the positions of other timelines. */
+  /** Drops the positions of all timelines but the current one. */
   dropOldPositions(): void {
     this.#drop((timeline) => timeline !== this.#timeline);
   }
 
-  /** Runs a read that sends positions, and drops them if the cluster does not know them. */
+  /** Runs `read`, which sends the positions in `after`. If they are refused, drops the lost ones and rethrows. */
   async reading<T>(after: string | undefined, read: () => Promise<T>): Promise<T> {
     const timelines = [...this.#positions.keys()];
     try {
       return await read();
     } catch (error) {
       if (after && refusesPositions(error)) {
-        // If the client has positions from an earlier timeline, a restore may have lost them, so drop those. Otherwise
-        // it must have reached another cluster or a copied data directory, so drop all positions.
+        // If the client has positions from an earlier timeline, a restore may have lost them, so drop those. If it has
+        // none, the client must have reached another cluster or a copied data directory, so drop all positions.
         if (timelines.some((timeline) => timeline !== this.#timeline)) this.dropOldPositions();
         else this.#drop(() => true);
       }
@@ -226,8 +230,8 @@ export class Session {
   }
 
   /**
-   * Guesses the timeline of a sequence number that was passed without one. After a restore, assumes that the number
-   * was read before the restore, unless the client has since returned it to the application.
+   * Guesses the timeline of a sequence number that was passed without one. After a restore, it assumes the old
+   * timeline, unless the client has since returned this number or a higher one to the application.
    */
   #timelineOf(aggregate: string, sequenceNumber: number): string {
     const current = (this.#timeline ??= "0");

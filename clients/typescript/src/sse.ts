@@ -1,7 +1,7 @@
 // A parser for server-sent events. A message that the connection cuts short is never returned.
 
 export interface Message {
-  /** `message` unless the server names another. */
+  /** The event type. It is `message` if the server sent no `event` field. */
   event: string;
   id: string | undefined;
   /** The message's payload. It is absent if the message only updates the last event id. */

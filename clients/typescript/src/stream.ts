@@ -38,9 +38,9 @@ export interface Source<T> {
   start?: Query;
   /** Whether the ids are sequence numbers, which are valid on only one timeline. If so, the cursor includes the timeline. */
   isOfOneTimeline?: boolean;
-  /** A token change restarts the stream, because the consumer's rows were read with the old token. */
+  /** If true, a token change discards the cursor, because the consumer's rows were read with the old token. */
   isOfOneToken?: boolean;
-  /** Returns nothing for a message of an unknown kind. */
+  /** Converts a message to an item of the stream. Returns `undefined` for an unknown kind of message. */
   read(kind: string, data: unknown, timeline: string): T | undefined;
   /** Called with each connection error, and with `undefined` on success. */
   onConnection?(error: PhalanxError | undefined): void;
@@ -171,7 +171,7 @@ export async function* messagesOf(
   const parser = new SseParser();
   try {
     for (;;) {
-      // The timer runs only during a read: a slow consumer is not a silent node.
+      // The timer runs only during a read, so that a slow consumer is not mistaken for a silent node.
       const stopTimer = startTimer(silenceMs, endBy("silence"));
       const chunk = await reader.read().catch(endBy("break"));
       stopTimer();

@@ -28,7 +28,10 @@ export function onWake(action: () => void): () => void {
   return () => listening.abort();
 }
 
-/** Calls `action` now, and whenever the tab is hidden or shown until the signal aborts. Outside a page, nothing is hidden. */
+/**
+ * Calls `action` now, and again whenever the tab is hidden or shown, until the signal aborts. Without a `document`, as
+ * in Node.js, `isHidden` is false.
+ */
 export function watchVisibility(signal: AbortSignal, action: (isHidden: boolean) => void): void {
   const page = typeof document === "undefined" ? undefined : document;
   const tell = (): void => action(page?.visibilityState === "hidden");

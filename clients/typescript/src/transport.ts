@@ -17,13 +17,13 @@ export interface Request {
   path: string;
   headers?: Record<string, string | undefined>;
   body?: string;
-  /** Set if a shard's leader answers the request; see `shardKeyOf`. */
+  /** The key for routing to a shard's leader (see `shardKeyOf`). Omitted if any node can answer. */
   shardKey?: string;
   /** How long the node is asked to wait; it is added to the timeout. */
   waitMs?: number | undefined;
-  /** A required field of the reply, to detect captive portals. */
+  /** A field that a node's reply must have. A reply without it came from something else, such as a captive portal. */
   expects?: string;
-  /** The reply is a stream of this media type, and is not read here. */
+  /** If set, the reply must have this media type, and its body is left for the caller to stream. */
   streams?: "text/event-stream" | `text/csv${string}`;
 }
 
@@ -31,7 +31,7 @@ export interface Reply {
   body: unknown;
   response: Response;
   timeline: string;
-  /** Whether a standby answered. Its positions are invalid on its source cluster. */
+  /** Whether a standby cluster answered. Its positions are invalid on the cluster that it replicates. */
   isStandby: boolean;
   url: string;
   token: string | undefined;
@@ -64,8 +64,8 @@ const BAD_CERTIFICATE = [
   /^(INVALID_CA|INVALID_PURPOSE|PATH_LENGTH_EXCEEDED|HOSTNAME_MISMATCH|UNSPECIFIED)$/,
 ];
 /**
- * Fail over if an attempt is cancelled after exceeding its `wait` by this much. The value is just under a second, so that
- * callers with a one-second deadline also fail over.
+ * If the caller cancels an attempt that has run this much longer than its `wait`, fail over to the next node. The value
+ * is just under a second, so that callers with a one-second deadline also fail over.
  */
 const OVERDUE_MS = 900;
 /**
@@ -81,7 +81,7 @@ export class Transport {
   readonly pending: PendingCommands;
   readonly leaders: Leaders;
   readonly order = new Order();
-  /** The URLs whose responses this client could read. */
+  /** The URLs from which this client has read a response, which proves that CORS allows them. */
   readonly reached = new Set<string>();
   /** Called after each accepted write, once the session has its positions. */
   readonly writeListeners = new Set<() => void>();
@@ -129,7 +129,10 @@ export class Transport {
     return value;
   }
 
-  /** Whether a task that runs until it is stopped should try again. A token function may yet return a valid token. */
+  /**
+   * Whether a long-running task, such as a stream, should retry after this error. A 401 counts if there is a token
+   * function, because that may return a valid token later.
+   */
   isTransient(error: unknown): error is PhalanxError {
     if (!(error instanceof PhalanxError)) return false;
     const isOfGateway = error.code === "unexpected-response" && (error.status ?? 0) >= 500;
@@ -162,7 +165,7 @@ export class Call {
   /** The JWT subject of a write's first token. */
   #subject: string | undefined;
   #sentToken: string | undefined;
-  /** Why this ordered call must not be sent. */
+  /** Set if this ordered call must fail without being sent, for example because it was superseded. */
   #refusal: PhalanxError | undefined;
   #deadline: number;
   #failures = 0;
@@ -177,7 +180,7 @@ export class Call {
     this.#deadline = performance.now() + (settings.retryForMs ?? transport.settings.retryForMs);
   }
 
-  /** Waits for the earlier calls, or until this one is cancelled. That time is not taken from the retry budget. */
+  /** Waits for earlier ordered calls, or until this one is cancelled. The wait does not count toward `retryForMs`. */
   async waitFor({ ready }: Turn): Promise<void> {
     if (!ready) return;
     const since = performance.now();
@@ -197,7 +200,7 @@ export class Call {
       const url = this.#transport.leaders.urlFor(request.shardKey) ?? this.#transport.url;
       const result = await this.#attempt(url, request);
       if (!("error" in result)) {
-        // A stream stays on its node, so try the other URLs before accepting a standby.
+        // An open stream never moves to another node. So if a standby answers, try the other URLs first.
         if (!result.isStandby || request.streams !== "text/event-stream" || ++standbys >= this.#transport.settings.urls.length) return result;
         result.response.body?.cancel().catch(() => {});
         continue;
@@ -235,8 +238,8 @@ export class Call {
   #backoffMs(error: PhalanxError): number {
     const { urls, maxBackoffMs } = this.#transport.settings;
     if (!isNotServing(error)) return backoffMs(++this.#failures, maxBackoffMs);
-    // Reset the backoff. If the old cluster is down during a switch to a standby, its URLs would otherwise slow down
-    // each round of attempts.
+    // Reset the backoff. During a switch to a standby the old cluster may be down, and failures to reach it would
+    // otherwise make the pauses longer and longer.
     this.#failures = 0;
     return ++this.#notServingAnswers % urls.length === 0 ? backoffMs(Infinity, Math.min(SWITCH_PAUSE_MS, maxBackoffMs)) : 0;
   }
@@ -323,8 +326,8 @@ export class Call {
     const body = isStream ? undefined : parseIfJson(await response.text());
     const isExpected = typeof body === "object" && body !== null && (!request.expects || request.expects in body);
     if (isStream || (ok && !request.streams && isExpected)) {
-      // A standby reports its source cluster's timeline, which may be outdated after a restore. Use it
-      // only if no other is known.
+      // A standby reports the timeline of the cluster that it replicates, which may be outdated after a restore. Use
+      // that timeline only if the session has none yet.
       if (!isStandby || this.#transport.session.timeline === undefined) this.#transport.session.observe(timeline, before);
       if (isStandby) this.#transport.leave(url);
       else this.#transport.leaders.learn(request.shardKey, url, response);

@@ -5,7 +5,7 @@ import type { Query } from "./url.js";
 
 export type Fields = Record<string, unknown>;
 
-/** Marks an `Api` for `bigint: true`: each number in a body, state, event or row may then be a `bigint`. */
+/** Wrap `Api` in this for `bigint: true`. Numbers in bodies, states, events and rows may then be `bigint`s. */
 export type WithBigInt<Api> = Api & { bigint: true };
 
 type Widened<T> = T extends number ? number | bigint : T extends object ? { [K in keyof T]: Widened<T[K]> } : T;
@@ -56,7 +56,7 @@ export type ViewQuery<Api, V extends string> = Typed<
   Lenient<Omit<Parameters<Api, `/v1/views/${V}`>, Reserved | Linked>>,
   Record<string, Query[string] | null>
 >;
-/** The filters on the columns of a view's links, such as `"customer.country"`. Only groupings take them. */
+/** Filters on the columns of linked views, such as `"customer.country"`. Only group-by queries accept them. */
 export type LinkFilters<Api, V extends string, P = Parameters<Api, `/v1/views/${V}`>> = Typed<Api, Lenient<Pick<P, keyof P & Linked>>, unknown>;
 type Lenient<Q> = { [K in keyof Q]: Q[K] | undefined | (K extends `${string}[${"has" | "lacks"}]` ? string[] : K extends "cursor" ? null : never) };
 
@@ -86,14 +86,14 @@ type History<Api, T extends string> = Ok<Api, `${AggregatePath<T>}/events`, "get
  */
 export type EventOf<Api, T extends string> = Typed<Api, Numbers<Api, At<History<Api, T>, [number]>>, CloudEvent>;
 
-/** A domain rejection. Its own fields accompany `code` and `detail`. */
+/** A domain rejection: its `code` and `detail`, plus any fields that the domain has added. */
 export interface Rejection {
   code: string;
   detail: string;
   [field: string]: unknown;
 }
 
-/** The members of every problem, which are not a rejection's own fields. */
+/** The standard fields of a problem. They are left out when a problem is converted to a `Rejection`. */
 export const PROBLEM_MEMBERS = ["type", "title", "status", "instance", "code", "retryable", "outcome", "trace_id", "rejection"] as const;
 
 type Refusals<Api, Path> = At<Api, [Path, "post", "responses", 422, "content", "application/problem+json"]>;
@@ -118,7 +118,7 @@ export type TransactionRejection<Api, N extends string = never> = Typed<
   Rejection
 > & { index?: number; aggregate_type?: string; aggregate_id?: string };
 
-/** The body of a command, which may be left out if it needs no field. */
+/** The `body` and `options` arguments of a command. `body` is optional if it has no required field. */
 export type BodyArguments<B, Options> = {} extends B ? [body?: B, options?: Options] : [body: B, options?: Options];
 type BodyMember<B> = {} extends B ? { body?: B } : { body: B };
 

@@ -34,7 +34,7 @@ export function withQuery(path: string, query: Query): string {
   return text ? `${path}?${text}` : path;
 }
 
-/** Whether this is a page or a worker, and needs CORS for the URL. */
+/** Whether this code runs in a browser page or worker whose origin differs from the URL's, so that CORS applies. */
 export function isCrossOrigin(url: string): boolean {
   return typeof location !== "undefined" && new URL(url).origin !== location.origin;
 }

@@ -1,7 +1,8 @@
 // A pull consumer: it leases a batch, handles each aggregate's events in order, and acknowledges the batch.
 //
 // An acknowledgement covers a whole batch. So if a handler keeps failing, the worker lets the lease expire and pulls
-// other aggregates meanwhile. The node then splits the batch, and finally parks the aggregate that fails.
+// other aggregates meanwhile. The node then redelivers the events in smaller batches to isolate the failing one, and
+// finally parks its aggregate, which stops that aggregate's deliveries until an operator intervenes.
 
 import { PhalanxError, hasCode, messageOf } from "./errors.js";
 import { Handle } from "./handle.js";
@@ -11,7 +12,10 @@ import type { CallSettings, Transport } from "./transport.js";
 import type { CloudEvent } from "./types.js";
 import { segment, withQuery } from "./url.js";
 
-/** Thrown by a handler to give up on an event. The node parks its aggregate from that event on. */
+/**
+ * Throw this in a handler to give up on an event. The subscription then delivers no more events of that aggregate until
+ * an operator retries or skips the event.
+ */
 export class Refusal extends Error {
   override name = "Refusal";
 }
@@ -20,11 +24,11 @@ export class Refusal extends Error {
 export type Handler<E> = (event: E, context: { signal: AbortSignal; attempt: number }) => unknown;
 
 export interface WorkOptions extends CallOptions {
-  /** Events in a batch. Default 100. */
+  /** The maximum number of events in a batch. Default 100. */
   limit?: number | undefined;
   /** The lease, which is extended while the handler works. Default 30,000. */
   leaseMs?: number | undefined;
-  /** Aggregates that are handled at once. Default 1. */
+  /** How many aggregates are handled concurrently. Default 1. */
   concurrency?: number | undefined;
   /**
    * How many times the handler is tried for an event in one delivery. After that, the event waits to be
@@ -54,8 +58,8 @@ export class Subscription extends Handle {
   }
 
   /**
-   * Handles events at least once, until the signal aborts; it then finishes its batch and resolves. Failures that it
-   * retries go to the client's `onError`.
+   * Calls `handler` at least once for each event. When the signal aborts, it finishes the current batch and resolves.
+   * Failures that are retried are reported to the client's `onError`.
    *
    * @throws `PhalanxError` for a permanent failure, such as `unknown-subscription` or `forbidden`.
    */
@@ -109,7 +113,7 @@ class Lease {
     return this.#ended.signal;
   }
 
-  /** Also reads the clock, because a handler that blocks the thread holds up the timer. */
+  /** Whether the lease is still valid. Checks the clock, because a handler that blocks the thread delays the timer. */
   isHeld(): boolean {
     if (performance.now() >= this.#until) this.end("it expired");
     return !this.signal.aborted;

@@ -15,17 +15,17 @@ export interface WriteOptions extends CallOptions {
   /** The idempotency key; random by default. Reuse an `UnknownOutcomeError`'s key to learn the outcome. */
   key?: string | undefined;
   /**
-   * Set this if another client or process may already have sent this `key`. A failure then does not prove that nothing
-   * was stored.
+   * Set this if another client or process may already have sent this `key`. A failure is then reported as an unknown
+   * outcome, because that earlier request may have been stored.
    */
   resend?: boolean | undefined;
   /** Waits for the outcomes of this client's earlier ordered writes to the same aggregates. Default: the client's option. */
   ordered?: boolean | undefined;
   /** The command's business time. */
   occurredAt?: Date | string | undefined;
-  /** Waits up to this long for the effects. Once they are `settled`, views reflect every step. */
+  /** Waits up to this long for the command's effects. If the result is `settled`, view reads reflect all of them. */
   waitMs?: number | undefined;
-  /** Decides without storing. */
+  /** Runs the command's rules and returns the result, but stores nothing. */
   dryRun?: boolean | undefined;
 }
 
@@ -78,7 +78,7 @@ export interface Write {
   aggregates: readonly { type: string; id: string }[];
   /** The commands to show as optimistic rows. Scheduled commands are excluded. */
   commands?: Omit<Outgoing, "key">[];
-  /** Names a series of writes that overwrite each other. If several of them wait in a row, only the last one is sent. */
+  /** Names a series of writes that overwrite each other. Of consecutive waiting writes, only the last is sent. */
   series?: string | undefined;
 }
 
@@ -171,7 +171,7 @@ export function noteWrite(session: Session, body: unknown, timeline: string, isF
   return { ...reply, version: `${sequenceNumber}@${timeline}` };
 }
 
-/** The reply of a dry run. Its events are not stored, so its `version` is the one before them. */
+/** Converts the reply of a dry run. Its events are not stored, so `version` is the version before those events. */
 export function dryReply(body: unknown, timeline: string): CommandReply {
   const reply = body as CommandReply;
   return { ...reply, version: `${reply.sequence_number - reply.events.length}@${timeline}` };

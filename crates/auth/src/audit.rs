@@ -104,7 +104,8 @@ impl AuditWriter {
         let mut request = command_request(&AuditCommand::RecordAction { entry })?;
         request.idempotency_key = Some(key.to_owned());
         let command = CommandEnvelope::new(request);
-        // Start one segment back, where an earlier attempt with this key may be stored.
+        // Start one segment back: an earlier attempt with this key may have been stored there before it filled
+        // up, and keys are deduplicated only within a segment.
         let mut segment = self.segment.load(Ordering::Relaxed).saturating_sub(1);
         loop {
             match router.submit(&stream(segment)?, &command, within).await? {
@@ -117,7 +118,7 @@ impl AuditWriter {
     }
 }
 
-/// Up to `limit` numbered entries after number `after`, and whether more may follow.
+/// Returns up to `limit` entries whose numbers are above `after`, each with its number, and whether more may follow.
 pub async fn read(
     router: &Router,
     after: u64,

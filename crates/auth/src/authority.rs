@@ -1,4 +1,5 @@
-//! The roles and claims stored with a scheduled command, whose sender's token may expire before it is due.
+//! The sender's roles and claims, which are stored with a scheduled command. They are needed to authorize the command
+//! when it is due, because the sender's token may have expired by then.
 
 use std::sync::{Arc, Weak};
 
@@ -17,7 +18,8 @@ pub struct Authority {
 }
 
 impl Caller {
-    /// The caller's authority, limited to the roles that may schedule.
+    /// The roles and claims to store with a scheduled command: the caller's roles that may schedule, and its token's
+    /// claims.
     pub fn scheduling_authority(&self) -> Authority {
         let roles = self.roles.iter().filter(|role| role.may_schedule);
         let mut claims = self.claims().clone();
@@ -37,7 +39,8 @@ impl Caller {
 
 impl Authenticator {
     /// Builds a caller from stored roles and claims, under the current policy. The caller has no valid credential, so
-    /// use it only for permission checks. Returns `None` if its claims now expand to too many values.
+    /// use it only for permission checks. Returns `None` if filling the claims into the current permissions yields too
+    /// many values.
     pub fn caller_with(&self, principal: &str, authority: &Authority) -> Option<Arc<Caller>> {
         let snapshot = self.snapshot();
         let caller = Caller::new(

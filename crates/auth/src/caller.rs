@@ -28,7 +28,7 @@ const MAX_PRINCIPAL_BYTES: usize = 255;
 #[derive(Debug, Clone)]
 pub(super) enum Credential {
     ApiToken(Digest),
-    /// The verifying key, which lives as long as its issuer publishes it.
+    /// The key that verified the JWT. The reference becomes dead once the issuer stops publishing the key.
     Jwt(Weak<Key>),
 }
 
@@ -38,11 +38,11 @@ impl Credential {
     }
 }
 
-/// Role grants, bound to one principal and its claims.
+/// The grants of a caller's roles, with their placeholders filled in from its principal and claims.
 #[derive(Debug, Default)]
 pub(super) struct Binding {
     grants: Vec<Grant<Scope>>,
-    /// The permissions that allow nothing, and why.
+    /// The permissions whose placeholders could not be filled in, each with the reason. They allow nothing.
     pub(super) unbound: Vec<(String, BindError)>,
 }
 
@@ -93,7 +93,7 @@ pub struct Caller {
     claims: Claims,
     binding: Arc<Binding>,
     view_claims: Vec<ViewClaim>,
-    /// The token's original `Caller`, if this one came from `with_claim`.
+    /// If `with_claim` derived this caller, the original `Caller` of the same token.
     token: Option<Weak<Self>>,
     /// For each claim that is read from a view, a copy of this caller that has the claim's newest cached values.
     derived: Mutex<BTreeMap<String, Arc<Self>>>,
@@ -102,7 +102,7 @@ pub struct Caller {
     pub(super) identity: OnceLock<Arc<Identity>>,
     pub(super) expires: Option<Timestamp>,
     pub(super) credential: Credential,
-    /// The name of the roles claim, if the token lacks it. Explains a 403.
+    /// The name of the claim that should list the roles, if the token lacks that claim. Used to explain a 403.
     pub missing_roles_claim: Option<String>,
     usage: Arc<Usage>,
 }
@@ -272,7 +272,8 @@ impl Caller {
             .collect()
     }
 
-    /// Whether the caller may list aggregates of a type. A single-id permission is not enough.
+    /// Whether the caller may list the aggregates of type `kind`. That takes a history permission whose id pattern can
+    /// match more than one id.
     pub fn may_list(&self, kind: &str) -> bool {
         self.grants().any(|grant| match grant {
             Grant::Everything => true,
@@ -284,7 +285,7 @@ impl Caller {
         })
     }
 
-    /// Per column of a view, the values that make a row visible to the caller.
+    /// For each column of `view` that the caller's permissions filter on, the values that make a row visible.
     pub fn row_filters(&self, view: &str) -> Vec<(&str, Scope)> {
         let mut columns: BTreeMap<&str, Vec<Match>> = BTreeMap::new();
         let grants = self.binding.grants.iter();
@@ -298,7 +299,7 @@ impl Caller {
             .collect()
     }
 
-    /// Whether this caller still has all claim values of `earlier`'s token.
+    /// Whether this caller has every claim value that `earlier` got from its token. Claims from views are ignored.
     pub(super) fn has_claims_of(&self, earlier: &Self) -> bool {
         earlier.claims.iter().all(|(name, values)| {
             let own = self.claims.get(name);
@@ -316,7 +317,7 @@ impl Caller {
         counted.map_err(|wait| (rate, wait))
     }
 
-    /// Charges extra requests, even beyond the limit; the debt delays later requests.
+    /// Counts `count` extra requests against the rate limit, even if that exceeds it. Any excess delays later requests.
     pub fn charge(&self, count: usize) {
         if let Some(rate) = self.rate_limit() {
             self.usage.charge(rate, count, now_ns());
@@ -353,7 +354,7 @@ impl Caller {
     }
 }
 
-/// Whether a text can be stored with events and shown as a CloudEvents attribute.
+/// Whether `text` is a valid principal: one that can be stored with events and shown as a CloudEvents attribute.
 pub fn is_valid_principal(text: &str) -> bool {
     let is_fit = |character: char| {
         let code = u32::from(character);

@@ -15,8 +15,8 @@ use super::policy::{Policy, Role};
 
 type Names = BTreeMap<&'static str, Vec<String>>;
 
-/// The aggregate types with their commands, the transactions, the views with their visible columns, the inboxes, and
-/// the prefixes of application routes.
+/// The names that permissions can refer to: aggregate types and their commands, transactions, views and their visible
+/// columns, inboxes, and the prefixes of application routes.
 #[derive(Debug)]
 pub struct Catalog {
     commands: Names,
@@ -51,7 +51,8 @@ impl Body {
         self.fields.iter().any(|own| own == name)
     }
 
-    /// A heuristic based on field names, because commands do not declare their effects.
+    /// Whether this looks like a payment between accounts. It is a guess from the field names, because commands do not
+    /// declare what they do.
     fn is_payment(&self) -> bool {
         let has_amount = self.fields.iter().any(|name| name.starts_with("amount"));
         self.has("from") && self.has("to") && has_amount
@@ -238,7 +239,7 @@ impl Catalog {
     }
 }
 
-/// The conditions that a grant has on a body.
+/// The grant's conditions on the fields of a command or transaction. Other grants have none.
 fn conditions(grant: &Grant) -> &[Condition] {
     match grant {
         Grant::Command(_, conditions) | Grant::Transaction(_, conditions) => conditions.as_slice(),

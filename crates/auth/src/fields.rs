@@ -1,8 +1,8 @@
-//! Reads the fields of a command's body for the conditions of a grant.
+//! Reads the fields of a command's body, so that a grant's conditions can be checked against them.
 //!
 //! Invariant: for each field read here, the command's parser reads the same value or rejects the body. Fields outside
-//! the command's schema are skipped, because the parser may ignore them. The parser rejects a field sent under both its
-//! name and an alias.
+//! the command's schema are skipped, because the parser may ignore them. An alias cannot override a checked field,
+//! because the parser rejects a field that is sent under both its name and an alias.
 
 use std::fmt;
 
@@ -32,7 +32,7 @@ impl Fields {
     }
 }
 
-/// The fields in a command's schema, even if the command wraps a struct.
+/// The fields that a command's schema declares. If the command wraps a struct, these are the struct's fields.
 pub(super) fn declared(schema: &Value) -> Option<&Map<String, Value>> {
     let wrapped = || {
         let pointer = schema.get("$ref")?.as_str()?.strip_prefix('#')?;

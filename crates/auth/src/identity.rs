@@ -22,7 +22,7 @@ impl Caller {
         for role in roles {
             identity = identity.role(&role.name);
         }
-        // Omit view claims: they are loaded on demand, so would appear inconsistently.
+        // Omit claims from views. They are loaded on demand, so only some requests would have them.
         for (name, values) in self.claims() {
             if self.view_claim(name).is_none() {
                 identity = identity.claim(name, values);
@@ -33,8 +33,8 @@ impl Caller {
 }
 
 impl Authenticator {
-    /// Returns [`Caller::identity`] under the current policy. The result can change while a stream is open, because the
-    /// stream stays open if the caller loses a role but keeps all permissions.
+    /// Returns [`Caller::identity`] under the current policy. The result can change during a stream, because a caller
+    /// that loses a role but none of its permissions keeps its streams open.
     pub fn current_identity(&self, caller: &Caller) -> Arc<Identity> {
         let snapshot = self.snapshot();
         match &caller.credential {

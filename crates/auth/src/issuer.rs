@@ -1,7 +1,7 @@
-//! The public keys of one token issuer, fetched or from a file.
+//! The public keys of one token issuer, fetched from the issuer or read from a file.
 //!
 //! One task fetches them: periodically, and when no known key verifies a token. Invariant: a failed
-//! fetch removes nothing, so known keys survive the issuer's outage.
+//! fetch removes no key, so known keys stay usable while the issuer is down.
 
 mod cache;
 mod fetch;
@@ -89,7 +89,7 @@ enum Source {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FetchState {
-    /// Requested or running; requests wait for it.
+    /// A fetch has been requested or is running. Callers of `refresh` wait for it to end.
     Pending,
     Succeeded,
     Failed,
@@ -133,16 +133,16 @@ impl Issuer {
         })
     }
 
-    /// Whether an `iss` claim means this issuer. Providers differ in the trailing slash, and Google
-    /// writes its name with and without the scheme.
+    /// Whether the `iss` claim `name` identifies this issuer. Trailing slashes are ignored, because providers differ
+    /// in them. Google's `iss` may also lack the `https://`.
     pub(super) fn is_named(&self, name: &str) -> bool {
         let own = self.settings.name();
         name.trim_end_matches('/') == own
             || (name, own) == ("accounts.google.com", "https://accounts.google.com")
     }
 
-    /// The candidate keys for a token with this key id. Do not hold them across an await: a key counts as withdrawn
-    /// only once it is dropped.
+    /// The candidate keys for a token with this key id. Do not hold them across an await: while any `Arc` to a
+    /// withdrawn key exists, the tokens that it has verified remain valid.
     pub(super) fn keys(&self, id: Option<&str>) -> Result<Vec<Arc<Key>>, Denial> {
         let guard = self.keys.read();
         let set = guard.as_ref().ok_or(Denial::KeysUnavailable)?;
@@ -161,7 +161,8 @@ impl Issuer {
         self.keys.read().as_ref().is_some_and(has)
     }
 
-    /// Fetches the keys unless in cooldown, and returns whether they are current.
+    /// Requests a fetch, unless one was requested within `COOLDOWN`. Waits for any pending fetch, and returns whether
+    /// the latest fetch succeeded. Always returns `true` for keys from a file.
     pub(super) async fn refresh(&self) -> bool {
         if matches!(self.source, Source::File(_)) {
             return true;
@@ -184,7 +185,8 @@ impl Issuer {
         }
     }
 
-    /// Warns of this issuer's roles that the policy lacks, and of skipped keys in `jwks_file`.
+    /// Returns a warning for each role in this issuer's settings that the policy does not define, and for each skipped
+    /// key in `jwks_file`.
     pub(super) fn warnings(&self, policy: &Policy) -> Vec<String> {
         let settings = &self.settings;
         let allowed = settings.allowed_roles.iter().flatten();
@@ -288,8 +290,8 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Loads the keys that are cached on disk. This happens only after a failed fetch, because the issuer may have
-    /// withdrawn them since.
+    /// Loads the keys that are cached on disk, if none are in memory. Called only after a failed fetch, because the
+    /// cache may hold keys that the issuer has since withdrawn.
     async fn restore(&self, cache: &KeyCache) {
         if self.issuer.keys.read().is_some() {
             return;
@@ -316,7 +318,8 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Unchanged keys keep their `Arc`, because verified tokens hold weak references.
+    /// Installs a new key set. Unchanged keys keep their `Arc`, because a verified token holds a weak reference to its
+    /// key and counts as revoked once that key is dropped.
     fn replace(&self, mut new: KeySet) {
         let mut current = self.issuer.keys.write();
         if current.as_ref() == Some(&new) {
@@ -330,7 +333,7 @@ impl<'a> Loader<'a> {
         }
         let (issuer, count) = (self.issuer.settings.name(), new.keys.len());
         for skipped in &new.skipped {
-            // Many issuers publish a key for encryption in the same set.
+            // No warning for this case, because many issuers also publish an encryption key in their key set.
             if skipped.defect == KeyDefect::NotForSignatures {
                 phalanx_base::info!(issuer, "{skipped}");
             } else {

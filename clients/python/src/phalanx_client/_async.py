@@ -74,7 +74,7 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections. Does nothing on a session, which only borrows them."""
+        """Closes the connections. Does nothing on a client from `session`, which uses its parent's connections."""
         if not self._is_session:
             await self._cluster.io.close()
 
@@ -91,7 +91,7 @@ class AsyncClient:
     ) -> "AsyncClient":
         """Returns a client that shares these connections but has its own positions and token, for example per user.
 
-        Without `token`, it starts with this client's. With `token=None`, it sends none.
+        If `token` is omitted, the new client starts with this client's token. With `token=None`, it sends no token.
         """
         if isinstance(token, EllipsisType):
             own = self._cluster.identity
@@ -212,11 +212,11 @@ class AsyncAggregate:
 
         `if_match` is a `version`, a `sequence_number` from this library, or 0 for "does not exist". `wait` waits
         that many seconds for the command's effects. `state` adds the state after the command to the result.
-        `resend` says that another client or process may have sent this `key`. A failure then does not prove
-        that nothing was stored.
+        Set `resend` if another client or process may have sent this `key`. A failure is then reported as an
+        unknown outcome, because that earlier request may have been stored.
 
-        Raises `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if something may be. After a
-        cancellation or `KeyboardInterrupt`, ask `unknown_outcome`.
+        Raises `NotAppliedError` if nothing was stored, and `UnknownOutcomeError` if the command may be stored.
+        After a cancellation or `KeyboardInterrupt`, pass the exception to `unknown_outcome`.
         """
         path = f"{self._path}/commands/{segment(command)}"
         request = _commands.keyed_request(path, body, key, resend, wait, occurred_at)
@@ -229,9 +229,10 @@ class AsyncAggregate:
         return await _commands.send_command(self._cluster, self._positions, self._name, request, resend)
 
     async def read(self, *, justification: str | None = None, after: str | None = None) -> State | None:
-        """A fresh read; `None` if the aggregate does not exist.
+        """Returns the state, which reflects every acknowledged command, or `None` if the aggregate does not exist.
 
-        It needs a reason: this client's own write, the position of another write, or a declared justification.
+        The node refuses the read unless this client has written to the aggregate, `after` is the position of a
+        write to it, or `justification` is a name that the aggregate's type declares.
         """
 
         def parse(reply: Reply) -> State:

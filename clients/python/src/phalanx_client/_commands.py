@@ -35,8 +35,8 @@ T = TypeVar("T")
 BatchResult: TypeAlias = Accepted | Rejected | NotAppliedError | UnknownOutcomeError
 """The result of one item of a batch. Errors are returned, not raised, since other items may be stored."""
 
-# With a non-expiring idempotency key, the node stores these failures. So even if an earlier attempt
-# arrives late, it fails in the same way.
+# With a non-expiring idempotency key, the node stores these failures. They are final: an earlier attempt
+# that arrives late gets the same failure.
 _LASTING_CODES = ("command-rejected", "sequence-mismatch")
 _PROBLEM_MEMBERS = frozenset(
     ("type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection")
@@ -211,7 +211,7 @@ def _batch_item(cluster: Cluster, command: Command, resend: bool) -> _Item:
 def _to_repeat(items: Sequence[_Item]) -> list[tuple[_Item, Failure]]:
     """Returns the items to retry: all failed items of each aggregate whose first failure is retryable.
 
-    The node skipped the items after that failure.
+    Once an item fails that way, the node skips the aggregate's later items, so they must be resent too.
     """
     first: dict[tuple[str, str], Failure] = {}
     failed = [(item, item.result) for item in items if isinstance(item.result, Failure)]

@@ -59,14 +59,14 @@ _ATTRIBUTE = "_phalanx_unknown_outcome"
 
 
 def mark_unknown(interruption: BaseException, unknown: UnknownOutcomeError) -> None:
-    """Attaches an unknown outcome to a cancellation. A new exception would break `asyncio.timeout`."""
+    """Attaches `unknown` to a cancellation. Raising a different exception instead would break `asyncio.timeout`."""
     setattr(interruption, _ATTRIBUTE, unknown)
     if add_note := getattr(interruption, "add_note", None):
         add_note(str(unknown))
 
 
 def unknown_outcome(error: BaseException) -> UnknownOutcomeError | None:
-    """The unknown outcome behind an exception, or `None` if it left no command in doubt.
+    """Returns the `UnknownOutcomeError` attached to `error` or its causes, or `None` if no command is in doubt.
 
     Use it on `KeyboardInterrupt`, `asyncio.CancelledError`, and the `TimeoutError` of `asyncio.wait_for`.
     """

@@ -23,7 +23,7 @@ from ._sse import Frame, Parser
 from ._values import Snapshot
 
 _MAX_QUERIES = 100
-# Nodes send a byte at least every three seconds.
+# A stream that is silent for this long is broken, because nodes send data at least every three seconds.
 _SILENCE_S = 6
 _BEHIND_S = 2
 _POLL_INTERVAL_S = 1
@@ -54,7 +54,7 @@ class Subscriber:
 
     def show_result(self, reply: Reply) -> None:
         lag = reply.body["lag"]
-        # A `behind` status does not stick: the node sends a `status` message once the view catches up.
+        # If this sets `behind`, the node's `status` message resets it once the view catches up.
         lacks_events = lag["seconds"] >= _BEHIND_S and lag["events"] > 0
         status = "live" if self.is_following and not lacks_events else "behind"
         self.show(status=status, lag=lag, result=self.parse(reply), error=None)
@@ -96,7 +96,7 @@ class Feed:
         return token == self.token if token is None or self.token is None else is_same_user(token, self.token)
 
     def add(self, subscriber: Subscriber) -> bool:
-        """False if the feed is full or has ended."""
+        """Adds the subscriber. Returns `False` instead if the feed is full or has ended."""
         with self._lock:
             if self.is_ended or len(self._subscribers) >= _MAX_QUERIES:
                 return False
@@ -197,7 +197,7 @@ class Feed:
         data, timeline = decode_object(frame.data or b""), timeline_of(response)
         subscriber = subscribers[data["name"]]
         self._unanswered.discard(data["name"])
-        # A standby's cursor is invalid on its source cluster.
+        # Ignore cursors from a standby cluster: they are invalid on the cluster that it replicates.
         if not is_of_standby(response):
             subscriber.cursor = data.get("cursor") or subscriber.cursor
         if frame.type == "result":
@@ -214,8 +214,8 @@ class Feed:
     def _refuse(self, subscriber: Subscriber, failure: Failure) -> None:
         if failure.code in ("position-unknown", "invalid-query") and (subscriber.after or subscriber.cursor):
             # A switch to a standby invalidates the cursor, so retry with the cursor's positions as
-            # `after`. If the node refuses those too, retry without positions. The client's session
-            # keeps its own positions, so its next read still reports any lost writes.
+            # `after`. If the node refuses those too, retry without positions. That hides no lost write:
+            # the client keeps its own copy of the positions, so its next read still reports the loss.
             kept = _positions.parse(subscriber.after, *subscriber.cursor.split("/")) if subscriber.cursor else {}
             subscriber.after, subscriber.cursor, self._is_outdated = _positions.render(kept), None, True
         elif failure.is_retryable or (failure.is_of_token and callable(self._cluster.identity.source)):

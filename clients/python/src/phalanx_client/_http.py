@@ -31,20 +31,20 @@ log = logging.getLogger("phalanx_client")
 
 FIRST_BACKOFF_S = 0.05
 _MAX_KEYS_IN_DOUBT = 10_000
-# Fail over if an attempt is cancelled after exceeding its `wait` by this much. The value is just under a second, so
-# that callers with a one-second deadline also fail over.
+# If the caller cancels an attempt that has run this much longer than its `wait`, fail over to the next node. The value
+# is just under a second, so that callers with a one-second deadline also fail over.
 _OVERDUE_S = 0.9
 # The pause after every URL has answered `standby` or `sealed`. It stays constant, because a longer pause would add to
 # the downtime when switching to a standby.
 _SWITCH_PAUSE_S = 0.25
 _GATEWAY_STATUSES = (502, 503, 504)
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
-# The node marks these retryable, but they are valid results.
+# The node marks these errors as retryable, but the client treats them as the answer and does not retry.
 _FINAL_CODES = ("row-not-found",)
 
 
 def segment(name: str) -> str:
-    """One segment of a path. httpx would resolve `.` and `..`, and so reach another route."""
+    """Percent-encodes a URL path segment, including `.` and `..`, which httpx would resolve to another route."""
     if not name:
         raise ValueError("a name, id or key must not be empty")
     return name.replace(".", "%2E") if name in (".", "..") else quote(name, safe="")
@@ -109,10 +109,10 @@ class Cluster:
         return cluster
 
     def turn(self, aggregates: Iterable[AggregateName]) -> AbstractAsyncContextManager[None]:
-        """With `ordered`, waits for the earlier writes to these aggregates, and holds up the later ones."""
+        """With `ordered`, waits for earlier writes to these aggregates, and blocks later ones until it exits."""
         if not self.is_ordered:
             return nullcontext()
-        # Per process, because a forked child would wait forever for its parent's writes.
+        # Each process has its own queues, because a forked child would wait forever for its parent's writes.
         return self.orderings.setdefault(os.getpid(), Ordering()).turn(self.io, aggregates)
 
     def leave(self, node: int) -> None:
@@ -125,7 +125,8 @@ class Cluster:
     def doubt(self, key: str) -> None:
         """Records that an attempt with this idempotency key has an unknown outcome.
 
-        The key is kept even if a later request with it succeeds, because that request may target another aggregate.
+        A later success with the same key does not clear the record. That request may target another aggregate, and
+        so proves nothing about this attempt.
         """
         self.keys_in_doubt[key] = None
         if len(self.keys_in_doubt) > _MAX_KEYS_IN_DOUBT:
@@ -146,7 +147,7 @@ class Request:
     body: bytes | None = None
     wait: float = 0
     timeout: float = math.inf
-    # Set if a shard's leader answers the request; see `shard_key_of`.
+    # The key for routing to a shard's leader (see `shard_key_of`), or `None` if any node can answer.
     shard_key: str | None = None
     # The timelines of the `if_match` values, sent as one header line each. The node must accept all of them.
     timelines: Sequence[int] = ()
@@ -182,7 +183,7 @@ class Failure:
 
     @property
     def is_not_serving(self) -> bool:
-        """Whether the node's whole cluster refuses, because it is a standby or was sealed for a switch to one."""
+        """Whether the node's cluster refuses requests, as a standby or because it was sealed for a switch to one."""
         return self.code in ("standby", "sealed")
 
     def error(self, keys: Sequence[str] = ()) -> NotAppliedError:
@@ -193,7 +194,7 @@ class Failure:
 
 
 def failure_of(status: int, body: dict[str, Any], timeline: int) -> Failure:
-    """Classifies an error response. One without a node's problem body comes from a proxy."""
+    """Classifies an error response. If the body is not a Phalanx problem, the response came from a proxy."""
     code, outcome = body.get("code"), body.get("outcome")
     if not (isinstance(code, str) and isinstance(outcome, str)):
         return Failure(
@@ -209,8 +210,8 @@ def failure_of(status: int, body: dict[str, Any], timeline: int) -> Failure:
         problem,
         status,
         is_retryable=body.get("retryable") is True and code not in _FINAL_CODES,
-        # A request in flight with the same idempotency key is this same command, and may still
-        # succeed.
+        # `idempotency-key-in-flight` means that another attempt of this command is running, and may
+        # still succeed.
         is_unknown=outcome != "not_applied" or code == "idempotency-key-in-flight",
         is_of_token=status == 401,
         timeline=timeline,
@@ -236,11 +237,12 @@ def retry_after(value: str) -> float:
 
 
 class Call:
-    """The attempts of one call.
+    """One request and its retries.
 
-    No attempt starts after `retry_for`. A running attempt may finish, because aborting it would make its outcome
-    unknown. Streams and workers pass an infinite `retry_for`, and their calls also wait for a working token. Other
-    calls ignore a later `set_token`, so that one user's command is never sent as the next user.
+    No attempt starts after `retry_for` seconds. A running attempt may finish, because aborting it would make its
+    outcome unknown. Streams and workers pass an infinite `retry_for`. Their calls pick up a later `set_token`, and
+    keep retrying while a refused token can be renewed. Other calls ignore a later `set_token`, so that one user's
+    command is never sent with the next user's token.
     """
 
     def __init__(
@@ -273,7 +275,7 @@ class Call:
                 return result
 
     async def open(self, request: Request, media_type: str = "text/event-stream") -> Exchange | Failure:
-        """Like `fetch`, for a stream, whose body is left to the caller."""
+        """Like `fetch`, but returns the open response of a stream. The caller reads its body."""
 
         async def keep(exchange: Exchange) -> Exchange:
             if not exchange.response.headers.get("content-type", "").startswith(media_type):
@@ -416,7 +418,7 @@ class Call:
         chunks = []
         while (chunk := await exchange.read()) is not None:
             chunks.append(chunk)
-            # httpx limits each read, so a body that trickles would never time out.
+            # httpx's timeout applies to each read, so a slowly arriving body needs this overall deadline.
             if len(chunks) > 1 and time.monotonic() > self._sent_at + self._cluster.timeout + request.wait:
                 raise httpx.ReadTimeout("the answer took too long")
         return b"".join(chunks)

@@ -15,7 +15,7 @@ Token: TypeAlias = str | Callable[[], str | Awaitable[str | None] | None] | None
 async def token_of(io: Io, source: Token) -> str:
     """The current token, or an empty string. Raises whatever the application's function raises."""
     token = await io.resolve(source()) if callable(source) else source
-    # httpx would quote the token in its own error.
+    # Validate here, because httpx's error for an invalid header would reveal the token.
     if token and not re.fullmatch(r"[!-~]+", token):
         raise ValueError("the token has a space, a line break or a character that is not ASCII")
     return token or ""

@@ -1,7 +1,7 @@
-"""All I/O of the library, once for threads and once for asyncio.
+"""All I/O of the library, with one implementation for threads and one for asyncio.
 
-The logic is written once, as coroutines over `Io`. With `BlockingIo` they never suspend, so `run_blocking` runs
-them to their end without an event loop.
+The client's logic is written as coroutines that do their I/O through `Io`. With `BlockingIo` they never suspend, so
+`run_blocking` runs them to completion without an event loop.
 """
 
 import asyncio
@@ -23,14 +23,14 @@ from ._cancellation import send_cancellable, spawn
 
 T = TypeVar("T")
 
-# httpx keeps 20 of its 100 connections by default, and would close the others after each request.
+# Keep all 100 connections alive. By default httpx keeps 20, and closes the others after each request.
 _LIMITS = httpx.Limits(max_connections=100, max_keepalive_connections=100)
 # Streams and long polls occupy a connection for a long time, so they have their own pool.
 _STREAM_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=100)
 _STOP_POLL_S = 0.1
 
 inherited: list[object] = []
-"""Connections of a parent process. Closing or finalising them in a child would disturb the parent's event loop."""
+"""Keeps a parent's connections alive in a forked child. Closing or finalising them would disturb the parent's loop."""
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -58,7 +58,7 @@ class Exchange:
         self.response.request.extensions["timeout"]["read"] = seconds
 
     def interrupt(self) -> None:
-        """Ends a `read` that waits in another thread or task. An HTTP/2 connection is shared, and is left alone."""
+        """Ends a `read` that waits in another thread or task. Does nothing on HTTP/2, where requests share a socket."""
         network = self.response.extensions.get("network_stream")
         if network and self.response.http_version != "HTTP/2" and self.pid == os.getpid():
             with suppress(OSError):
@@ -141,7 +141,10 @@ class Io(ABC):
     async def close(self) -> None: ...
 
     async def pause(self, seconds: float, is_stopped: Callable[[], bool]) -> None:
-        """Sleeps until stopped. Polling lets a signal handler or any thread stop it without taking a lock."""
+        """Sleeps for `seconds`, or until `is_stopped()` is true.
+
+        It polls, so that a signal handler or another thread can stop it without taking a lock.
+        """
         end = time.monotonic() + seconds
         while not is_stopped() and (left := end - time.monotonic()) > 0:
             await self.sleep(min(left, _STOP_POLL_S))
@@ -208,7 +211,7 @@ class AsyncIo(Io):
         self._clients: dict[tuple[int, asyncio.AbstractEventLoop, bool], httpx.AsyncClient] = {}
 
     def _client(self, is_stream: bool) -> httpx.AsyncClient:
-        """Connections belong to one event loop, and each `asyncio.run` makes a new one."""
+        """Returns the running event loop's HTTP client. Loops cannot share one, and each `asyncio.run` makes a loop."""
         owner = (os.getpid(), asyncio.get_running_loop(), is_stream)
         if owner not in self._clients:
             for pid, loop, kind in list(self._clients):

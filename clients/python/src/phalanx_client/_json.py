@@ -44,9 +44,10 @@ def _decimal(number: Decimal) -> str:
 
 
 def _from_pydantic(dumped: Any, original: Any, given: Any) -> object:
-    """Applies this file's encoding rules to a pydantic dump. `given` has the explicitly set fields.
+    """Applies this file's encoding rules to a pydantic model.
 
-    A `None` that was not given is left out, because an optional field need not be nullable.
+    `dumped` is the model's JSON-mode dump, `original` its Python-mode dump, and `given` the JSON-mode dump of only the
+    explicitly set fields. An unset field whose value is `None` is left out, because its schema may not allow `null`.
     """
     if all(isinstance(it, dict) for it in (dumped, original, given)) and len(dumped) == len(original):
         return {
@@ -68,7 +69,7 @@ def _from_pydantic(dumped: Any, original: Any, given: Any) -> object:
 
 
 def _utc_times(value: object) -> Iterator[datetime]:
-    """UTC times in a generated model, whose `to_dict` writes them with `+00:00`."""
+    """Yields a generated model's UTC times. Its `to_dict` ends them in `+00:00`, so they must be rewritten with `Z`."""
     if isinstance(value, datetime) and value.isoformat().endswith("+00:00"):
         yield value
     fields = [getattr(value, it.name, None) for it in getattr(value, "__attrs_attrs__", ())]

@@ -18,7 +18,7 @@ from ._ordering import AggregateName
 
 _MAX_KEYS = 10_000
 _PROBE_TIMEOUT_S = 2
-# The minimum delay before probing a URL after a probe or failure.
+# After a URL has been probed or has failed, it is not probed for this long.
 _PROBE_INTERVAL_S = 10
 
 ANY_SHARD = ""
@@ -33,7 +33,8 @@ def shard_key_of(aggregate: AggregateName) -> str:
 def _parts_of(key: str) -> tuple[str, str]:
     """Returns the two keys under which an aggregate's shard may be cached.
 
-    The first is its type, used for `cluster.boundaries`. The second is its partition, or the whole key if it has none.
+    The first is the aggregate's type, which determines the shard if the type is in `cluster.boundaries`. The second is
+    the partition of its id, or the whole `key` if the id has no partition.
     """
     kind, slash, rest = key.partition("/")
     partition, mark, _ = rest.partition("!")
@@ -93,7 +94,7 @@ class Leaders:
             self._shards.pop(part, None)
             self._shards[part] = shard
             if len(self._shards) > _MAX_KEYS:
-                # Another thread may have cleared it.
+                # Another thread may have emptied the cache since the length check.
                 with suppress(KeyError):
                     self._shards.popitem(last=False)
         if leader != name and leader not in self._names:
@@ -105,13 +106,13 @@ class Leaders:
         self._next_probe_at[node] = time.monotonic() + _PROBE_INTERVAL_S
 
     def forget_leaders(self) -> None:
-        """Called after a failover, which may reach another cluster."""
+        """Clears the cached leaders after a failover, because the next URL may belong to another cluster."""
         self._leaders.clear()
 
     def _note_cluster(self, cluster: str) -> None:
         """Resets routing if a different cluster answers.
 
-        Its shards and leaders differ, and nodes that refused requests as a standby may now accept them.
+        The new cluster has other shards and leaders, and nodes that refused requests as a standby may now accept them.
         """
         if self._cluster not in (None, cluster):
             self._shards.clear()

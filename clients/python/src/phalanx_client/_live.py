@@ -1,4 +1,4 @@
-"""Live queries, as their readers see them."""
+"""The iterator through which an application reads a live query."""
 
 from collections.abc import Callable, Sequence
 from copy import deepcopy
@@ -18,7 +18,8 @@ _TOKEN_POLL_S = 2
 class AsyncLiveQuery(Generic[T]):
     """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
-    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again restarts the query.
+    Reconnects indefinitely during an outage. Raises `NotAppliedError` if the node refuses the query; iterating again
+    then restarts the query.
     """
 
     def __init__(

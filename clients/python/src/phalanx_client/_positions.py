@@ -24,7 +24,7 @@ if hasattr(os, "register_at_fork"):
 
 
 def parse(*lists: str) -> dict[int, int]:
-    """The highest number of each shard in comma-separated lists of positions."""
+    """Parses comma-separated lists of `shard:number` positions, and returns the highest number for each shard."""
     highest: dict[int, int] = {}
     for text in filter(None, lists):
         for position in text.split(","):
@@ -91,9 +91,9 @@ class Positions:
     def drop(self, refused: str, timeline: int) -> None:
         """Drops positions that may be lost, after a node answered the `refused` positions with `position-unknown`.
 
-        `timeline` is the position at which the log resumed after the last restore. Positions below it are dropped. If
-        no refused position is below it, a restore does not explain the error: the positions come from another
-        cluster, or a data directory was replaced by an older copy. The refused positions are then dropped too.
+        `timeline` is the position at which the log resumed after the last restore. Positions below it are dropped.
+        If all refused positions are at or above `timeline`, they are dropped too. In that case the cause is not a
+        restore: they come from another cluster, or a data directory was replaced by an older copy.
         """
         sent = parse(refused)
         foreign = {} if any(number < timeline for number in sent.values()) else sent

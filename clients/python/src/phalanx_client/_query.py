@@ -1,4 +1,4 @@
-"""Filters as query parameters. A value without a text form is refused, because its `repr` would match no row."""
+"""Turns filters into query parameters. Refuses values of unsupported types, whose `repr` would match no row."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -24,7 +24,10 @@ def query_of(where: Where | None, options: Mapping[str, object]) -> list[tuple[s
 
 
 def filters_of(where: Where | None) -> list[tuple[str, str]]:
-    """Merges filters. Repeats get an `andN.` prefix, because a node reads a repeated `[in]` as a union."""
+    """Turns filters into query parameters, all of which a row must match.
+
+    A repeated name gets an `andN.` prefix. Without it, a node would read two `[in]` filters as their union.
+    """
     merged: dict[str, list[str]] = {}
     for part in where if isinstance(where, Sequence) else [where or {}]:
         for given, value in part.items():

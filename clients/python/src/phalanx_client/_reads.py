@@ -27,10 +27,11 @@ class _BinaryFile(Protocol):
 
 
 class AsyncView:
-    """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
+    """A read model.
 
-    `allow_stale=True` skips waiting for the client's writes. With `max_lag`, a read also fails rather than return an
-    answer that may be more than that many seconds old; the other nodes are tried first.
+    A read reflects this client's writes and the positions in `after`, or fails with `view-behind`. `allow_stale=True`
+    skips waiting for the client's writes. With `max_lag`, a node refuses the read if its answer may be more than that
+    many seconds old. The client then tries the other nodes before it fails.
     """
 
     def __init__(self, cluster: Cluster, positions: Positions, feeds: Feeds, name: str) -> None:
@@ -48,7 +49,7 @@ class AsyncView:
             del reply.body["lag"]
             return with_timeline(reply.body, reply.timeline)
 
-        # Unescaped, this key is the route of the change stream.
+        # Escape the key "changes", whose path would otherwise be the route of the view's change stream.
         name = "%63hanges" if key == "changes" else segment(text_of(key))
         result = await self._read(f"{self._path}/{name}", [], after, allow_stale, max_lag, self._json(parse))
         return found(result, "row-not-found")
@@ -66,7 +67,7 @@ class AsyncView:
     ) -> Page:
         """One page of rows. `where` holds query parameters, as in `{"owner[in]": ["ada"], "page[count]": True}`.
 
-        It may be a list of such mappings. A row must match all their filters, even several on one column.
+        `where` may also be a list of such mappings. A row must match all their filters, even several on one column.
         """
         query = query_of(where, {"sort": sort, "limit": limit, "cursor": cursor})
         return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(_page)))
@@ -144,9 +145,9 @@ class AsyncView:
     ) -> Groups:
         """Groups the matching rows, as in `by=["status", "paid_at:day"], select=["count", "sum:cents"]`.
 
-        Without `by`, there is one total. `zone` is the buckets' time zone, by default UTC.
+        Without `by`, all rows form one group. `zone` is the time zone of buckets such as `:day`, by default UTC.
         `having` keeps the groups that meet all of its conditions, such as `"count:gte:22"`.
-        Any column, also in `where`, may be that of a link, such as `"customer.country"`.
+        Any column, including those in `where`, may come from a linked view, as in `"customer.country"`.
         """
         query = query_of(where, _grouping(by, select, zone) | {"sort": sort, "limit": limit}) + _having(having)
         return _required(await self._read(self._path, query, after, allow_stale, max_lag, self._json(_groups)))
@@ -193,10 +194,11 @@ class AsyncView:
         allow_stale: bool = False,
         max_lag: float | None = None,
     ) -> None:
-        """Writes all matching rows, or with `by` or `select` all groups, to a binary file as CSV in UTF-8.
+        """Writes all matching rows to the binary file `to` as UTF-8 CSV. With `by` or `select`, writes groups instead.
 
-        By default, formulas are escaped. `spreadsheet` also adds a byte order mark; `exact` keeps values unchanged.
-        If it raises, the file may be incomplete. With `connect_async`, the file's `write` may be `async`.
+        By default, values that a spreadsheet would run as formulas are escaped. `form="spreadsheet"` also adds a byte
+        order mark; `form="exact"` keeps values unchanged. If this method raises, the file may be incomplete. With
+        `connect_async`, the file's `write` may be `async`.
         """
 
         async def send(request: Request) -> Exchange | Failure:
@@ -263,9 +265,10 @@ def _having(conditions: str | Sequence[str]) -> list[tuple[str, str]]:
 
 
 async def read_at(positions: Positions, request: Request, after: str, send: _Send[T]) -> T | Failure:
-    """Sends a read that must include the log positions in `after`.
+    """Sends a read that must reflect the log positions in `after`.
 
-    If the cluster refuses them, as after a restore, forgets the lost ones and raises `PositionUnknownError`.
+    If the cluster does not know those positions, for example after a restore, this drops the lost ones from
+    `positions` and raises `PositionUnknownError`.
     """
     if _positions.parse(after):
         request = replace(request, query=[*request.query, ("after", after)])

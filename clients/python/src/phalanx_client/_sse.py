@@ -13,7 +13,7 @@ class Frame:
 
 
 class Parser:
-    """Splits bytes, not text, so a chunk may end inside a character. An incomplete message is never returned."""
+    """Buffers bytes, so a chunk may end in the middle of a UTF-8 character. Returns only complete messages."""
 
     def __init__(self) -> None:
         self._line = bytearray()

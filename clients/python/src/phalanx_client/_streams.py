@@ -1,6 +1,6 @@
-"""Streams that resume at any node.
+"""Server-sent event streams, which can resume at any node after a disconnection.
 
-Invariant: a connection is opened only when all received messages are consumed, with the id of the last one.
+Invariant: a stream reconnects only once all received messages are consumed, and resumes from the last one's id.
 """
 
 import math
@@ -28,8 +28,8 @@ _KINDS = ("message", "state", "change", "reset", "error")
 class AsyncStream:
     """An endless iterator of messages, for one reader. Entering it as a context manager connects at once.
 
-    Outages, and a 401 while `token` is a function, are logged and retried without a limit. After an exception,
-    iterating again resumes at `cursor`.
+    Outages are logged and retried indefinitely. A 401 is retried likewise if `token` is a function. After an
+    exception, iterating again resumes at `cursor`.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class AsyncStream:
         self._back_off()
 
     async def _fill(self, *, needs_frame: bool) -> bool:
-        """Connects, and reads until there is a frame if one is needed. False once the stream is closed."""
+        """Connects if necessary. With `needs_frame`, reads until a frame is buffered. Returns `False` once closed."""
         if self._is_reading:
             raise RuntimeError("another thread or task is reading this stream")
         self._is_reading = True
@@ -151,7 +151,7 @@ class AsyncStream:
             exchange.interrupt()
 
     async def _follow_user(self) -> None:
-        """Drops what was received for another user."""
+        """If the token was replaced or is now another user's, drops the buffered frames and disconnects."""
         if self._token is not None and not await self._is_current(self._token):
             self._forget_user()
             await self._disconnect()
@@ -184,7 +184,8 @@ class AsyncStream:
         await self._disconnect()
         if self._parser and not self._is_closed:
             log.info("reconnecting the stream %s: %s", self._path, reason)
-            # Fail over: an isolated node ends its streams, but might accept a reconnection.
+            # Fail over: a node that is cut off from the cluster ends its streams, but might still accept
+            # a new connection.
             self._cluster.leave(self._node)
             self._back_off()
 
@@ -221,7 +222,8 @@ class AsyncStream:
         if self._cursor is not None:
             headers["Last-Event-ID"] = self._cursor
             query = [(name, value) for name, value in query if name != "after"]
-            # A watch's id without a checksum is a bare sequence number, which is ambiguous after a restore.
+            # A watch id that lacks a checksum is only a sequence number. A restore may reuse that number,
+            # so send the timeline too.
             if self._is_watch and self._cursor.isdigit():
                 headers["Phalanx-Timeline"] = str(self._timeline)
         return Request("GET", self._path, query, headers)
@@ -235,5 +237,5 @@ class AsyncStream:
 
 
 def _is_checkpoint(frame: Frame) -> bool:
-    """Whether a frame only moves the cursor. Unknown message types count as such."""
+    """Whether a frame only moves the cursor, because it has no data or an unknown type."""
     return frame.type not in _KINDS or frame.data is None

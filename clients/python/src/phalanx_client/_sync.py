@@ -38,7 +38,7 @@ def _forward(
     def forwarded(self: _Wrapper[Inner], /, *args: P.args, **kwargs: P.kwargs) -> U:
         return convert(method(self._inner, *args, **kwargs))
 
-    # Not `functools.wraps`: `unittest.mock` would follow `__wrapped__` and take this for a coroutine function.
+    # Avoid `functools.wraps`. It sets `__wrapped__`, which makes `unittest.mock` treat the wrapper as async.
     forwarded.__name__, forwarded.__doc__ = method.__name__, method.__doc__
     forwarded.__qualname__ = method.__qualname__.removeprefix("Async")
     signature = inspect.signature(method).replace(return_annotation=inspect.Signature.empty)
@@ -69,7 +69,8 @@ def _iterating(
 class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
     """An endless iterator of a query's snapshots, for one reader. A slow reader skips to the newest.
 
-    Outages are retried without a limit. A refusal raises `NotAppliedError`; iterating again restarts the query.
+    Reconnects indefinitely during an outage. Raises `NotAppliedError` if the node refuses the query; iterating again
+    then restarts the query.
     """
 
     def close(self) -> None:
@@ -95,8 +96,8 @@ class LiveQuery(_Wrapper[AsyncLiveQuery[T]]):
 class Stream(_Wrapper[AsyncStream]):
     """An endless iterator of messages, for one reader. Entering it as a context manager connects at once.
 
-    Outages, and a 401 while `token` is a function, are logged and retried without a limit. After an exception,
-    iterating again resumes at `cursor`.
+    Outages are logged and retried indefinitely. A 401 is retried likewise if `token` is a function. After an
+    exception, iterating again resumes at `cursor`.
     """
 
     close = _blocking(AsyncStream.close)
@@ -139,10 +140,11 @@ class Aggregate(_Wrapper[AsyncAggregate]):
 
 
 class View(_Wrapper[AsyncView]):
-    """A read model. A read includes this client's writes and the positions in `after`, or fails with `view-behind`.
+    """A read model.
 
-    `allow_stale=True` skips waiting for the client's writes. With `max_lag`, a read also fails rather than return an
-    answer that may be more than that many seconds old; the other nodes are tried first.
+    A read reflects this client's writes and the positions in `after`, or fails with `view-behind`. `allow_stale=True`
+    skips waiting for the client's writes. With `max_lag`, a node refuses the read if its answer may be more than that
+    many seconds old. The client then tries the other nodes before it fails.
     """
 
     get = _blocking(AsyncView.get)
@@ -179,7 +181,7 @@ class Client(_Wrapper[AsyncClient]):
     ) -> "Client":
         """Returns a client that shares these connections but has its own positions and token, for example per user.
 
-        Without `token`, it starts with this client's. With `token=None`, it sends none.
+        If `token` is omitted, the new client starts with this client's token. With `token=None`, it sends no token.
         """
         return Client(self._inner.session(positions, token=token, on_unauthorized=on_unauthorized))
 
@@ -207,19 +209,18 @@ def connect(
 ) -> Client:
     """Makes a client. It connects at its first call. Times are in seconds.
 
-    Args:
-        urls: The nodes. Requests not sent to a leader use one until a connection error, timeout, 502, 503 or 504.
-        token: A bearer token, or a function that returns the current one before each attempt.
-        on_unauthorized: Called after a 401, before `token` is asked again; clear a cached token in it.
-        positions: The `export_positions()` of another client, whose writes this one's views must reflect.
-        ordered: Makes a write wait for the outcome of earlier ones to its aggregates, from any thread or session.
-        follow_leaders: Sends writes and fresh reads to their shard's leader, if it is among `urls`.
-        retry_for: The time after which a call starts no further attempt.
-        timeout: The limit for an attempt to connect, to send, and to get its answer, apart from its `wait`.
-        max_backoff: The longest pause between attempts, unless `Retry-After` asks for more.
-        silence: The time without a byte after which a stream reconnects. Nodes send one every 15 seconds.
-        view_wait: How long a node may wait, in each attempt, for a view to include the client's writes.
-        http_client: Makes a new httpx client, for TLS or proxy settings. A process has one for calls, one for streams.
+    :param urls: The nodes. The client stays with one until a connection error, timeout, 502, 503 or 504.
+    :param token: A bearer token, or a function that returns the current one before each attempt.
+    :param on_unauthorized: Called after a 401, before `token` is called again. Use it to clear a cached token.
+    :param positions: The `export_positions()` of another client. Reads of views then reflect that client's writes.
+    :param ordered: Makes a write wait for the outcome of earlier writes to its aggregates, from any thread or session.
+    :param follow_leaders: Sends writes and fresh reads straight to their shard's leader, if it is among `urls`.
+    :param retry_for: The time after which a call starts no further attempt.
+    :param timeout: The limit for an attempt to connect, to send, and to get its answer, not counting its `wait`.
+    :param max_backoff: The longest pause between attempts, unless `Retry-After` asks for more.
+    :param silence: A stream reconnects if it receives nothing for this long. Nodes send a keep-alive every 15 seconds.
+    :param view_wait: How long a node may wait, in each attempt, for a view to include the client's writes.
+    :param http_client: Makes an httpx client, for TLS or proxy settings. Calls and streams use separate clients.
     """
     known = Positions(positions)
     io = BlockingIo(http_client)

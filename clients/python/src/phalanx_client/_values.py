@@ -1,4 +1,4 @@
-"""The values that calls take and return. Events, states and rows are dicts, so unknown types and fields parse."""
+"""Arguments and results of calls. Events, states and rows are plain dicts, so that new types and fields still parse."""
 
 import re
 from dataclasses import KW_ONLY, dataclass, field
@@ -42,7 +42,7 @@ class SequenceNumber(int):
 
 
 def condition(if_match: int | str) -> SequenceNumber:
-    """Parses `if_match`. A plain number belongs to timeline 0, so a restored cluster refuses it."""
+    """Parses `if_match`. A plain `int` is taken to be from timeline 0, so a restored cluster refuses it."""
     if isinstance(if_match, SequenceNumber):
         return if_match
     if type(if_match) is int and if_match >= 0:
@@ -76,7 +76,7 @@ class Command:
 
 @dataclass(frozen=True)
 class Condition:
-    """An item of a transaction that only requires a sequence number; 0 means that the aggregate does not exist."""
+    """A transaction item that runs no command, but checks an aggregate's sequence number. 0 means "does not exist"."""
 
     aggregate_type: str
     aggregate_id: AggregateId
@@ -97,7 +97,7 @@ class SagaOutcome:
 class Accepted:
     """A stored command.
 
-    `settled` and `outcome` are set only if it was sent with `wait`, and `state` only with `state=True`.
+    `settled` and `outcome` are set only if the command was sent with `wait`, and `state` only with `state=True`.
     If the node could not read the state, `state_error` has the reason.
     """
 
@@ -123,7 +123,10 @@ class Accepted:
 
 @dataclass(frozen=True)
 class Committed:
-    """A stored transaction. It has one result per item or, for a named transaction, per command sent."""
+    """A stored transaction.
+
+    `results` has one entry per item or, for a named transaction, one per command that the transaction ran.
+    """
 
     key: str
     position: str
@@ -203,7 +206,10 @@ class Group:
 
 @dataclass(frozen=True)
 class Groups:
-    """`truncated` means that a numeric `limit` left out some groups. Each returned group covers all of its rows."""
+    """The result of a group-by query.
+
+    `truncated` means that a numeric `limit` left out some groups. The returned groups still count all of their rows.
+    """
 
     groups: list[Group]
     truncated: bool
@@ -224,9 +230,10 @@ class Walk:
 
 @dataclass(frozen=True)
 class Snapshot(Generic[T]):
-    """The state of a live query. Unless it is `live`, its `result` may be out of date, or `None`.
+    """The state of a live query. Unless `status` is `live`, `result` may be out of date, or `None`.
 
-    It is `loading` after a change of user, `behind` while the view has a `lag`, and `reconnecting` after an `error`.
+    `status` is `loading` after a change of user, `behind` while the view lags (see `lag`), and `reconnecting` after a
+    failure (see `error`).
     """
 
     status: Literal["loading", "live", "behind", "reconnecting"]

@@ -1,6 +1,7 @@
-"""Pull workers: lease a batch, handle it in order for each aggregate, acknowledge it.
+"""Pull workers: lease a batch, handle each aggregate's events in order, and acknowledge the batch.
 
-Invariant: a batch is acknowledged only if each event was handled, refused, or follows a refused one.
+Invariant: a batch is acknowledged only if each event was handled, was refused, or was skipped because an earlier event
+of its aggregate was refused.
 """
 
 import math
@@ -17,7 +18,10 @@ Event = dict[str, Any]
 
 
 class Refusal(Exception):
-    """Raise it in a handler to give up on an event. That parks its aggregate until an operator retries or skips it."""
+    """Raise this in a handler to give up on an event.
+
+    The subscription then delivers no more events of that aggregate until an operator retries or skips the event.
+    """
 
 
 @dataclass
@@ -95,7 +99,11 @@ class AsyncWorker:
             await self._acknowledge(batch)
 
     async def _handle_batch(self, batch: _Batch) -> bool:
-        """Handles the events in rounds. A failing aggregate waits for the next round, so it cannot block the others."""
+        """Handles the events, and returns whether the batch may be acknowledged.
+
+        When an event fails, it and its aggregate's later events wait for the next pass over the batch, so that they
+        do not block other aggregates.
+        """
         pending = deque(batch.events)
         parked: set[str] = set()
         failures: dict[str, int] = {}

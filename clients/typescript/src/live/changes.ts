@@ -1,4 +1,4 @@
-// The change streams of views. On a node without `/v1/live`, the live queries of one view share one.
+// The change streams of views. If the node lacks `/v1/live`, all live queries of a view share its change stream.
 
 import type { PhalanxError } from "../errors.js";
 import { Positions } from "../session.js";

@@ -1,5 +1,6 @@
-// One `POST /v1/live` stream. The node is stateless, so changing the queries, token or node opens a new stream with the
-// old cursors. While the route is missing, queries are refetched after each change.
+// One `POST /v1/live` stream. The node keeps no state between streams. So when the queries, the token or the node
+// change, the client opens a new stream and sends the old cursors. If the node lacks that route, each query is instead
+// refetched whenever its view changes.
 
 import { PhalanxError, type Problem, hasCode, isNotServing, problemError } from "../errors.js";
 import { refusesPositions } from "../session.js";
@@ -10,7 +11,7 @@ import { isCrossOrigin, withQuery } from "../url.js";
 import type { Entry, Floors } from "./entry.js";
 import type { Refetcher } from "./refetch.js";
 
-/** The statuses with which an older node, or a gateway that allowlists routes, refuses the stream as a whole. */
+/** HTTP statuses that mean `/v1/live` is unavailable: the node is too old, or a gateway blocks the route. */
 const NO_ROUTE = new Set([403, 404, 405, 413, 501]);
 const MAX_ROUTE_CHECK_INTERVAL_MS = 60_000;
 /** How long queries stay `live` after an expected disconnect. */
@@ -48,8 +49,8 @@ export class Channel {
     this.#transport = transport;
     this.#floors = floors;
     this.#refetcher = refetcher;
-    // If the stream comes from a standby, reconnect after each write. A standby cannot tell when its rows include that
-    // write.
+    // If the stream comes from a standby, reconnect after each write by this client. A standby cannot tell when its
+    // rows include that write.
     transport.writeListeners.add(() => {
       if (this.#isOnStandby) this.#restart(this.#entries);
     });
@@ -99,7 +100,7 @@ export class Channel {
     }
   }
 
-  /** Returns nothing if the route is missing. */
+  /** Opens the stream. Returns `undefined` if `/v1/live` is unavailable. */
   async #open(slots: Slot[], signal: AbortSignal): Promise<Reply | undefined> {
     const byName = (valueOf: (slot: Slot) => unknown): object => Object.fromEntries(slots.map(valueOf).entries());
     const queries = byName(({ entry: { spec }, after }) => withQuery(spec.path, { ...spec.query, after: after || undefined }));
@@ -173,7 +174,7 @@ export class Channel {
     entry.interrupt(problemError({ code: "view-behind", detail, retryable: true, lag }));
   }
 
-  /** Throws a retryable error if the query needs a new stream. */
+  /** Fails or interrupts one query after an error. If a new stream is needed instead, throws a retryable error. */
   #onProblem(slots: Slot[], { entry, after }: Slot, error: PhalanxError, isFinal: boolean): void {
     if (isFinal && after && refusesPositions(error)) {
       this.#floors.forget();

@@ -12,7 +12,7 @@ const CAN_ASK = IS_BROWSER && "BroadcastChannel" in globalThis;
  */
 const ASK_AFTER_MS = [1000, 4000];
 
-/** Asks streams to free a connection, unless the returned function is called in time. */
+/** Asks streams to free a connection if a request stays unanswered. Call the returned function once it is answered. */
 export function askIfUnanswered(url: string, waitMs: number): () => void {
   const stops = CAN_ASK ? ASK_AFTER_MS.map((ms) => startTimer(waitMs + ms, () => ask(url))) : [];
   return () => stops.forEach((stop) => stop());

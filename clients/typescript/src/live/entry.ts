@@ -25,7 +25,10 @@ export interface EntryState {
 /** Maps each list of rows to the time at which it arrived, from `Date.now()`. */
 export const arrivals = new WeakMap<object, number>();
 
-/** Whether the caller has lost the right to the rows. A 401 gets here only after the token function was asked for a new token. */
+/**
+ * Whether the error means that the caller may no longer see the rows. A 401 counts, because the request has already
+ * been retried if the token could be refreshed.
+ */
 export function deniesAccess(error: unknown): boolean {
   const status = (error as PhalanxError | undefined)?.status;
   return status === 401 || status === 403;
@@ -43,8 +46,8 @@ export class Floors {
   readonly #session: Session;
   readonly #seen = new Map<string, Positions>();
   /**
-   * The positions of this client's writes, if a node has refused them, as after a restore. Live queries stop sending
-   * them. The session keeps them, so that the next ordinary read fails and tells the application about the lost writes.
+   * The positions of this client's writes that a node has refused, for example after a restore. Live queries stop
+   * sending them. The session keeps them, so that the next ordinary read fails and reports the lost writes.
    */
   #refused: string | undefined;
 
@@ -89,7 +92,7 @@ export class Entry {
   furthest: Positions | undefined;
   readonly #transport: Transport;
   readonly #floors: Floors;
-  /** The result without its lag, to recognise it on a new connection. */
+  /** The result as JSON, without its lag. Used to detect that a new connection has delivered the same result again. */
   #text: string | undefined;
 
   constructor(transport: Transport, floors: Floors, spec: Spec) {

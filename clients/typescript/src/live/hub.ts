@@ -7,7 +7,7 @@ import { Channel } from "./channel.js";
 import { Entry, Floors, type Spec, keyOf } from "./entry.js";
 import { Refetcher } from "./refetch.js";
 
-/** The node's limit for one stream. */
+/** The most queries that a node accepts on one `/v1/live` stream. */
 const MAX_QUERIES = 100;
 const TOKEN_CHECK_INTERVAL_MS = 2000;
 

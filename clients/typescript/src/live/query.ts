@@ -1,4 +1,4 @@
-// A live query as the application holds it: snapshots for a UI framework, and an iterator.
+// The application's handle to a live query. It offers snapshots for UI frameworks, and an async iterator.
 
 import { notify } from "../errors.js";
 import { Handle } from "../handle.js";
@@ -22,15 +22,15 @@ export interface Page<R> {
 
 interface LiveStatus {
   /**
-   * While `live`, the result is as current as its `lag` says; otherwise it may be out of date. A hidden tab is `paused`.
-   * `failed` lasts until the token, permissions or deployment change.
+   * While `live`, the result trails the log by its `lag`; in any other status it may be further out of date. A query in
+   * a hidden tab is `paused`. `failed` lasts until the token, permissions or deployment change.
    */
   status: "loading" | "live" | "reconnecting" | "paused" | "failed";
   /** The cause of `reconnecting` or `failed`. */
   error?: unknown;
 }
 
-/** Keeps its object identity until something changes. */
+/** The state of a live query. `getSnapshot` returns the same object until something changes. */
 export interface LiveSnapshot<R> extends LiveStatus, Partial<Page<R>> {}
 
 export interface LiveGroupsSnapshot<G> extends LiveStatus {
@@ -41,13 +41,13 @@ export interface LiveGroupsSnapshot<G> extends LiveStatus {
 
 export type LiveGroups<G> = LiveQuery<G, LiveGroupsSnapshot<G>>;
 
-/** Runs while it has a subscriber or an iterator, and its tab is visible. */
+/** A query that keeps its result current. It runs while it has a subscriber or an iterator, and its tab is visible. */
 export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle implements AsyncIterable<R[]> {
-  /** @internal Equal for equal queries. */
+  /** @internal Identifies the query: identical queries have the same key. */
   readonly key: string;
   /** @internal The positions that the snapshot includes. */
   positions: Positions | undefined;
-  /** @internal For each shard, a log position after which no event is in the snapshot. May be ahead of `positions`. */
+  /** @internal The highest positions that the snapshot may include. They may be ahead of `positions`. */
   furthest: Positions | undefined;
   readonly #hub: Hub;
   readonly #spec: Spec;
@@ -131,7 +131,7 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
         return this;
       },
       next: () => items.next(),
-      // A generator's own `return` would wait behind a pending `next`.
+      // Wake the generator first. Otherwise its `return` would be queued until a pending `next` resolves.
       return() {
         isClosed = true;
         wake?.();
@@ -151,7 +151,10 @@ export class LiveQuery<R, S extends LiveStatus = LiveSnapshot<R>> extends Handle
     for (const listener of this.#listeners) listener();
   }
 
-  /** All tabs share a browser's six HTTP/1.1 connections to a host, so a hidden one gives up its stream. */
+  /**
+   * Runs the query, but pauses it while the tab is hidden. All tabs share a browser's six HTTP/1.1 connections to a
+   * host, so a hidden tab should not occupy one.
+   */
   #start(): void {
     const { signal } = (this.#running = new AbortController());
     const { credentials } = this.#hub.transport;

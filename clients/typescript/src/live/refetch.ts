@@ -20,7 +20,7 @@ export class Refetcher {
     this.#floors = floors;
   }
 
-  /** Keeps the entry current until `following` aborts. A permanent failure aborts it. */
+  /** Keeps the entry current until `following` aborts. A permanent failure aborts `following` and fails the entry. */
   follow(entry: Entry, following: AbortController): void {
     const { signal } = following;
     const { spec } = entry;
@@ -83,7 +83,7 @@ export class Refetcher {
     return feed;
   }
 
-  /** Retries until it can return a reply and its positions. Calls `onStart` before each request. */
+  /** Retries the query until it succeeds. Returns the reply and the `after` sent. Calls `onStart` before each try. */
   async #fetch(spec: Spec, feeds: Feed[], signal: AbortSignal, onRetry: (error: PhalanxError) => void, onStart: () => void): Promise<[Reply, string]> {
     for (let failures = 0; ; ) {
       signal.throwIfAborted();

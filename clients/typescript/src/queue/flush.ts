@@ -20,7 +20,7 @@ export const MAX_BYTES = (1 << 20) - 64;
 export interface Flush {
   transport: Transport;
   store: QueueStore;
-  /** The queue's own part of the store. */
+  /** The stored commands that belong to this queue's principal and cluster. */
   ledger: Ledger;
   principal: string;
   signal: AbortSignal;
@@ -63,7 +63,10 @@ export function nextBatch(commands: StoredCommand[], limit: number): StoredComma
   return batch;
 }
 
-/** Resolves when nothing is left to send. Throws if a command has no outcome yet, which stops all later ones. */
+/**
+ * Sends the queued commands, and resolves when none is left to send. Throws if a command gets no final outcome, so that
+ * no later command overtakes it.
+ */
 export async function flush({ transport, store, ledger, principal, signal, onOutcomes }: Flush): Promise<void> {
   const token = tokenOf(transport, principal, signal);
   const load = async (): Promise<StoredCommand[]> => sendable(await ledger.load()).map((command) => ({ ...command }));
@@ -110,7 +113,7 @@ function receiptsOf([{ entryId }, result]: [StoredCommand, BatchResult]): Receip
   return result.status === "accepted" ? [{ entryId, position: result.position, timeline: result.version.split("@")[1] ?? "0" }] : [];
 }
 
-/** Whether the refusal concerns the command, not the caller or a transient condition. */
+/** Whether the node refused the command itself, so that neither a retry nor another token would help. */
 function isPermanent(error: PhalanxError): boolean {
   if (error.status === 413) return true;
   return error.problem?.outcome === "not_applied" && !error.retryable && error.status !== 401 && error.status !== 421;
@@ -146,7 +149,7 @@ function tokenOf(transport: Transport, principal: string, signal: AbortSignal): 
     // A failure here fails the batch's attempt, which is then retried.
     const reply = await transport.request({ path: "/v1/whoami", expects: "principal" }, { signal, retryForMs: 0, token: () => token });
     const actual = (reply.body as { principal: unknown }).principal;
-    // A node without authentication names no principal.
+    // `actual` is null if the node has authentication turned off.
     if (actual !== null && actual !== principal) {
       throw new PhalanxError("wrong-principal", `the queue belongs to "${principal}", but the client is signed in as "${actual}"`);
     }

@@ -1,5 +1,6 @@
-// Tracks one queue's commands in a store that users, clusters and tabs share. All loads go through here, so when
-// another tab sends a command, this client learns its position before the command disappears from the queue.
+// Tracks one queue's commands in a store that users, clusters and tabs share. The queue always loads its commands
+// through the ledger. If another tab has sent one, the ledger records its position in this client's session before it
+// disappears from the queue.
 
 import { PhalanxError } from "../errors.js";
 import { aggregateOf } from "../order.js";
@@ -27,7 +28,7 @@ export class Ledger {
     this.#principal = principal;
   }
 
-  /** Loads run one at a time, so that an older one cannot bring a command back. */
+  /** Loads the queue's commands. Loads run one at a time, so that a stale result cannot re-add a removed command. */
   load(): Promise<StoredCommand[]> {
     const loading = this.#loaded.then(() => this.#load());
     this.#loaded = loading.catch(() => {});

@@ -1,5 +1,6 @@
-// The lock under which one tab sends. A frozen tab keeps its Web Locks, so the holder sends heartbeats, and a tab that
-// hears none takes the lock from it. The commands' keys make an overlap harmless.
+// The lock that lets only one tab at a time send queued commands. A frozen tab keeps its Web Locks, so the holder
+// broadcasts heartbeats, and a waiting tab steals the lock if they stop. If two tabs then send the same command, its
+// idempotency key prevents a duplicate.
 
 import { onAbort, startTimer } from "../time.js";
 

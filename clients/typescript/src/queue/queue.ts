@@ -23,8 +23,9 @@ export interface QueueOptions<Api = unknown> {
    */
   principal: string;
   /**
-   * Your name for the cluster. Without a name, a client sends a command only if it shares a URL with the client that
-   * queued it. Set this if all URLs may change, or if one URL leads to different clusters.
+   * A name of your choice for the cluster. Without it, a client sends a stored command only if one of its `urls` was
+   * also used by the client that queued the command. Set this if all URLs may change, or if one URL leads to different
+   * clusters.
    */
   cluster?: string | undefined;
   /** Default `indexedDbStore()`. */
@@ -39,7 +40,7 @@ export type QueueEntry<Api = unknown> = Command<Api> & {
   entryId: string;
   key: string;
   occurredAt: string;
-  /** A `rejected` or `failed` entry makes the later ones of its aggregate `held`, until it is resolved. */
+  /** Until a `rejected` or `failed` entry is passed to `resolve`, the later entries of its aggregate are `held`. */
   status: "pending" | "held" | "rejected" | "failed";
   rejection?: AnyRejection<Api>;
   /** Set if `rejected` or `failed`. */
@@ -113,9 +114,9 @@ export class Queue<Api = unknown> extends Handle {
   }
 
   /**
-   * Resolves a `rejected` or `failed` entry. `continue` removes it and sends its aggregate's later commands; `drop`
-   * removes those too. `retry` sends a `failed` one again, for example after a permission was granted. It does nothing
-   * if another tab has resolved the entry.
+   * Resolves a `rejected` or `failed` entry. `continue` removes the entry and sends its aggregate's later commands.
+   * `drop` removes the entry and those later commands. `retry` sends a `failed` entry again, for example after a
+   * permission was granted. Does nothing if another tab has already removed the entry.
    */
   async resolve(entry: { entryId: string }, action: "continue" | "drop" | "retry"): Promise<void> {
     if (!["continue", "drop", "retry"].includes(action)) throw new TypeError("the action must be continue, drop or retry");
@@ -133,9 +134,9 @@ export class Queue<Api = unknown> extends Handle {
   }
 
   /**
-   * Sends what can be sent, after any flush that this or another tab has begun.
+   * Waits for any flush that this or another tab has begun, and then sends all `pending` commands.
    *
-   * @throws `PhalanxError` if a command gets no outcome within the retry budget. It stays in the queue.
+   * @throws `PhalanxError` if a command gets no outcome within `retryForMs`. That command stays in the queue.
    */
   flush(): Promise<void> {
     const { signal } = this.#closing;

@@ -5,7 +5,7 @@ import { withLock } from "./lock.js";
 
 /** A command in a store. It is plain JSON. */
 export interface StoredCommand {
-  /** Unique in the store. */
+  /** The entry's id, which is unique in the store. */
   entryId: string;
   principal: string;
   /**
@@ -31,21 +31,24 @@ export interface StoredCommand {
   failure?: { problem: string; uncertain: boolean } | undefined;
 }
 
-/** Where the cluster has stored a command. */
+/** The log position and timeline at which the cluster has stored a command. */
 export interface Receipt {
   entryId: string;
   position: string;
   timeline: string;
 }
 
-/** Each change must be atomic, and durable when its promise resolves. */
+/** Storage for an offline queue. Each change must be atomic, and durable when its promise resolves. */
 export interface QueueStore {
   /** All commands, in the order of `append`. */
   load(): Promise<StoredCommand[]>;
   append(command: StoredCommand): Promise<void>;
   /** Replaces the commands with matching `entryId`s, keeping their order. Ignores commands that are no longer stored. */
   update(commands: StoredCommand[]): Promise<void>;
-  /** Accepted commands come with receipts, which only a shared store needs to keep. */
+  /**
+   * Removes these commands. `receipts` is passed if the cluster has accepted them. Only a store that several clients
+   * share needs to keep the receipts.
+   */
   remove(entryIds: string[], receipts?: Receipt[]): Promise<void>;
   /**
    * For a store that tabs or processes share: runs `task` exclusively within `scope`. If the lock can be lost, pass the
@@ -69,7 +72,7 @@ const MAX_RECEIPTS = 1000;
 /** Keeps the queue in the IndexedDB database `name`, which all tabs of an origin share. */
 export function indexedDbStore(name = "phalanx-queue"): QueueStore {
   if (typeof indexedDB === "undefined") throw new TypeError("IndexedDB is not available; pass the queue a `store` option");
-  // A channel does not hear its own messages, but the other channels of this tab do.
+  // Announces changes to other stores, in this tab and others. A channel does not receive its own messages.
   let channel: BroadcastChannel | undefined;
   let opening: Promise<IDBDatabase> | undefined;
 
@@ -125,7 +128,8 @@ export function indexedDbStore(name = "phalanx-queue"): QueueStore {
         const earlier = table.get(RECEIPTS);
         earlier.addEventListener("success", () => table.put([...(earlier.result ?? []), ...receipts].slice(-MAX_RECEIPTS), RECEIPTS));
       }),
-    // Pages over plain HTTP have no locks. Two tabs may then send the same commands, which their keys make harmless.
+    // Pages served over plain HTTP have no Web Locks. Two tabs may then send the same command, but its idempotency key
+    // prevents a duplicate.
     exclusive: (task, signal, scope = "") => (navigator.locks ? withLock(`${name} ${scope}`, task, signal) : task()),
     watch(listener) {
       const listening = (channel ??= new BroadcastChannel(name));

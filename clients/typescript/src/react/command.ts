@@ -15,7 +15,7 @@ export interface UseCommandResult<Api, T extends string, C extends string> {
   send(id: string, ...rest: BodyArguments<CommandBody<Api, T, C>, SendOptions>): Promise<SendResult<Api, T> | undefined>;
   /** Whether any call has no outcome yet. */
   isPending: boolean;
-  /** Stays until the next `send` or `reset`, as does `error`. */
+  /** The latest rejection. The next `send` or `reset` clears it, and `error` too. */
   rejection: RejectionOf<Api, T> | undefined;
   /** An `UnknownOutcomeError` means that the command may be stored. */
   error: Error | undefined;
@@ -27,7 +27,7 @@ interface Sender {
   user: number;
 }
 
-/** The returned state reflects only commands that this component has sent for the current user. */
+/** A hook for sending `command`. Its state covers only what this component has sent for the current user. */
 export function useCommand<Api, T extends AggregateType<Api>, C extends CommandName<Api, T>>(
   client: Client<Api>,
   type: T,

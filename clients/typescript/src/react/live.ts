@@ -27,7 +27,8 @@ export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
 }
 
 /**
- * Hooks take no abort signal, so a failure is never an arbitrary abort reason. `code` is set for a `PhalanxError`.
+ * The error of a live query in a hook. It can be typed as `Error` because hooks take no abort signal, whose reason
+ * could be any value. `code` is set for a `PhalanxError`.
  */
 type LiveError = Error & { code?: string };
 
@@ -63,7 +64,8 @@ export function useLive<Api, V extends ViewName<Api>>(
   const isFirst = first.client === client && first.key === wanted?.key && client.transport.credentials.user === 0;
   const initial = isFirst && !live.rows && !overlay?.wasDenied && live.status !== "failed" ? options.initial : undefined;
   const real = live.rows ?? initial?.rows;
-  // `optimistic` is not a dependency: inline, it changes every render and would rerun all effects that use the rows.
+  // `optimistic` is left out of the dependencies. An inline function is new on every render, which would recreate the
+  // rows and rerun all effects that use them.
   const rows = useMemo(() => (real && optimistic ? applyCommands(real, commands, optimistic, key) : real), [real, commands, key]);
   return useMemo(() => {
     const stored = new Set(real);

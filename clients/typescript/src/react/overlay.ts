@@ -15,8 +15,8 @@ import { startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
 
 /**
- * How long new rows may wait for a pending command's reply before the status becomes `reconnecting`. It also gives
- * this tab enough time to learn which commands other tabs have sent.
+ * How long new rows may wait for a pending command's reply before the status becomes `reconnecting`. The wait is also
+ * long enough for this tab to learn which commands other tabs have sent.
  */
 const QUIET_HOLD_MS = 1000;
 
@@ -31,13 +31,13 @@ interface Base<R> {
   furthest?: Positions | undefined;
 }
 
-/** Whether only some of the result's linked views include the command. */
+/** Whether the result may include the command in some of its linked views, but not in all. */
 function straddles({ positions, furthest }: Base<unknown>, { position }: Pending): boolean {
   return Boolean(position && furthest?.covers(position) && !positions?.covers(position));
 }
 
 export class Overlay<R> {
-  /** Whether the caller has been refused the rows at any time. */
+  /** Whether the query has ever failed with 401 or 403. */
   wasDenied = false;
   readonly #createdAt = Date.now();
   readonly #transport: Transport;
@@ -65,7 +65,7 @@ export class Overlay<R> {
     return this.#snapshot;
   };
 
-  /** For one subscriber at a time. */
+  /** Calls `listener` after each update, until the returned function is called. Supports one subscriber at a time. */
   readonly subscribe = (listener: () => void): (() => void) => {
     const update = (): void => {
       this.#takeRows(update);
@@ -155,7 +155,7 @@ export class Overlay<R> {
 
 /** Applies the commands to the rows. An added row is dropped if its `key` already exists. */
 export function applyCommands<R, C>(rows: R[], commands: readonly Pending[], apply: (rows: R[], command: C) => R[], key: keyof R): R[] {
-  // A resend, or a second queue on the same store, lists a command twice.
+  // Deduplicate: a command is listed twice if it was resent, or if two queues share its store.
   const distinct = new Map(commands.map(({ command }) => [`${command.type}/${command.id} ${command.key}`, command]));
   return [...distinct.values()].reduce((before, { type, id, command, body }) => {
     const after = apply([...before], { type, id, command, body: parse(body) } as C);

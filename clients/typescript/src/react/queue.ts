@@ -1,4 +1,5 @@
-// The hook for the offline queue. Components share one queue for each principal, which is open while any uses it.
+// The hook for the offline queue. Components with the same principal and cluster share one queue, which stays open
+// while any of them uses it.
 
 import { useEffect, useMemo, useRef, useSyncExternalStore } from "react";
 import type { Client } from "../client.js";
@@ -7,7 +8,7 @@ import type { Queue, QueueEntry, QueueOptions } from "../queue/queue.js";
 import { startTimer } from "../time.js";
 import { guardUnload } from "./unload.js";
 
-/** Only the first component's `store` is used. */
+/** Components that share a queue all use the `store` of the component that opened it. */
 export type UseQueueOptions<Api> = Pick<QueueOptions<Api>, "cluster" | "store" | "onResult">;
 
 export interface UseQueueResult<Api> extends Pick<Queue<Api>, "add" | "resolve"> {
@@ -22,7 +23,7 @@ interface Shared<Api> {
 const queuesByClient = new WeakMap<object, Map<string, unknown>>();
 const NO_ENTRIES: readonly never[] = [];
 
-/** Without a principal there are no entries, and `add` fails. */
+/** Returns the offline queue of `principal`. If that is `undefined`, `entries` is empty and `add` fails. */
 export function useQueue<Api>(client: Client<Api>, principal: string | undefined, options: UseQueueOptions<Api> = {}): UseQueueResult<Api> {
   const { cluster } = options;
   const latest = useRef(options);

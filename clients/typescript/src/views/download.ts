@@ -4,7 +4,7 @@ import { PhalanxError, messageOf } from "../errors.js";
 import { onAbort, startTimer } from "../time.js";
 import type { Reply } from "../transport.js";
 
-/** `timeoutMs` limits the wait for each chunk, so a slow consumer never times out. */
+/** Returns the reply's body as a stream. `timeoutMs` limits each network read, so a slow consumer never times out. */
 export function download({ response, url }: Reply, timeoutMs: number, signal: AbortSignal | undefined): ReadableStream<Uint8Array> {
   const reader = (response.body ?? new Blob().stream()).getReader();
   let stopListening: (() => void) | undefined;

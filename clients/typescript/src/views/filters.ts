@@ -1,4 +1,5 @@
-// Merges a view's filters with AND. Repeats get an `andN.` prefix, because a node reads a repeated `[in]` as a union.
+// Merges a view's filters with AND. A repeated name gets an `andN.` prefix. Without it, a node would read two `[in]`
+// filters as their union.
 
 import { hidesContent, kindOf } from "../json.js";
 import type { Query } from "../url.js";
@@ -22,7 +23,7 @@ export function filtersOf(...queries: unknown[]): Query {
   return merged;
 }
 
-/** `Object.entries` alone would miss a `Map`'s filters, so all rows would match. */
+/** Lists a query's entries. `Object.entries` alone would find none in a `Map`, and all rows would then match. */
 function entriesOf(query: unknown): [string, Query[string]][] {
   if (query instanceof URLSearchParams || query instanceof Map) return [...query];
   if (hidesContent(query)) throw new TypeError(`a query must be a plain object, but got ${kindOf(query)}`);

@@ -10,7 +10,7 @@ export type Where<Api, V extends string> = Filters<Api, V> | readonly Filters<Ap
 type Filters<Api, V extends string> = Omit<ViewQuery<Api, V>, "sort" | "limit" | "cursor" | `page[${"offset" | "count" | "fields" | "with"}]`>;
 type GroupFilters<Api, V extends string> = Filters<Api, V> & LinkFilters<Api, V>;
 
-/** A column, a column of a link such as `"customer.country"`, or a time with its bucket, such as `"paid_at:day"`. */
+/** What to group by: a column, a linked view's column (`"customer.country"`), or a time bucket (`"paid_at:day"`). */
 export type GroupKey<Api, V extends string> = Choice<Api, V, "group[by]">;
 /** `"count"`, or `sum`, `avg`, `min`, `max` or `distinct` with a column, such as `"sum:cents"`. */
 export type Measure<Api, V extends string> = Choice<Api, V, "group[select]"> | "count";
@@ -28,7 +28,7 @@ export interface GroupQuery<Api, V extends string, K extends string = GroupKey<A
   having?: readonly Having<Api, V>[] | undefined;
   /** The buckets' time zone, such as `"Europe/Berlin"`. Default UTC. */
   zone?: string | undefined;
-  /** Items of `by` and `select`, such as `"-sum:cents,status"`. */
+  /** The sort order, made of entries of `by` and `select`, such as `"-sum:cents,status"`. */
   sort?: string | undefined;
   /** Default `"all"`, which fails if the node cannot return every result. */
   limit?: number | "all" | undefined;
@@ -36,7 +36,7 @@ export interface GroupQuery<Api, V extends string, K extends string = GroupKey<A
 
 export interface WalkQuery<Api, V extends string> {
   where?: Where<Api, V> | undefined;
-  /** Each row is an edge from its first column's value to its second's. */
+  /** Two column names. Each row is an edge from its value in the first column to its value in the second. */
   edge: readonly [Column<Api, V>, Column<Api, V>];
   from: string | number | bigint;
   /** 1 to 32. Default 1. */
@@ -49,7 +49,10 @@ export interface WalkQuery<Api, V extends string> {
 export interface CsvQuery<Api, V extends string> extends Omit<GroupQuery<Api, V>, "limit"> {
   /** Only these columns of the rows. */
   fields?: readonly Column<Api, V>[] | undefined;
-  /** By default, formulas are escaped. `spreadsheet` also adds a byte order mark, and `exact` leaves all values unchanged. */
+  /**
+   * By default, values that a spreadsheet would run as formulas are escaped. `spreadsheet` also adds a byte order mark.
+   * `exact` leaves all values unchanged.
+   */
   form?: "spreadsheet" | "exact" | undefined;
 }
 
@@ -59,7 +62,7 @@ type Cell<Api, V extends string, C> = C extends keyof Row<Api, V> ? Row<Api, V>[
  * of strings.
  */
 type LinkedCell<F, C> = C extends keyof F ? NonNullable<F[C]> : string[];
-/** A list column groups by item; empty lists group under `null`. */
+/** The type of a group key. Grouping by a list column gives a group per item, and a `null` group for empty lists. */
 type Item<T> = T extends readonly (infer I)[] ? I | null : T;
 type ColumnOf<K> = K extends `${infer C}:${string}` ? C : K;
 type Measured<M, Verb extends string> = M extends `${Verb}:${infer C}` ? C : never;

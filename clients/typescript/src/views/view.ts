@@ -22,7 +22,7 @@ export interface ViewOptions extends CallOptions {
   after?: string | undefined;
   /** Does not wait for the client's own writes. */
   allowStale?: boolean | undefined;
-  /** The read fails with `view-behind` if the view may lag by more than this. The other nodes are tried first. */
+  /** A node refuses the read with `view-behind` if its view may lag more than this. The client then tries others. */
   maxLagMs?: number | undefined;
 }
 
@@ -57,7 +57,7 @@ export class View<Api, V extends string> extends Handle {
 
   /** One row, or `undefined` if there is none. */
   async get(key: string | number | bigint, options: ViewOptions = {}): Promise<Row<Api, V> | undefined> {
-    // Unescaped, this key would be the route of the change stream.
+    // Escape the key "changes", whose path would otherwise be the route of the view's change stream.
     const path = `${this.#path}/${key === "changes" ? "%63hanges" : segment(key)}`;
     try {
       const { body, timeline } = await this.#read(path, {}, { expects: "lag" }, options);

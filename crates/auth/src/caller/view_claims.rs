@@ -1,7 +1,7 @@
-//! A caller's claims from views.
+//! Claims whose values are read from views instead of the caller's token.
 //!
-//! A token's cached `Caller` holds no view claim values. Requests that need them use a derived `Caller`, so a slow or
-//! failing view affects no other request.
+//! The `Caller` that is cached for a token holds none of these values. A request that needs them derives its own
+//! `Caller`, so a slow or failing view does not affect requests that do not need it.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -32,7 +32,7 @@ pub struct Reading {
 #[derive(Debug, Clone)]
 pub enum ClaimState {
     Unread,
-    /// A value that was granted just before the request may be missing. So these values can be used to allow the
+    /// Cached values, which may lack one that was granted just before the request. So they can be used to allow the
     /// request, but not to refuse it.
     Recent(Arc<Reading>),
     /// The claim's values are fresh enough to either allow or refuse this request.
@@ -121,7 +121,7 @@ impl Caller {
             false => Binding::new(&self.roles, &self.principal, &claims).map(Arc::new),
         };
         let Ok(binding) = binding else {
-            // There are too many claim values. Retry without this claim's values, which cannot exceed the limit again.
+            // The claim has too many values. Retry with `TooMany`, which has no values, so the recursion ends there.
             return self.with_claim(name, ClaimState::TooMany);
         };
         Arc::new(Self {
@@ -163,7 +163,8 @@ impl Caller {
         }
     }
 
-    /// This caller with the [cached](Self::remember) claim values, if usable.
+    /// Returns this caller with the values that `remember` cached for the claim `name`. Returns `None` if none are
+    /// cached or `is_usable` rejects them.
     pub fn recall(
         self: &Arc<Self>,
         name: &str,

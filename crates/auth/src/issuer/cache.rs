@@ -47,7 +47,7 @@ impl KeyCache {
             if fs::read(&file).is_ok_and(|stored| document == stored) {
                 return Ok(());
             }
-            // Remove first, so that a full disk cannot leave a withdrawn key cached.
+            // Remove the old file first. If the write then fails, as on a full disk, no withdrawn key stays cached.
             remove_if_present(&file)?;
             fs::create_dir_all(file.with_file_name(""))?;
             replace_synced(&file, &document)

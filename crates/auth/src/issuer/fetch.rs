@@ -33,7 +33,7 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    /// Reads the files, and opens no connection.
+    /// Reads the CA, token and proxy login files named in `settings`. Does not connect yet.
     pub(super) fn new(settings: &IssuerSettings) -> Result<Self, KeysError> {
         let token = non_empty(&settings.token_file).map(|file| SecretFile::parsed(file, bearer));
         let login =
@@ -127,7 +127,8 @@ impl Fetcher {
             .header(ACCEPT, "application/jwk-set+json, application/json")
             .header(USER_AGENT, concat!("phalanx/", env!("CARGO_PKG_VERSION")))
             .body(Empty::new())?;
-        // A tunnelled request reaches the issuer, which must not see the proxy's credentials.
+        // Add the proxy's credentials only to plain HTTP requests. An HTTPS request is tunnelled, so its
+        // headers reach the issuer, which must not see those credentials.
         let is_read_by_proxy = request.uri().scheme() == Some(&Scheme::HTTP);
         let headers = request.headers_mut();
         if let Some(token) = &self.token {
