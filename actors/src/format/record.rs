@@ -46,12 +46,12 @@ pub const FLAG_STATE_HASH: u8 = 8;
 pub const FLAG_METADATA: u8 = 16;
 /// Set when a [request id](crate::api::request::CommandRequest::request_id) follows the events.
 pub const FLAG_REQUEST_ID: u8 = 32;
-/// Set when an effects [`Section`] follows the events. Format 2.
+/// Set when an effects [`Section`] follows the events. Requires format version 2.
 pub const FLAG_EFFECTS: u8 = 64;
-/// Set when the idempotency key never expires. Format 2.
+/// Set when the idempotency key never expires. Requires format version 2.
 pub const FLAG_LASTING_KEY: u8 = 128;
 
-/// A placeholder schema version: each event carries its own.
+/// The schema version of a record whose events differ in version. Each event then starts with its own.
 pub const MIXED: u16 = u16::MAX;
 
 /// The metadata of a record.
@@ -64,7 +64,7 @@ pub struct RecordHead<'a> {
     pub first_sequence: u64,
     /// Number of events, at least 1.
     pub event_count: u32,
-    /// When it was decided: microseconds since the Unix epoch.
+    /// When the command was decided, in microseconds since the Unix epoch.
     pub time_us: i64,
     /// The command's name.
     pub command: &'a str,
@@ -128,7 +128,7 @@ pub(crate) fn flag_if(is_set: bool, flag: u8) -> u8 {
     if is_set { flag } else { 0 }
 }
 
-/// An encoded record with its indexed fields. Cheap to clone.
+/// An encoded record, with decoded copies of the fields that it is indexed by. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// The events' stream.
@@ -139,7 +139,7 @@ pub struct Record {
     pub event_count: u32,
     /// Position number of the first event within the shard.
     pub first_position: u64,
-    /// When it was decided: microseconds since the Unix epoch.
+    /// When the command was decided, in microseconds since the Unix epoch.
     pub time_us: i64,
     /// xxh3-128 of the idempotency key.
     pub key_hash: u128,
@@ -236,7 +236,7 @@ impl EncodedEvents {
         Ok(Self { version, bytes })
     }
 
-    /// Events of length zero.
+    /// `count` events without content, for the stubs and tombstones of erased streams.
     pub(super) fn empty(version: u16, count: u32) -> Self {
         let bytes = vec![0; size_of::<u32>() * count as usize];
         Self { version, bytes }
@@ -395,7 +395,8 @@ impl Draft {
         )
     }
 
-    /// Appends zeros up to this length. The record must have no state hash, which is read from its end.
+    /// Appends zeros until the record is `length` bytes long. The record must have no state hash, because
+    /// readers take the hash from the last bytes.
     pub(super) fn padded_to(mut self, length: usize) -> Result<Self, CodecError> {
         if self.bytes.len() > length {
             return Err(CodecError::encoding(

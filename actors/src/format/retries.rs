@@ -1,8 +1,8 @@
-//! Records that replicate the retry or skip of a dead letter to the whole cluster. Format 4.
+//! Records that replicate the retry or skip of a dead letter to the whole cluster. Requires format version 4.
 //!
-//! Each is an event of a hidden stream whose id is the aggregate's shard hash or boundary number, so it shares that
-//! aggregate's shard at any shard count. Every view build that has the dead letter repeats the action on reading the
-//! event.
+//! Each is an event in a hidden `_retries` stream. That stream's id is the sharding key (shard hash or
+//! boundary number) of the aggregate with the dead letter, so the two share a shard at any shard count.
+//! Every build of the view that has the dead letter performs the retry or skip when it reads the event.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::api::layout::Layout;
 use crate::api::names::StreamName;
 use crate::replay::fold;
 
-/// The hidden type of retry records.
+/// The name of the hidden aggregate type that stores retries and skips.
 pub const RETRIES_TYPE: &str = "_retries";
 
 /// The command and the event of [`RetryLog`]. Stored: never reorder its variants or fields.

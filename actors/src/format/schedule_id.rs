@@ -1,27 +1,28 @@
 //! The ids of scheduled commands. They are built so that a scheduled command is stored in the same shard as its target
 //! aggregate.
 //!
-//! An id is `<the hash of the target's name, 16 hex digits>-<rest>`, and that hash stands in for the hash of
-//! the schedule's own name. So both are in one shard whatever the number of shards. This is format 3; an id of
-//! format 2 has no hash, and its schedule is in any shard.
+//! Since format version 3, an id is `<the hash of the target's name, 16 hex digits>-<rest>`. Sharding uses
+//! that hash instead of hashing the schedule's own name, so schedule and target share a shard at any shard
+//! count. An id from format version 2 has no hash, and its schedule may be in any shard.
 //!
 //! For a target with a partition, the id is `<the partition's hash>-<the hash of the target's name>.<rest>`. The
 //! first hash selects the shard, and the second separates the partition's aggregates.
 //!
-//! A boundary changes a target's shard, but its schedules stay, because their ids cannot change: clients and
-//! idempotency keys refer to them. One target's schedules still share a shard, which keeps them in order.
+//! If the target's type is in a boundary, the target moves to the boundary's shard but its schedules do not.
+//! Their ids cannot change, because clients and idempotency keys refer to them. One target's schedules still
+//! share a shard, which keeps them in order.
 
 use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName, hash_name};
 
-/// The hidden type of scheduled commands.
+/// The name of the hidden aggregate type that stores scheduled commands.
 pub const SCHEDULE_TYPE: &str = "_schedule";
 
-/// The command that stores a schedule with its sender's authority. Format 5.
+/// The command that stores a schedule with its sender's authority. Requires format version 5.
 pub(crate) const SCHEDULE_WITH_AUTHORITY: &str = "ScheduleWithAuthority";
 
 const HASH_DIGITS: usize = 16;
-/// The length of `type NUL hash -`.
+/// The length of `_schedule NUL <hash>-`, the start of a schedule's stream name.
 const GROUP_BYTES: usize = SCHEDULE_TYPE.len() + 1 + HASH_DIGITS + 1;
 
 /// Builds the id of a scheduled command for `target`, so that both hash to the same shard. `rest` is the end of the id,
@@ -35,8 +36,8 @@ pub fn beside(target: &StreamName, rest: &str) -> String {
     }
 }
 
-/// The shard that holds the commands scheduled for `target`. Returns `None` unless `cluster.boundaries` puts `target`
-/// itself in a different shard.
+/// The shard that holds the commands scheduled for `target`, if `cluster.boundaries` puts `target` itself in
+/// another shard. `None` if the target and its schedules share a shard.
 #[must_use]
 pub fn separate_shard(target: &StreamName, layout: &Layout) -> Option<ShardId> {
     let own = layout.shard_of_type(target.aggregate_type())?;

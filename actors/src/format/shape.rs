@@ -46,8 +46,8 @@ pub(crate) enum Shape {
     Char,
     String,
     Bytes,
-    /// Needs a self-describing format, so always stored as MessagePack: `flatten`, untagged and internally tagged
-    /// enums, `serde_json::Value`.
+    /// A type that needs a self-describing format, and so is always stored as MessagePack: a struct with
+    /// `flatten`, an untagged or internally tagged enum, or `serde_json::Value`.
     Any,
     /// The type could not be traced.
     Unknown,
@@ -59,7 +59,7 @@ pub(crate) enum Shape {
     Enum(Vec<Member>),
     /// An adjacently tagged enum. bincode cannot read it, so it is only ever stored as MessagePack.
     Tagged(Vec<Member>),
-    /// A reference to the ancestor this many levels up.
+    /// A recursive type: refers to the enclosing shape this many levels up.
     Recursive(usize),
     Restricted(Box<Restriction>),
 }
@@ -67,7 +67,7 @@ pub(crate) enum Shape {
 /// A field or a variant.
 #[derive(Debug, Clone, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Its name and aliases. serde does not say which is which.
+    /// Its name and aliases. serde does not report which of them is the primary name.
     pub(crate) names: Vec<String>,
     pub(crate) shape: Shape,
     /// Whether this binary can deserialize the struct without this field. Says nothing about stored bytes.
@@ -120,7 +120,7 @@ impl Shape {
         self.contains(|shape| matches!(shape, Self::Any | Self::Unknown))
     }
 
-    /// The underlying encoded shape.
+    /// This shape without its `Restricted` wrapper, if it has one.
     fn unrestricted(&self) -> &Self {
         match self {
             Self::Restricted(restriction) => &restriction.shape,
@@ -163,7 +163,8 @@ impl fmt::Display for Shape {
     }
 }
 
-/// A shape and its ancestors during a traversal. It is never [`Shape::Recursive`] or [`Shape::Restricted`].
+/// A shape with links to its enclosing shapes, for a traversal. [`Shape::Recursive`] and [`Shape::Restricted`]
+/// are resolved when a node is created, so `shape` is never one of them.
 #[derive(Debug, Clone, Copy)]
 struct Node<'a> {
     shape: &'a Shape,

@@ -1,9 +1,9 @@
 //! An eight-byte hash of an aggregate's state, as computed by the binary that stored an event.
 //!
 //! Most records carry the hash of their resulting state. A later binary replays the same events and
-//! compares hashes to find the first event that it interprets differently; see `verify`. Hashing
-//! costs a bounded number of encoded bytes per command, so records of large states carry a hash
-//! only occasionally. It never fails a command.
+//! compares hashes to find the first event that it interprets differently; see `verify`. Only a fixed
+//! number of state bytes is hashed per command on average, so records of large states carry a hash
+//! only occasionally. A failure to hash never fails the command.
 
 use serde::Serialize;
 
@@ -19,7 +19,7 @@ const BYTES_PER_RECORD: usize = 256;
 /// The hash of the state that a record's events produced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateHash {
-    /// The version of the state's shape. Hashes of different versions do not compare.
+    /// The version of the state's shape. Hashes of different versions cannot be compared.
     pub state_version: u16,
     /// xxh3-64 of the state in bincode, or in MessagePack where bincode cannot write it.
     pub hash: u64,
@@ -67,11 +67,11 @@ impl StateHash {
 /// Hashes one aggregate's states within a byte budget.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Hasher {
-    /// Bytes of the last state that was encoded.
+    /// The encoded size of the last hashed state, which estimates the cost of the next hash.
     last_bytes: usize,
     /// The accumulated budget, in bytes.
     budget_bytes: usize,
-    /// Cached on first use.
+    /// The aggregate type's state version, cached on first use.
     state_version: Option<u16>,
 }
 
@@ -81,7 +81,8 @@ impl Hasher {
         self.budget_bytes = self.last_bytes;
     }
 
-    /// The hash of a record's resulting state; `None` if it is not due or encoding fails.
+    /// Hashes `state`, the result of the next record. Returns `None` if the accumulated budget does not yet cover
+    /// a hash, or if encoding fails.
     pub(crate) fn next(&mut self, rules: &dyn Rules, state: &DynState) -> Option<StateHash> {
         self.budget_bytes = self.budget_bytes.saturating_add(BYTES_PER_RECORD);
         if self.budget_bytes < self.last_bytes {
@@ -97,7 +98,7 @@ impl Hasher {
     }
 }
 
-/// The size of a state's encoding; 0 if it has none.
+/// The size of a state's encoding in bytes; 0 if the state cannot be encoded.
 pub(crate) fn encoded_len(rules: &dyn Rules, state: &DynState) -> usize {
     guarded(|| Ok(rules.state_bytes(state, 0).map_or(0, |bytes| bytes.len()))).unwrap_or(0)
 }

@@ -1,7 +1,8 @@
-//! The hidden streams that keep values unique: one *claim* for each type, function and value. Format 5.
+//! The hidden streams that keep values unique. There is one *claim* stream for each combination of aggregate
+//! type, unique function and value. Requires format version 5.
 //!
 //! Invariant: a claim lists every aggregate whose state has the value. It may list others too, because claims are never
-//! released. A claim changes only by compare-and-set on its sequence number, its *generation*.
+//! released. A claim changes only by compare-and-set on its sequence number, which is called its *generation*.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

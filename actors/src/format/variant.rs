@@ -1,7 +1,7 @@
 //! Reads the names and contents of enum variants through serde: an event's type, the command that a
 //! URL names, a rejection's fields.
 //!
-//! Domain types stay plain enums and need no macro.
+//! Because serde provides all of this, domain types can be plain enums without a Phalanx macro.
 
 mod aliases;
 pub(crate) mod json_text;
@@ -179,7 +179,7 @@ pub fn parse_variant<T: DeserializeOwned>(name: &str, body: &[u8]) -> Result<T, 
     leniently(body, |text| parse_variant_text(name, text))
 }
 
-/// A body as UTF-8, whatever its byte order mark.
+/// Converts a body to UTF-8 according to its byte order mark, if it has one, and removes the mark.
 #[must_use]
 pub fn as_utf8(body: &[u8]) -> std::borrow::Cow<'_, [u8]> {
     json_text::utf8(body)
@@ -378,7 +378,8 @@ impl<'de, R: serde_json::de::Read<'de>> VariantAccess<'de> for Variant<'_, '_, R
     }
 }
 
-/// Carries the variant's index and name out of a serialization that stops at once.
+/// The error with which `NameFinder` stops a serialization. It holds the variant's index and name, or `None`
+/// if the value is not an enum.
 #[derive(Debug)]
 struct Found(Option<(u32, &'static str)>);
 
@@ -396,7 +397,8 @@ impl ser::Error for Found {
     }
 }
 
-/// Reports a variant through its error, `Found`. Only a unit returns `Ok`.
+/// A serializer that only finds a value's enum variant, and returns it in the error `Found`. It returns `Ok`
+/// only for the unit value `()`.
 struct NameFinder;
 
 macro_rules! not_an_enum {

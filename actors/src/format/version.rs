@@ -9,11 +9,12 @@ use crate::api::names::PARTITION_END;
 /// The hidden type that holds the shapes of a cluster's events.
 pub const SHAPES_TYPE: &str = "_shapes";
 
-/// The aggregate type and name of a command in a sample domain. Release 0.2.0 cannot read the event that it produces.
-/// Sample domains ship with the node, so users cannot hold back this change until an upgrade is complete.
+/// The aggregate type and name of a sample domain's command whose event release 0.2.0 cannot read. Its records
+/// therefore require data format 3. Users could delay such a change in their own domain until all nodes are
+/// upgraded, but sample domains ship with the node.
 pub(crate) const NEW_SAMPLE_COMMAND: (&str, &str) = ("standing_order", "FailPayment");
 
-/// The oldest data format whose releases handle this record correctly.
+/// The lowest data format that a release must support to handle this record correctly.
 #[must_use]
 pub fn required(record: &Record) -> u32 {
     let kind = record.stream.aggregate_type();
@@ -62,7 +63,7 @@ fn names_partition(section: &Section) -> bool {
         || receipt.is_some_and(|receipt| receipt.target.partition().is_some())
 }
 
-/// Whether an effect goes to an id with a partition.
+/// Whether any of the effects targets an aggregate whose id has a partition.
 pub(crate) fn targets_partition(effects: &[StoredEffect]) -> bool {
     effects.iter().any(|effect| match &effect.action {
         Action::Deliver(delivery) => delivery.target.partition().is_some(),

@@ -1,7 +1,8 @@
-//! Batches concurrent commands into one round trip to an engine.
+//! Batches concurrent commands into one round trip to a JavaScript engine.
 //!
-//! The first actor opens a batch, waits for an engine permit and makes the call. The others await their replies.
-//! Replies are not guaranteed: an actor without one makes its own call.
+//! The first actor opens a batch, waits for an engine permit and makes the call. The other actors in the batch
+//! await their replies. An actor that gets no reply, for example because the first actor stopped, makes its own
+//! call.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -27,8 +28,8 @@ pub(super) enum Batched<'a> {
     Alone(Option<SemaphorePermit<'a>>),
 }
 
-/// A module's open batches, keyed by the engine that caches their states. The actor that opened a batch owns it. If
-/// that actor stops, the batch is dropped and the other actors stop waiting.
+/// A module's open batches, keyed by the engine that caches the states of their aggregates. The actor that
+/// opened a batch owns it. If that actor stops, the batch is dropped and the other actors stop waiting.
 #[derive(Debug, Default)]
 pub(super) struct Batches(Mutex<BTreeMap<Option<usize>, Weak<Batch>>>);
 

@@ -1,7 +1,8 @@
-//! A module's outgoing HTTP calls: `request` builds the request, and `response` interprets the reply.
+//! A module's outgoing HTTP calls. The module's function `request` builds the request, and its function
+//! `response` interprets the reply.
 //!
-//! Invariant: only `response` decides the outcome. A failure is never a rejection, because the provider may already
-//! have acted.
+//! Invariant: only `response` decides whether a call succeeded or was rejected. A failed HTTP exchange never
+//! counts as a rejection, because the remote service may already have acted.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -37,21 +38,21 @@ pub trait Endpoint: Debug + Send + Sync {
     ) -> BoxFuture<'a, Result<HttpReply, ExchangeError>>;
 }
 
-/// The encoded result of the module's `request`.
+/// The HTTP request that the module's `request` function has built, with its query and body already encoded.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct HttpRequest {
-    /// In upper case.
+    /// The HTTP method, in upper case.
     pub method: String,
-    /// The path and query below the endpoint's URL.
+    /// The path and query to append to the endpoint's URL.
     pub target: String,
-    /// By lower-case name.
+    /// The request headers, by lower-case name.
     pub headers: BTreeMap<String, String>,
-    /// JSON or a form.
+    /// The body, encoded as JSON or as a form.
     pub body: Option<String>,
 }
 
-/// The argument of the module's `response`.
+/// An endpoint's reply, as it is passed to the module's `response` function.
 #[derive(Debug, Serialize)]
 pub struct HttpReply {
     status: u16,
@@ -60,7 +61,8 @@ pub struct HttpReply {
 }
 
 impl HttpReply {
-    /// The arguments must not contain the endpoint's secrets.
+    /// Creates a reply. The module's code will see it, so `headers` and `text` must not contain the endpoint's
+    /// secrets.
     #[must_use]
     pub fn new(status: u16, headers: BTreeMap<String, String>, text: String) -> Self {
         Self {
@@ -75,7 +77,7 @@ impl HttpReply {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ExchangeError {
-    /// Nothing was sent.
+    /// The named part of the request is invalid or too long, so nothing was sent.
     #[error("was not called, because the request's {0} is invalid or too long")]
     Refused(&'static str),
     /// The connection has failed.
@@ -84,7 +86,7 @@ pub enum ExchangeError {
     /// An HTTP status that leaves the call's outcome unknown.
     #[error("answered {0}")]
     Status(u16),
-    /// See [`MAX_REPLY_BYTES`].
+    /// The reply's body exceeds [`MAX_REPLY_BYTES`].
     #[error("answered with more than {MAX_REPLY_BYTES} bytes")]
     TooLarge,
     /// A status of 429 or 5xx, with its `Retry-After`.
@@ -161,7 +163,8 @@ impl ModuleCall {
             .map_or(Ok(()), |it| Err(malformed(it.into())))
     }
 
-    /// The endpoint's name and the HTTP request for this input. It blocks.
+    /// Runs the module's `request` function on `input`, blocking the thread. Returns the endpoint's name and the
+    /// HTTP request.
     ///
     /// # Errors
     /// See [`ScriptError`].

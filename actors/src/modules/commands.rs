@@ -35,7 +35,7 @@ use crate::runtime::unique::Change;
 /// States of at least this size are cached in the engine.
 const LARGE_STATE_BYTES: usize = 1024;
 
-/// An unvalidated command. Validation follows the idempotency key lookup.
+/// A command that is parsed but not yet validated. It is validated after its idempotency key is looked up.
 #[derive(Debug)]
 pub(crate) struct Command {
     name: String,
@@ -63,7 +63,7 @@ enum Next {
 #[derive(Debug)]
 struct Attempt {
     source: Source,
-    /// For a large state, the token under which the engine caches the result.
+    /// For a large state, the token under which the engine is to cache the state after the command.
     keep: Option<u64>,
 }
 
@@ -148,8 +148,9 @@ impl Scripted {
 
     /// Processes the engine's reply, and records where the state is now cached.
     ///
-    /// Returns `None` if the engine did not have the state and the caller must retry. The first retry sends the state
-    /// instead of its cache token. If that fails too, the events are folded in a separate call.
+    /// Returns `None` if the engine could not obtain the state, and the caller must retry. After a cache miss, the
+    /// retry sends the state's JSON and the events since, instead of the cache token. If the engine then fails to
+    /// fold those events, they are folded here in a separate call before the next retry.
     fn process_reply(
         &self,
         state: &State,
@@ -352,7 +353,7 @@ impl Decider for Scripted {
     }
 
     fn command_schemas(&self) -> Result<CommandSchemas, SchemaError> {
-        // Empty, because `decide` always enforces a module's schemas.
+        // Return no schemas: `decide` always checks a module's commands against their schemas itself.
         CommandSchemas::of_documents(self.name(), [])
     }
 

@@ -268,8 +268,9 @@ pub(super) fn failure(error: &EffectError) -> Failure {
     }
 }
 
-/// Checks that the commands which a module's effects send are valid for their targets, and that the reply commands are
-/// valid for `source`. `choose_home` has already checked transactions.
+/// Checks that each command sent by a module's effects is valid for its target, and that each reply command is
+/// valid for `source`, the aggregate that declared the effects. The body of a transaction is not checked here,
+/// because `choose_home` has already checked it.
 pub(crate) fn check_targets(
     types: &TypeRegistry,
     source: &StreamName,

@@ -11,7 +11,7 @@ use super::state::Event;
 use crate::api::request::{Failure, FailureKind};
 use crate::replay::rules::{DynEvent, Rules};
 
-/// Events are unblocked after this time, in case the deployment has crashed. This is longer than leaders need to
+/// A fence expires after this time, in case the deployment has crashed. This is longer than leaders need to
 /// install a revision.
 const LIFETIME: Duration = Duration::from_secs(20);
 

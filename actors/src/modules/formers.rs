@@ -24,7 +24,7 @@ struct Former {
     revision: LazyLock<Option<Arc<Revision>>, Load>,
 }
 
-/// The earlier revisions that built the rows of a revision's views.
+/// The earlier revisions whose code built the rows of the current revision's views.
 #[derive(Debug, Default)]
 pub struct Formers {
     all: Vec<Former>,

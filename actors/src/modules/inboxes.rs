@@ -22,10 +22,10 @@ pub(crate) struct InboxCode {
     name: &'static str,
 }
 
-/// A CloudEvent as `map` gets it.
+/// A CloudEvent as it is passed to the inbox's `map` function.
 #[derive(Serialize)]
 struct ScriptEvent<'a> {
-    /// Serialized first, so extensions cannot override other fields.
+    /// Serialized first: the last duplicate key wins in JavaScript, so an extension cannot override another field.
     #[serde(flatten)]
     extensions: &'a BTreeMap<String, String>,
     source: &'a str,

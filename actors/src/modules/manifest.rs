@@ -1,7 +1,7 @@
-//! What a module declares, as `crates/engine/runtime/manifest.js` describes it.
+//! What a module declares. `crates/engine/runtime/manifest.js` produces this description.
 //!
-//! A manifest is stored beside its source, so that every node builds the same types without running any code.
-//! It is a stored form: a field that is added needs a default.
+//! A manifest is stored with the module's source, so that every node builds the same types without running any
+//! code. Manifests stored earlier must stay readable, so every new field needs a default.
 
 #![expect(
     missing_docs,
@@ -13,13 +13,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// For each retired event, the outdated event versions that its `replace` returns.
+/// By retired event: the names and versions of the events that its `replace` function returns in an outdated
+/// version.
 pub type Pins = BTreeMap<String, BTreeMap<String, u16>>;
 
 #[derive(Debug, Default, Deserialize)]
 #[non_exhaustive]
 pub struct Manifest {
-    /// The required data format, if later than 3.
+    /// The data format that the module requires, if that is later than format 3.
     #[serde(default)]
     pub format: u32,
     #[serde(default = "first_api")]
@@ -72,7 +73,7 @@ impl Manifest {
 pub struct AggregateManifest {
     pub name: String,
     pub description: String,
-    /// As JSON.
+    /// The initial state, as JSON.
     pub initial: String,
     pub state: Value,
     /// The schema of what `present` returns. Set if and only if the type has that function.
@@ -146,7 +147,8 @@ pub struct Variant {
     pub name: String,
     pub description: String,
     pub schema: Value,
-    /// Whether the engine validates with a Standard Schema; `schema` is then only documentation.
+    /// Whether the module validates with a Standard Schema (such as Zod's), which runs in the JavaScript engine.
+    /// `schema` is then only documentation.
     pub is_standard: bool,
     #[serde(default = "first_version")]
     pub version: u16,
@@ -154,10 +156,11 @@ pub struct Variant {
     pub is_internal: bool,
     #[serde(default)]
     pub is_retired: bool,
-    /// For events: a hash of the source of the functions that fold it, excluding callees.
+    /// For an event: a hash of the source text of its `evolve`, `replace` and upcasters. Functions that they call
+    /// are not included.
     #[serde(default)]
     pub code_hash: u32,
-    /// Like `code_hash`, without `evolve`. Absent in 0.3.0 manifests.
+    /// Like `code_hash`, but without `evolve`. Absent in manifests stored by release 0.3.0.
     #[serde(default)]
     pub upcast_hash: Option<u32>,
 }
@@ -188,7 +191,7 @@ pub struct Reader {
     pub description: String,
     pub version: u16,
     pub sources: Vec<Source>,
-    /// A hash of the handlers' source, excluding callees.
+    /// A hash of the handlers' source text. Functions that they call are not included.
     pub code_hash: u32,
 }
 

@@ -43,7 +43,8 @@ pub struct Activation {
     pub manifest: Arc<Manifest>,
     /// The module's code.
     pub script: Arc<dyn Script>,
-    /// States that were recorded before this revision may differ from those that this code folds from the same events.
+    /// The last revision that deliberately changed how events fold into states, or 0 if none did. States recorded
+    /// before that revision may differ from what this code computes from the same events.
     pub refolded: u64,
     /// Development mode: ignores other versions' snapshots, and may run each command twice.
     pub is_development: bool,
@@ -53,7 +54,7 @@ pub struct Activation {
 }
 
 impl Activation {
-    /// Activates version 1, with development mode off.
+    /// Creates the activation of a module's version 1, with development mode off.
     #[must_use]
     pub fn new(
         name: String,
@@ -93,7 +94,8 @@ pub(super) struct Code {
 }
 
 impl Code {
-    /// Identifies this code in snapshots: the name's hash in the upper 32 bits, the version below.
+    /// Identifies this code in snapshots: the upper 32 bits are a hash of the module's name, and the lower 32 bits
+    /// are its version.
     pub(super) fn signature(&self) -> u64 {
         hash_name(self.name.as_bytes()) << 32 | self.version
     }
@@ -264,7 +266,7 @@ impl Module {
     }
 }
 
-/// Rejects fields named like a standard problem field or one in `reserved`.
+/// Fails if a rejection declares a field whose name is in `reserved`, or is a standard field of problem responses.
 pub(super) fn check_rejections(
     rejections: &[Variant],
     reserved: &[&'static str],
@@ -317,7 +319,8 @@ pub(super) fn describe_variants(variants: &[Variant]) -> Vec<VariantDescription>
     public.map(describe).collect()
 }
 
-/// Compiled JSON Schemas of commands, events or rejections, excluding Standard Schemas.
+/// Compiled JSON Schemas of commands, events or rejections. Variants with a Standard Schema are left out,
+/// because the JavaScript engine validates them.
 #[derive(Debug)]
 pub(super) struct VariantSchemas(CommandSchemas);
 

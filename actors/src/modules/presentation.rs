@@ -1,4 +1,4 @@
-//! Runs the `present` of an aggregate type in a module.
+//! Runs the `present` function of a module's aggregate type, which selects the state that a caller may see.
 
 use serde::Deserialize;
 use serde_json::Value;

@@ -14,7 +14,8 @@ use super::rules::inexact;
 /// The number of digits in 2^53.
 const INEXACT_DIGITS: usize = 16;
 
-/// Fails on integers that JavaScript would round, which Rust types can produce.
+/// Fails if `json` has an integer beyond ±2^53. Rust aggregate types can produce such integers, and JavaScript
+/// would round them.
 fn check_exact(json: &RawValue) -> Result<(), ScriptError> {
     let mut runs = json.get().split(|it: char| !it.is_ascii_digit());
     if runs.all(|digits| digits.len() < INEXACT_DIGITS) {

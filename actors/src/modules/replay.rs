@@ -67,8 +67,8 @@ impl Replay {
         state.filter(|_| self.failure.is_none())
     }
 
-    /// Returns the values that the `unique` functions produce for the state, without duplicates, or a function's
-    /// error. Blocks the thread.
+    /// Returns the distinct values that the `unique` functions produce for the state. The inner `Err` is the error
+    /// of one of those functions. Blocks the thread.
     ///
     /// # Errors
     /// When the module's code is temporarily unavailable.

@@ -23,14 +23,14 @@ use crate::replay::rules::RuleError;
 
 /// One version of a module's code.
 pub trait Script: Debug + Send + Sync {
-    /// Returns the reply's JSON, and the engine that made it. It may block.
+    /// Runs a request, and may block the thread. Returns the reply's JSON and the index of the engine that ran it.
     ///
     /// # Errors
     /// See [`ScriptError`].
     fn call(&self, call: ScriptCall<'_>) -> Result<(String, usize), ScriptError>;
 
-    /// Runs commands in one round trip. It may block. It may also stop early, and return results for only the first few
-    /// commands or for none.
+    /// Runs several commands in one round trip, and may block the thread. It may stop early, and then returns results
+    /// for only the first few commands, or for none.
     fn call_batch(
         &self,
         _inputs: &[String],
@@ -51,7 +51,7 @@ pub struct ScriptCall<'a> {
     pub input: &'a str,
     /// The engine that caches the aggregate's state.
     pub engine: Option<usize>,
-    /// Whether the work grows with an aggregate's history, and so may take longer.
+    /// Whether the call's work grows with an aggregate's history, so that it is given a higher time limit.
     pub is_long: bool,
     /// Whether a client is waiting. Such calls may be refused under overload.
     pub is_command: bool,
@@ -197,7 +197,8 @@ pub(super) enum Request<'a> {
         kind: &'a str,
         name: &'a str,
         data: &'a RawValue,
-        /// The current time as seen by schema validation. `None` if the command is not being decided now.
+        /// The time that the clock shows while the schema validates `data`, in epoch milliseconds. `None` unless
+        /// `data` is a command that is due to run now.
         now: Option<i64>,
     },
     /// Validates the input of an outgoing call.
@@ -205,7 +206,8 @@ pub(super) enum Request<'a> {
         call: &'a str,
         body: &'a RawValue,
     },
-    /// Runs the `request` function of an outgoing call. `time` is the effect's time, which schema validation sees.
+    /// Runs the `request` function of an outgoing call. `time` is when the effect was declared; the clock shows
+    /// that time while `body` is validated.
     Prepare {
         call: &'a str,
         body: &'a RawValue,
@@ -262,7 +264,7 @@ impl Request<'_> {
         Ok((read_reply(&output)?, engine))
     }
 
-    /// Returns the reply's JSON, and the engine that made it.
+    /// Sends the request. Returns the reply's unparsed JSON and the index of the engine that answered.
     pub(super) fn exchange(
         &self,
         script: &dyn Script,
@@ -298,7 +300,7 @@ pub(super) fn read_reply<'a, T: Deserialize<'a>>(output: &'a str) -> Result<T, S
 pub(super) struct EventRef<'a> {
     pub(super) r#type: &'a str,
     pub(super) data: &'a RawValue,
-    /// `None` for the current version.
+    /// The event's version, if it needs upcasting. `None` if it is in the current version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<u16>,
     /// Passed to the event's upcasters and `replace`.

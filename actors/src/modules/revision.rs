@@ -1,7 +1,8 @@
 //! The revisions that a node has installed: numbered sets of active modules.
 //!
-//! Invariant: nothing reads or decides past an event whose revision is not installed. The operation waits or
-//! fails as not ready; nothing is skipped, parked or quarantined.
+//! Invariant: no reader or command gets past an event that was written by a revision that this node has not
+//! installed. The operation waits, or fails as not ready. The event is never skipped or made a dead letter, and
+//! its aggregate is not quarantined.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,7 +32,7 @@ use crate::runtime::types::TypeRegistry;
 /// so without this delay they would all become unready together.
 const LOADING_GRACE: Duration = Duration::from_secs(5);
 
-/// A conflict between modules, or with the node's binary.
+/// A conflict between two modules, or between a module and the definitions compiled into the node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Conflict {
@@ -40,11 +41,11 @@ pub enum Conflict {
     NameTaken {
         /// The module.
         module: String,
-        /// Such as `aggregate type` or `view`.
+        /// What the name refers to, such as `aggregate type` or `view`.
         kind: &'static str,
         /// The conflicting name.
         name: String,
-        /// The node's binary or another module.
+        /// Who already uses the name: the node's binary or another module.
         owner: String,
     },
     /// A view or a publication has a handler for something that does not exist.
@@ -56,7 +57,7 @@ pub enum Conflict {
         module: String,
         /// The view's or publication's kind and name.
         reader: String,
-        /// The type or event.
+        /// The aggregate type or event that does not exist.
         missing: String,
     },
     /// A view that mirrors an aggregate's state has a column with no matching field in the state's schema.
@@ -80,7 +81,7 @@ pub enum Conflict {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Revision {
-    /// Starts at 1.
+    /// The revision's number. The first revision is 1.
     pub number: u64,
     /// The aggregate types in this revision.
     pub types: Arc<TypeRegistry>,
@@ -121,7 +122,7 @@ struct Program {
     types: Arc<TypeRegistry>,
     projections: ProjectionRegistry,
     publications: PublicationRegistry,
-    /// One permit per engine, so actors wait without blocking a thread.
+    /// One permit per JavaScript engine, so that actors can wait for a free engine without blocking a thread.
     turns: Semaphore,
 }
 
@@ -130,9 +131,9 @@ struct Program {
 pub struct Revisions {
     /// Unset if this process does not track module deployments.
     program: OnceLock<Program>,
-    /// A replaced revision is freed with its last user.
+    /// The installed revision. One that has been replaced is freed when its last user drops it.
     current: RwLock<Option<Arc<Revision>>>,
-    /// The number of `current`, for lock-free comparison. Written under that lock.
+    /// The number of the revision in `current`, readable without a lock. Written only while `current` is locked.
     number: AtomicU64,
     installed: watch::Sender<u64>,
     /// The newest revision that is known to exist.
@@ -142,8 +143,9 @@ pub struct Revisions {
     behind_since: Mutex<Option<Instant>>,
     /// Whether this node has reached the newest revision at least once since starting.
     has_caught_up: AtomicBool,
-    /// Unknown aggregate types found in erased records. Such records do not say which revision wrote them, so readers
-    /// must wait until this node has the newest revision. The value then becomes `true`.
+    /// Aggregate types that this node does not know, and has found in erased records. Such records do not say
+    /// which revision wrote them, so readers must wait until this node is known to have the newest revision.
+    /// The type's entry is `false` until then, and `true` afterwards.
     unknown_types: Mutex<BTreeMap<String, bool>>,
     behind: Notify,
     /// Blocks events that a pending deployment cannot read.
@@ -271,9 +273,9 @@ impl Revisions {
         self.installed.send_replace(number);
     }
 
-    /// Waits until a revision after this one is installed.
+    /// Waits until a revision newer than `number` is installed.
     pub async fn passed(&self, number: u64) {
-        // The sender lives as long as `self`.
+        // The wait cannot fail, because the channel's sender lives as long as `self`.
         drop(self.installed.subscribe().wait_for(|it| *it > number).await);
     }
 
@@ -315,8 +317,10 @@ impl Revisions {
         }
     }
 
-    /// Whether this node should get traffic. `waiting_term` is the start time of the node's oldest leadership term that
-    /// cannot serve modules yet.
+    /// Whether this node should get traffic. It should not if it has been loading modules for longer than
+    /// `LOADING_GRACE`, or is loading them for the first time since it started.
+    ///
+    /// `waiting_term` is when the oldest of this node's leadership terms that cannot serve modules yet began.
     pub(crate) fn is_ready(&self, waiting_term: Option<Instant>, now: Instant) -> bool {
         let behind = self.behind_since.lock().filter(|_| self.check().is_err());
         let waiting = waiting_term.filter(|_| self.number() > 0);
@@ -407,7 +411,7 @@ fn taken_names(program: &Program, modules: &[Arc<Module>]) -> Vec<Conflict> {
         );
     }
     let mut conflicts = Vec::new();
-    // Report conflicts against the newer module.
+    // Visit older modules first, so that a conflict is blamed on the newer module.
     let mut modules: Vec<_> = modules.iter().map(|module| &module.code).collect();
     modules.sort_by_key(|code| code.revision);
     for code in modules {

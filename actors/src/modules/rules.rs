@@ -25,7 +25,7 @@ use crate::replay::builds::SnapshotOrigin;
 use crate::replay::fold::{LoadError, Replayed};
 use crate::replay::rules::{DynEvent, DynState, RuleError, Rules};
 
-/// Adapts one aggregate type of one version of a module.
+/// Implements the runtime's interfaces for one aggregate type, by calling the code of one module version.
 #[derive(Debug, Clone)]
 pub(crate) struct Scripted(pub(super) Arc<ScriptedType>);
 
@@ -121,7 +121,8 @@ impl Scripted {
         .send(&*self.0.code.script)
     }
 
-    /// Reads a stored event, setting `meta` if and only if it needs upcasting.
+    /// Reads a stored event. The result's `meta` is set if and only if the event needs upcasting, because it is
+    /// outdated or retired.
     fn read<'a>(
         &'a self,
         record: &RecordView<'a>,
@@ -166,7 +167,7 @@ impl Scripted {
         })
     }
 
-    /// Adds the events of a record up to sequence number `until`.
+    /// Appends the record's events up to sequence number `until` to `events`.
     fn read_record<'a>(
         &'a self,
         record: &RecordView<'a>,
@@ -450,7 +451,7 @@ impl From<Invalid> for Mismatch {
     }
 }
 
-/// Parses a JSON object that JavaScript will read without rounding an integer.
+/// Parses a JSON object. Fails if it has an integer that JavaScript would round.
 pub(super) fn read_object(body: &[u8]) -> Result<Value, Mismatch> {
     let value = variant::parse_object(body)?;
     match inexact(&value) {

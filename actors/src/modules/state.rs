@@ -1,7 +1,8 @@
-//! The state of a module's aggregate: its last JSON form, plus later events.
+//! The state of a module's aggregate, kept as its last serialized JSON plus the events applied since.
 //!
-//! A small state travels to an engine with each command. A large one is cached there under a token, and serialized
-//! only on demand. If the engine loses it, the events are folded again.
+//! A small state is sent to a JavaScript engine with each command. A large one is cached in the engine under a
+//! token, and serialized only on demand. If the engine loses the cached state, it is rebuilt from the JSON and
+//! those events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::request::{EventRef, Request, Script, ScriptError};
 /// Limits the event data per call, because the engine's heap holds it all.
 const MAX_FOLD_BYTES: usize = 128 << 10;
 /// The maximum number of events sent along with a command when the engine has not cached the state. If there are more,
-/// they are first applied to the state's JSON.
+/// they are first folded into the state's JSON in a separate call.
 const MAX_REFOLDED_EVENTS: usize = 8;
 
 /// An event in its current version.
@@ -93,8 +94,8 @@ impl Source {
 #[derive(Debug, Clone)]
 struct StateData {
     json: Arc<RawValue>,
-    /// The events applied since `json` was serialized. Hashing the state serializes it again and clears this list, so
-    /// the list stays proportional in size to the state.
+    /// The events applied since `json` was serialized. The periodic state hash serializes the state again and clears
+    /// this list, so its length stays proportional to the state's size.
     since: Vec<Event>,
     cached: Option<Cached>,
 }

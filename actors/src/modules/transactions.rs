@@ -56,7 +56,7 @@ struct Target {
 /// One item of the list that `participants` returned.
 struct Participant {
     target: Target,
-    /// The index among distinct participants.
+    /// This aggregate's index in the list of participants after duplicates are removed.
     index: usize,
     kind: Arc<ErasedType>,
 }
@@ -98,7 +98,7 @@ impl TransactionCode {
         })
     }
 
-    /// Names the participants of a request. It may block.
+    /// Validates a request's body, and calls the module's `participants` function on it. May block the thread.
     pub(crate) fn prepare(
         self: &Arc<Self>,
         types: &TypeRegistry,
@@ -145,7 +145,7 @@ impl TransactionCode {
         targets: Vec<Target>,
         layout: &Layout,
     ) -> Result<(Vec<StreamName>, Vec<Participant>), InvalidTransaction> {
-        // Duplicates count too, because each entry gets a copy of its state.
+        // Duplicates count towards the limit too, because the engine is sent a copy of the state for each entry.
         if targets.len() > MAX_ITEMS {
             let detail = format!("a transaction may name at most {MAX_ITEMS} aggregates");
             return Err(members::malformed("", detail).into());

@@ -1,10 +1,11 @@
 //! Tracks which build (compiled binary) wrote a snapshot, and so whether to trust it.
 //!
-//! A build with a faulty `evolve` writes wrong snapshots, which must not outlive it. So a saved snapshot ends in
-//! its build's id. A build trusts its own snapshots. It uses an earlier build's snapshot at most until it has
-//! replayed the stream itself (see `snapshots`), and snapshots of a rolled-back build are never used.
+//! A build with a faulty `evolve` writes wrong snapshots, which must not stay in use after that build is replaced.
+//! So a saved snapshot ends with its build's id. A build trusts its own snapshots. It may use an earlier build's
+//! snapshot only until it has replayed the stream itself (see `snapshots`). It never uses the snapshots of a
+//! rolled-back build.
 //!
-//! Invariant: a snapshot carries a build's id only if that build folded all of its events.
+//! Invariant: a snapshot carries a build's id only if that build folded all of the snapshot's events.
 
 use crate::format::codec;
 
@@ -13,7 +14,7 @@ const UNSIGNED: u64 = 0;
 /// How many earlier binaries are remembered. Snapshots of older ones are not used.
 const MAX_EARLIER: usize = 1_000;
 
-/// The ids of the running binary and its predecessors on one journal.
+/// The ids of the running binary and of the binaries that ran on the same journal before it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Builds {
     running: u64,

@@ -2,10 +2,11 @@
 //! hypothetical one with inserted events.
 //!
 //! It replays from the journal, involves no actor and stores nothing. A failure in a hypothetical
-//! history fails only that request and says nothing about the aggregate.
+//! history fails only that request, and does not mean that the real aggregate is broken.
 //!
-//! Invariant: the two histories differ only because of the inserted events. Recorded events are
-//! derived again ([`Rules::evolve_reconsidered`]) from the first insertion on, never before it.
+//! Invariant: the two histories differ only because of the inserted events. So only the recorded events after the
+//! first insertion are recomputed for the hypothetical state ([`Rules::evolve_reconsidered`]); earlier ones are
+//! folded as stored.
 
 use std::iter::Peekable;
 use std::vec::IntoIter;
@@ -23,8 +24,8 @@ mod request;
 
 pub(crate) use self::request::{parse, parse_event, parse_variant};
 
-/// The maximum number of events that a comparison lists; the aggregate's history has the rest. If an upcaster splits
-/// the last event, all of its parts are listed, even beyond this limit.
+/// The maximum number of events that a comparison lists; clients can read further ones from the aggregate's history.
+/// If an upcaster splits the last event, all of its parts are listed, even beyond this limit.
 pub const MAX_EVENTS_BETWEEN: usize = 1000;
 
 /// A hypothetical event.
@@ -36,7 +37,7 @@ pub(crate) struct Inserted {
     pub(crate) place: usize,
 }
 
-/// A history with insertions, folded beside the recorded one.
+/// A hypothetical history: the recorded events plus inserted ones. It is folded in step with the recorded history.
 pub(crate) struct Branch<'a> {
     rules: &'a dyn Rules,
     pub(crate) state: DynState,
@@ -53,8 +54,8 @@ pub(crate) struct BranchError {
 }
 
 impl<'a> Branch<'a> {
-    /// Branches from `state` at `sequence`, which must not be past the first insertion. Insertions at one sequence
-    /// number keep their order.
+    /// Starts a hypothetical history from `state`, the actual state at `sequence`. No event may be inserted earlier
+    /// than `sequence`. Events that are inserted at the same sequence number keep their order.
     pub(crate) fn new(
         rules: &'a dyn Rules,
         state: DynState,
@@ -72,7 +73,8 @@ impl<'a> Branch<'a> {
         Ok(branch)
     }
 
-    /// Re-derives and folds the events recorded at `sequence`, then those inserted after them.
+    /// Recomputes the events recorded at `sequence` for the hypothetical state and folds them. Then folds the events
+    /// that are inserted after them.
     pub(crate) fn step(&mut self, sequence: u64, recorded: &[DynEvent]) -> Result<(), BranchError> {
         let at = Err(sequence);
         fold::guarded_rules(|| self.rules.evolve_reconsidered(&mut self.state, recorded))
@@ -91,7 +93,8 @@ impl<'a> Branch<'a> {
         Ok(())
     }
 
-    /// The first insertion beyond the recorded history.
+    /// The first inserted event that has not been folded. Once all recorded events are folded, such an event lies
+    /// beyond the end of the stream.
     pub(crate) fn first_unapplied(&mut self) -> Option<&Inserted> {
         self.waiting.peek()
     }
@@ -117,7 +120,8 @@ impl From<BranchError> for Failure {
     }
 }
 
-/// The actual state, and the hypothetical one with these events; `None` if the aggregate has no events.
+/// Returns the aggregate's actual state, and the state that it would have with the `inserted` events. `None` if
+/// the aggregate has no events.
 pub(crate) async fn what_if(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -175,7 +179,8 @@ pub(crate) async fn what_if(
     }))
 }
 
-/// The states after `from` and `to` events, clamped to the stream's end; `None` if the aggregate has no events.
+/// Returns the aggregate's states at the sequence numbers `from` and `to`, each clamped to the stream's end, and
+/// the events between them. `None` if the aggregate has no events.
 pub(crate) async fn between(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -228,8 +233,8 @@ pub(crate) async fn between(
     }))
 }
 
-/// Advances `folded` to sequence number `until`, calling `visit` before each step with the upcast events: usually
-/// one, possibly several or none.
+/// Advances `folded` to sequence number `until`. Before folding each stored event, calls `visit` with the events
+/// that it upcasts to: usually one, possibly several or none.
 async fn walk(
     rules: &dyn Rules,
     journal: &dyn Journal,

@@ -1,4 +1,4 @@
-//! Folds stored records into a state, for activation, history and past states alike.
+//! Folds stored records into a state. Activating an aggregate and reading its past states both use this.
 //!
 //! Sequence numbers must be contiguous; a gap is corruption and is never skipped.
 
@@ -38,7 +38,7 @@ pub enum LoadError {
     /// A record is intact but this code cannot fold it.
     #[error("event {sequence} cannot be folded: {reason}")]
     Fold {
-        /// The first event of the record.
+        /// The sequence number of the event that failed, or of the first event of its record.
         sequence: u64,
         /// What went wrong.
         reason: String,
@@ -88,7 +88,8 @@ impl LoadError {
             Self::Journal(error) => {
                 tracing::error!(%stream, %error, "failed to load an aggregate");
                 let kind = match error {
-                    // If the shard has other voters, one of them will lead it soon.
+                    // The damaged replica leaves service. If the shard has other voters, one of them will lead it soon,
+                    // so a retry can succeed.
                     JournalError::Corrupt { .. } => FailureKind::NotReady,
                     JournalError::Io(_) => FailureKind::Internal,
                 };
@@ -139,7 +140,7 @@ impl<S> Replayed<S> {
         }
     }
 
-    /// Another state at the same position.
+    /// A copy of this fold progress that holds `state` instead.
     pub(crate) fn with_state<T>(&self, state: T) -> Replayed<T> {
         Replayed {
             sequence: self.sequence,
@@ -164,7 +165,8 @@ impl Replayed {
         Ok(sealed)
     }
 
-    /// `None` when the snapshot is damaged, of another version or shape, or the domain's code fails on it.
+    /// Decodes a snapshot. Returns `None` if it is damaged, has another state version or shape, or makes the
+    /// domain's code fail.
     pub(crate) fn from_snapshot(rules: &dyn Rules, bytes: &[u8]) -> Option<Self> {
         let (envelope, _) = builds::split(bytes);
         let (version, content) = codec::open(ValueType::Snapshot, envelope).ok()?;
@@ -217,9 +219,9 @@ fn check_follows(record: &Record, sequence: u64) -> Result<(), LoadError> {
 /// Limits how far a stream is folded. Folding stops at whichever limit it reaches first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bound {
-    /// The last event, by its sequence number.
+    /// The sequence number of the last event to fold.
     pub sequence: u64,
-    /// The latest time, in microseconds since the Unix epoch.
+    /// Only events decided at or before this time are folded. In microseconds since the Unix epoch.
     pub time_us: i64,
 }
 
@@ -231,8 +233,8 @@ impl Bound {
     };
 }
 
-/// Loads a stream's state at `bound`, from the newest snapshot within it. Also returns that snapshot's sequence
-/// number.
+/// Loads a stream's state at `bound`, starting from the newest snapshot that is not past `bound`. Also returns
+/// that snapshot's sequence number, or 0 if no snapshot was used.
 pub(crate) async fn replay(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -345,7 +347,7 @@ pub(crate) fn guarded<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, S
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(panic_text(&*panic)))
 }
 
-/// Like [`guarded`], and keeps the kind of an error.
+/// Like [`guarded`], but for code that returns a `RuleError`. A panic becomes `RuleError::Failed`.
 pub(crate) fn guarded_rules<T>(run: impl FnOnce() -> Result<T, RuleError>) -> Result<T, RuleError> {
     guarded(|| Ok(run())).map_err(RuleError::Failed)?
 }

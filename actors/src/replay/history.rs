@@ -1,6 +1,6 @@
-//! Reads a stream's events and past states.
+//! Types for reading a stream's events and past states.
 //!
-//! It sees only committed events and involves no actor.
+//! Such reads see only committed events, and do not involve the aggregate's actor.
 
 use std::borrow::Cow;
 
@@ -37,7 +37,7 @@ pub struct RecordedEvent {
     pub schema_version: u16,
     /// Its fields as JSON.
     pub data: Box<RawValue>,
-    /// The command that caused it; empty if served by an older release.
+    /// The name of the command that caused the event. Empty if a node on an older release served the event.
     pub command: String,
     /// The idempotency key of that command.
     pub causation_id: String,

@@ -1,4 +1,4 @@
-//! Turns events from another store into records, and folds them as a check.
+//! Turns events from another store into records. The events are also folded, to check that they can be replayed.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::format::record::{
 };
 use crate::format::state_hash::Hasher;
 
-/// An event in JSON, in its type's current version. String fields are empty if unknown.
+/// An event to import. Its data is JSON, in the current version of its event type. String fields are empty if
+/// unknown.
 #[derive(Debug)]
 pub struct ForeignEvent<'a> {
     /// The aggregate that the event belongs to.
@@ -25,11 +26,11 @@ pub struct ForeignEvent<'a> {
     pub event_type: &'a str,
     /// The event's fields; `None` stands for `{}`.
     pub data: Option<&'a RawValue>,
-    /// Microseconds since the Unix epoch, not before the stream's previous event.
+    /// The event's time, in microseconds since the Unix epoch. Must not be before the stream's previous event.
     pub time_us: i64,
     /// The command that caused the event.
     pub command: &'a str,
-    /// The command's idempotency key. Shown, but not used for deduplication.
+    /// The command's idempotency key. It appears in the event's history, but is not used for deduplication.
     pub causation_id: &'a str,
     /// The command's W3C `traceparent`.
     pub traceparent: &'a str,
@@ -46,8 +47,8 @@ pub trait StreamImport {
     /// When the event does not fit its type, or folding it panics. The import cannot go on then.
     fn append(&mut self, event: &ForeignEvent<'_>) -> Result<Draft, Failure>;
 
-    /// Like [`Self::append`], with an optional correlation id. By default the id derives from the trace or key, as
-    /// for a command.
+    /// Like [`Self::append`], with an optional correlation id. Without one, the event's correlation id is derived from
+    /// its trace id or idempotency key, as for a command.
     ///
     /// # Errors
     /// As [`Self::append`]. The default implementation also refuses any correlation id.
@@ -63,8 +64,9 @@ pub trait StreamImport {
         }
     }
 
-    /// Like [`Self::append_correlated`], for an exported event, which may have been stored under a looser schema. Also
-    /// returns whether the event satisfies the current schema.
+    /// Like [`Self::append_correlated`], for an event from a Phalanx export. Such an event may have been stored under
+    /// a looser schema, so a module's event is accepted even if it violates the current schema. Also returns whether
+    /// the event satisfies that schema.
     #[doc(hidden)]
     fn append_exported(
         &mut self,
@@ -169,7 +171,8 @@ impl Importing {
     }
 }
 
-/// Wraps a correlation id in a `Cause`, the only place to store one. No record caused the event, so the position is 0.
+/// Builds an effects section that stores `correlation_id`. A record can hold a correlation id only in a `Cause`. No
+/// record caused an imported event, so the cause's position is 0.
 fn correlated(foreign: &ForeignEvent<'_>, correlation_id: &str) -> Section {
     let cause = Cause {
         event_id: foreign.causation_id.to_owned(),

@@ -1,7 +1,7 @@
-//! The traits that the core depends on: a journal to read streams from, a replicator that commits
-//! batches, a read gate and a clock.
+//! The traits through which the aggregate runtime reaches storage, consensus and time: a journal to read streams
+//! from, a feed of committed events, a replicator that commits batches and confirms leadership, and a clock.
 //!
-//! The core is independent of their implementations.
+//! The runtime does not depend on their implementations.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -59,7 +59,8 @@ pub struct DiskSpace {
 }
 
 /// Reads a shard's committed streams from memory or local disk; callers keep each read small. Async code calls the
-/// `fetch_*` methods, which blocking implementations must override.
+/// `fetch_*` methods. By default these run the synchronous methods in place, so an implementation whose reads
+/// block must override them.
 pub trait Journal: Debug + Send + Sync + 'static {
     /// The newest snapshot of a stream as it was saved; `None` when there is none.
     ///
@@ -96,7 +97,7 @@ pub trait Journal: Debug + Send + Sync + 'static {
         now: Timestamp,
     ) -> Result<Option<Record>, JournalError>;
 
-    /// The sequence number and effect number of a stream's pending timer of this name.
+    /// Finds the stream's pending timer with this name. Returns the sequence number and effect number that identify it.
     ///
     /// # Errors
     /// See [`JournalError`].
@@ -140,8 +141,9 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async move { self.find_key(shard, stream, key_hash, now) })
     }
 
-    /// Lists up to `limit` of the stream's idempotency key hashes for [`Journal::find_key`], ascending from `least`.
-    /// Includes expired keys, because clocks can go back. `None` if they cannot be listed: each key is then looked up.
+    /// Lists up to `limit` hashes of the stream's stored idempotency keys, in ascending order from `least`. Expired
+    /// keys are included, because the clock can go back. Returns `None` if the journal cannot list them; the caller
+    /// must then look up each key with [`Journal::find_key`].
     #[doc(hidden)]
     fn fetch_key_hashes<'a>(
         &'a self,
@@ -164,7 +166,7 @@ pub trait Journal: Debug + Send + Sync + 'static {
     }
 
     /// Whether the index has a scheduled command for the stream, or an outcome stored under a non-expiring idempotency
-    /// key. Outcomes of erasures do not count. Even a stream without events can have either.
+    /// key. Outcomes of erasures do not count. Even a stream without events can have such a command or outcome.
     #[doc(hidden)]
     fn has_stored_requests<'a>(
         &'a self,
@@ -174,8 +176,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async { Ok(false) })
     }
 
-    /// The newest applied record that [changes the shard's phase](crate::format::phase::is_change), indexed or not.
-    /// Every term starts with this call, so it must answer from memory.
+    /// The newest applied record that [changes the shard's phase](crate::format::phase::is_change), even if it is not
+    /// indexed yet. This is called at the start of every leadership term, so it must not read from disk.
     #[doc(hidden)]
     fn last_phase_change(&self, _shard: ShardId) -> Option<Record> {
         None
@@ -203,12 +205,13 @@ pub trait Journal: Debug + Send + Sync + 'static {
         true
     }
 
-    /// Whether the journal is already at format 3, so using its optional features does not further restrict downgrades.
+    /// Whether the journal has already been upgraded to format 3. If so, using that format's optional features does not
+    /// make a downgrade any harder.
     fn is_at_format_3(&self) -> bool {
         false
     }
 
-    /// The binaries that have run on this journal, which determine the usable snapshots.
+    /// The binaries that have run on this journal. They determine which snapshots can be trusted.
     fn builds(&self) -> &Builds {
         static ONE: Builds = Builds::ONE;
         &ONE
@@ -217,8 +220,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
     /// Saves a snapshot asynchronously. It is a cache: losing it costs a replay.
     fn save_snapshot(&self, shard: ShardId, stream: &StreamName, snapshot: Vec<u8>);
 
-    /// The newest historical snapshot at or before sequence number `until`, with its sequence number. A damaged
-    /// snapshot is returned empty. A journal need not keep any.
+    /// The newest historical snapshot at or before sequence number `until`, with its sequence number. If that snapshot
+    /// is damaged, its bytes are returned empty. A journal need not keep historical snapshots at all.
     ///
     /// # Errors
     /// See [`JournalError`].
@@ -241,7 +244,7 @@ pub trait Journal: Debug + Send + Sync + 'static {
         Box::pin(async move { self.read_past_snapshot(shard, stream, until) })
     }
 
-    /// Asynchronously saves a snapshot that later ones do not replace.
+    /// Asynchronously saves a historical snapshot. It is kept when newer snapshots of the stream are saved.
     fn save_past_snapshot(
         &self,
         _shard: ShardId,
@@ -268,10 +271,11 @@ pub trait Journal: Debug + Send + Sync + 'static {
         self.read_stream(shard, stream, from_sequence, limit)
     }
 
-    /// The position number up to which index rows are visible to the methods above.
+    /// The position number up to which the shard's records are indexed. The journal's stream, key and timer lookups
+    /// see at least these records.
     fn indexed_position(&self, shard: ShardId) -> u64;
 
-    /// Whether free space is under the reserve, so that nothing more must be stored.
+    /// Whether the disk's free space is below the reserve. Nothing more may be stored then.
     fn is_full(&self) -> bool;
 
     /// The current disk space; `None` if unlimited or unknown.
@@ -279,8 +283,8 @@ pub trait Journal: Debug + Send + Sync + 'static {
         None
     }
 
-    /// Whether the shard's write backlog in memory is too large to accept more. Other replicas can keep committing
-    /// while the local disk stalls.
+    /// Whether too many of the shard's writes are waiting in memory to accept more. This backlog can grow because other
+    /// replicas keep committing while the local disk stalls.
     fn is_behind(&self, _shard: ShardId) -> bool {
         false
     }
@@ -302,7 +306,7 @@ pub trait Journal: Debug + Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<(), JournalError>>;
 }
 
-/// One aggregate's committed records, wherever they are kept.
+/// Reads an aggregate's committed records, whether they are stored on this node or on another.
 pub trait Streams: Debug + Send + Sync + 'static {
     /// A bounded batch of consecutive records, starting with the one that covers `from_sequence`. It is non-empty
     /// if such a record starts at or before position `until`.
@@ -363,8 +367,8 @@ impl FeedCursor {
         self.position
     }
 
-    /// Where the feed resumes; `None` if it must seek the position first. Only the feed that set it can interpret
-    /// it.
+    /// The log index at which the feed resumes reading; `None` if it must look up the cursor's position first.
+    /// The index is meaningful only to the feed that set it.
     #[must_use]
     pub fn next_index(&self) -> Option<u64> {
         self.next_index
@@ -396,13 +400,14 @@ impl FeedCursor {
 /// Each shard's committed events in position order. Neither leaders nor followers expose uncommitted events, so
 /// nothing is ever retracted.
 pub trait Feed: Debug + Send + Sync + 'static {
-    /// Position number of the shard's last event known here to be committed, or 0. A remote feed may need a moment
-    /// to serve those events. It may also follow a shard only on demand: the position is then stale while
-    /// [`Feed::unreadable_shards`] lists the shard.
+    /// Position number of the shard's last event that this node knows to be committed, or 0.
+    ///
+    /// A feed that reads from other nodes may need a moment before it can return those events. Such a feed may also
+    /// follow a shard only on demand. The position is then stale while [`Feed::unreadable_shards`] lists the shard.
     fn committed_position(&self, shard: ShardId) -> u64;
 
-    /// [`Feed::committed_position`], or the end of this node's log if that is further. Events in between may be
-    /// committed and not applied yet, as after a crash, or may never be committed.
+    /// The later of [`Feed::committed_position`] and the end of this node's log. Events between the two may be
+    /// committed but not yet applied, as after a crash, or may never be committed.
     fn logged_position(&self, shard: ShardId) -> u64 {
         self.committed_position(shard)
     }
@@ -428,9 +433,9 @@ pub trait Feed: Debug + Send + Sync + 'static {
         Box::pin(async move { self.read_committed(cursor, max_bytes) })
     }
 
-    /// Like [`Feed::fetch_committed`], but may skip records of other aggregate types, except purge records. It
-    /// returns transactions whole, and never skips the last record before the new cursor position. Use each cursor
-    /// with one list of types.
+    /// Like [`Feed::fetch_committed`], but may skip records whose aggregate type is not in the given list. Purge
+    /// records are never skipped, nor is the last record before the new cursor position, and a transaction's records
+    /// are returned together. A cursor must always be used with the same list of types.
     fn fetch_types<'a>(
         &'a self,
         cursor: &'a mut FeedCursor,
@@ -440,17 +445,18 @@ pub trait Feed: Debug + Send + Sync + 'static {
         self.fetch_committed(cursor, max_bytes)
     }
 
-    /// Waits until records after position `beyond` are readable. Waiting costs nothing.
+    /// Waits, without polling, until records after position `beyond` are readable.
     fn wait_committed(&self, shard: ShardId, beyond: u64) -> BoxFuture<'_, ()>;
 
-    /// Whether future reads hide every aggregate erased up to `position`. A replica hides only erasures that it has
-    /// applied. A remote feed stops using replicas that lag behind `position`.
+    /// Whether reads from now on will redact every aggregate that was erased at or before `position`. A replica can
+    /// redact only once it has applied the erasure. So this call also makes a feed that reads from other nodes stop
+    /// using replicas that have not reached `position`.
     fn hides_through(&self, shard: ShardId, position: u64) -> bool {
         self.committed_position(shard) >= position
     }
 
-    /// Polls any peers, so that [`Feed::committed_position`] covers what they have acknowledged so far. Slow peers
-    /// are skipped.
+    /// Asks the other nodes, if any, for their commit positions, so that [`Feed::committed_position`] covers every
+    /// write that they have acknowledged so far. Slow nodes are skipped.
     fn look_around(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
@@ -502,16 +508,16 @@ pub type ProposedCallback = Box<dyn FnOnce(Proposed) + Send>;
 pub trait Replicator: Debug + Send + Sync + 'static {
     /// Proposes a batch if this node still leads in `term`. Batches commit in the order of calls.
     ///
-    /// Returns once the batch is in the leader's log, or `done` has reported that it never will be. Awaiting this
+    /// Returns once the batch is in the leader's log, or once `done` has been told that it never will be. Awaiting this
     /// before the next call prevents gaps between batches.
     fn propose(&self, term: u64, batch: Batch, done: ProposedCallback) -> BoxFuture<'_, ()>;
 
-    /// Whether this node may answer reads in `term` now: one check serves every read that was
-    /// waiting when it began.
+    /// Confirms that this node still leads in `term`, and so may answer reads. One check is enough for all reads that
+    /// were already waiting when the check began.
     fn confirm_leadership(&self, term: u64) -> BoxFuture<'_, bool>;
 
-    /// Whether a lease proves, without waiting, that this node may answer reads in `term` now.
-    /// `false` proves nothing; [`Replicator::confirm_leadership`] decides then.
+    /// Whether a lease proves, without waiting, that this node may answer reads in `term` now. `false` does not mean
+    /// that leadership is lost; the caller must then use [`Replicator::confirm_leadership`].
     fn holds_lease(&self, _term: u64) -> bool {
         false
     }

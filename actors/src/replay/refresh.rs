@@ -1,8 +1,9 @@
 //! Brings a stream's snapshots up to date from the journal, in small steps and without an actor. Every
-//! replica does this for itself, so a new leader has snapshots.
+//! replica does this for itself, so that it already has snapshots if it becomes the leader.
 //!
 //! Invariants: historical snapshots are added in order, so a refresh can resume from the last usable one. A refresh
-//! never starts from a snapshot that another code version wrote. It replays those events and replaces the snapshot.
+//! never starts from a snapshot that another code version wrote. Instead, it replays the events that such a
+//! snapshot covers, and replaces the snapshot.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use crate::api::names::{ShardId, StreamName};
 use crate::format::modules::revision_of;
 use crate::format::record::Record;
 
-/// Streams up to this length are replayed instead of using an older code version's snapshot.
+/// If older code wrote a snapshot that covers at most this many events, it is ignored and the events are replayed.
 #[doc(hidden)]
 pub const SHORT_STREAM_EVENTS: u64 = 1024;
-/// A small state gets one historical snapshot for every this many snapshot intervals.
+/// The minimum distance between historical snapshots, in snapshot intervals. It is larger for large states.
 const PAST_INTERVALS: u64 = 4;
 /// The storage budget for historical snapshots, per event. Large states are saved less often.
 const PAST_BYTES_PER_EVENT: u64 = 32;
@@ -52,7 +53,7 @@ pub enum RefreshError {
     /// The state does not round-trip.
     #[error("the state after event {sequence} cannot be stored: {reason}")]
     Unstorable {
-        /// The last event in the state.
+        /// The sequence number of the last event folded into the state.
         sequence: u64,
         /// The encoder's or domain code's error.
         reason: String,
@@ -85,14 +86,15 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// The number of events between historical snapshots of this size.
+    /// The number of events between two historical snapshots, for a state whose snapshot has `bytes` bytes.
     fn spacing(&self, bytes: usize) -> u64 {
         let by_size = bytes as u64 / PAST_BYTES_PER_EVENT;
         by_size.max(self.interval.saturating_mul(PAST_INTERVALS))
     }
 
-    /// Returns the sequence number at which the next historical snapshot is due. It is a multiple of the snapshot
-    /// interval, because the records there carry a state hash.
+    /// Returns the sequence number at which the next historical snapshot is due, after one of size `bytes` at
+    /// `sequence`. It is a multiple of the snapshot interval, because the records at those multiples carry a
+    /// state hash.
     fn next_past(&self, sequence: u64, bytes: usize) -> u64 {
         let interval = self.interval.max(1);
         let intervals = sequence / interval + self.spacing(bytes).div_ceil(interval);
@@ -176,8 +178,8 @@ impl Refresh {
         })
     }
 
-    /// Checks the newest historical snapshot up to `until`. Unless it is valid and was written by the running code, it
-    /// is removed, and the search continues with earlier snapshots.
+    /// Checks the newest historical snapshot up to `until`. If it is valid and the running code wrote it, folding
+    /// resumes from it. Otherwise it is removed, and the next step checks an earlier snapshot.
     fn search_past(&mut self, journal: &dyn Journal, until: u64) -> Result<(), RefreshError> {
         let Target { shard, stream, .. } = &self.target;
         if let Some((sequence, bytes)) = journal.read_past_snapshot(*shard, stream, until)? {
@@ -192,8 +194,8 @@ impl Refresh {
         self.skip_to_newest(journal)
     }
 
-    /// Skips ahead to the newest snapshot, unless that would leave a gap in the historical snapshots. A leader's actors
-    /// keep that snapshot up to date, so a leader usually has nothing left to fold.
+    /// Skips ahead to the stream's newest snapshot, unless that would leave a gap in the historical snapshots. On the
+    /// leader, the aggregate's actor keeps the newest snapshot up to date, so there is usually nothing left to fold.
     fn skip_to_newest(&mut self, journal: &dyn Journal) -> Result<(), RefreshError> {
         let Some(bytes) = journal.read_snapshot(self.target.shard, &self.target.stream)? else {
             return Ok(());
@@ -263,8 +265,9 @@ impl Refresh {
         Ok(self.folded.sequence < self.target.sequence && !ports::reached_end(&records, limit))
     }
 
-    /// Detects a binary that folds differently from the leader, if the record has a comparable hash. Deployments
-    /// compare module versions separately.
+    /// Compares the folded state with the record's state hash, if it has a comparable one. This detects a binary that
+    /// folds differently from the leader that wrote the record. Records of other module revisions are skipped,
+    /// because deployments do their own comparison of module versions.
     fn check_hash(&mut self, record: &Record) -> Result<(), RefreshError> {
         let is_compared = self.compares_hashes
             && self.diverged.is_none()
@@ -293,7 +296,8 @@ impl Refresh {
         let bytes = self.encode(journal)?;
         self.next_past = self.target.next_past(sequence, bytes.len());
         if sequence > self.newest && self.unverified.is_none_or(|it| it <= sequence) {
-            // Keep the progress in case of a failover during a long fold.
+            // Also save it as the newest snapshot, so that the progress is usable if this replica becomes the
+            // leader during a long fold.
             self.save_newest(journal, bytes.clone());
         }
         journal.save_past_snapshot(self.target.shard, &self.target.stream, sequence, bytes);

@@ -57,7 +57,7 @@ impl From<RuleError> for String {
     }
 }
 
-/// The states and events of one aggregate type.
+/// The code of one aggregate type: how its events are folded, and how its states and events are encoded.
 ///
 /// It is used as a trait object, so that actors and replay are compiled once and not for each type.
 pub(crate) trait Rules: Debug + Send + Sync + 'static {
@@ -76,7 +76,7 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         SnapshotOrigin::Running
     }
 
-    /// The revision that activated a module's code; `None` for Rust.
+    /// For a module's aggregate type, the revision that activated its code. `None` for a type written in Rust.
     fn revision(&self) -> Option<u64> {
         None
     }
@@ -132,8 +132,8 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// does not panic.
     fn parse_event(&self, name: &str, data: &RawValue, pointer: &str) -> Result<DynEvent, Failure>;
 
-    /// Reads an exported event as a replay would, without applying a schema. Returns `None` if only
-    /// [`Self::parse_event`] can read it.
+    /// Reads an event from an export as a replay would, without validating it against its schema. Returns `None` if
+    /// that is not possible, as for Rust types; the caller must then use [`Self::parse_event`].
     fn unchecked_event(&self, _name: &str, _data: &RawValue) -> Option<DynEvent> {
         None
     }
@@ -151,7 +151,8 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
         stored: &StoredEvent<'_>,
     ) -> Result<(&'static str, Box<RawValue>), RuleError>;
 
-    /// Each stored event of a record in its current form, in order. A stub or a tombstone has none.
+    /// Decodes and upcasts a record's events, with one entry per stored event, in order. Empty for a stub or a
+    /// tombstone.
     fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<DynEvent>>, RuleError>;
 }
 

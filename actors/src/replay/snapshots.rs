@@ -1,7 +1,8 @@
 //! Finds the snapshot from which a fold can start.
 //!
-//! A stream has its *newest* snapshot, which is overwritten, and *past* ones that stay (see `refresh`). Invariant: past
-//! snapshots are searched only if there is a newest one, so short streams pay nothing.
+//! A stream has one *newest* snapshot, which each save overwrites, and *past* ones that are kept (see `refresh`).
+//! Invariant: past snapshots are searched only if there is a newest one, so streams that are too short to have a
+//! snapshot cost no further reads.
 //!
 //! A snapshot that earlier code wrote may differ from the state that the current code would compute. Short streams
 //! ignore such a snapshot and are replayed. Long streams use it, and their state counts as *unverified* until
@@ -81,8 +82,8 @@ async fn usable(
     let Some(mut start) = start else {
         return Ok(None);
     };
-    // Older snapshots of built-in aggregate types stay usable: the code of these types never changes, and nothing
-    // refreshes their snapshots.
+    // For built-in aggregate types, snapshots of earlier binaries stay usable: the code of these types never
+    // changes, and nothing refreshes their snapshots.
     let is_own = stream.aggregate_type().starts_with('_');
     match maker.max(rules.maker_of(&start.state)) {
         SnapshotOrigin::Running => return Ok(Some(start)),
@@ -92,8 +93,9 @@ async fn usable(
         }
         SnapshotOrigin::Earlier | SnapshotOrigin::RolledBack => return Ok(None),
     }
-    // Check the state hash only if another binary wrote the snapshot. All members run the same modules, but they may
-    // have run different binaries.
+    // A snapshot that another binary wrote is used only if it matches the state hash that the leader recorded,
+    // because the leader may have run a different binary. An earlier module version needs no such check, because all
+    // members ran the same module code.
     if maker == SnapshotOrigin::Running {
         return Ok(Some(start));
     }

@@ -1,7 +1,7 @@
 //! Decides whether a type correctly reads values stored in another shape.
 //!
-//! Fields and variants are matched by name, in any order. A type may add variants, and fields with a default.
-//! Everything else would lose or change a value.
+//! Fields and variants are matched by name, in any order. A type may add variants, and may add fields that
+//! have a default. Any other difference is refused, because it would lose or change a value.
 
 use super::{Member, Shape};
 
@@ -39,7 +39,8 @@ fn subject(path: &str) -> String {
     }
 }
 
-/// The names of the fields and variants that `declared` has and `stored` lacks.
+/// Checks that the `declared` shape can read values of the `stored` shape. Returns the names of the fields
+/// and variants that only `declared` has.
 ///
 /// # Errors
 /// The first incompatible difference.

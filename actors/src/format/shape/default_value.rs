@@ -38,10 +38,10 @@ impl FieldDefault {
     }
 }
 
-/// The defaults that a schema states, by path.
+/// The field defaults found in a JSON Schema, by field path.
 pub(super) type Described = BTreeMap<String, FieldDefault>;
 
-/// Stored in the catalog: never rename a variant.
+/// What is known about a field's default. Stored in the catalog: never rename a variant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DefaultValue {
@@ -75,7 +75,8 @@ impl DefaultValue {
         }
     }
 
-    /// Merges this recorded default with this binary's `declared` one; `None` if they conflict.
+    /// Merges `self`, the default recorded in the catalog, with `declared`, the default in this binary. Returns
+    /// `None` if they conflict.
     pub(crate) fn merged(&self, declared: &Self, shape: &Shape) -> Option<Self> {
         match (self, declared) {
             (Self::Unstable | Self::Missing, _) => declared.stable().or(Some(Self::Unstable)),

@@ -1,8 +1,8 @@
 //! Finds the value that each field gets when a stored event lacks it.
 //!
-//! A sample event is deserialized without the field. If no sample can be built, or the shape hides the field, the
-//! JSON Schema is used. Schemas alone are insufficient: an upcaster's struct has none, and they omit defaults that
-//! `skip_serializing_if` skips.
+//! The default is observed by deserializing a sample event without the field. If no sample can be built, or
+//! the field does not appear in the shape, the default is taken from the JSON Schema. Schemas alone are not
+//! enough: an upcaster's struct has no schema, and schemas omit defaults that `skip_serializing_if` skips.
 
 use std::collections::BTreeSet;
 
@@ -19,18 +19,19 @@ use super::probe::{self, Step};
 use super::{Member, Shape};
 use crate::replay::fold::guarded;
 
-/// A default is stable after this many equal evaluations, enough to catch a random `bool`.
+/// A default counts as stable if this many evaluations give the same value. That is enough to catch a random
+/// `bool`.
 const EVALUATIONS: usize = 24;
 
 pub(crate) struct Input<'a>(Source<'a>);
 
 enum Source<'a> {
-    /// The path to a struct, and the only fields to supply.
+    /// Builds a sample in which the struct at this path is given only the listed fields.
     Probe(&'a [Step], &'a [String]),
     Json(&'a Value),
 }
 
-/// Reads a sample. Returns its JSON, and its `Debug` output if the type has one.
+/// Deserializes a sample value. Returns its JSON, and its `Debug` output if the type has one.
 pub(crate) type Sampler = fn(Input<'_>) -> Option<(Value, String)>;
 
 pub(crate) fn sample<T: DeserializeOwned + Serialize>(
@@ -87,7 +88,7 @@ pub(crate) fn of_variant(
     found
 }
 
-/// The paths of everything in a layout.
+/// The paths of all fields, variants and elements in `shape` and `outline`.
 pub(crate) fn paths(shape: &Shape, outline: Option<&Outline>) -> BTreeSet<String> {
     let mut paths: BTreeSet<_> = outline.into_iter().flat_map(Outline::paths).collect();
     Place::root().walk(&mut shape.clone(), &Described::new(), &mut |place, _| {
@@ -129,7 +130,7 @@ fn find(
     found
 }
 
-/// A location in a shape, as catalog paths, probe steps and JSON keys.
+/// One location in a shape, addressed in three ways: by catalog paths, by probe steps and by JSON keys.
 #[derive(Clone)]
 struct Place {
     paths: Vec<String>,

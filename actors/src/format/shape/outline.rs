@@ -1,8 +1,9 @@
 //! Describes the parts of an event whose structure cannot be discovered by tracing their `Deserialize` implementation.
 //! Their field names and types are taken from the JSON Schema instead.
 //!
-//! Those parts are stored with their field names, so order does not matter. But serde ignores a stored field
-//! that a type no longer has, and a renamed `Option` would silently become `None`.
+//! Those parts are stored with their field names, so reordering fields is safe. Other changes still need a
+//! check: serde ignores a stored field that the type no longer has, so a renamed `Option` field would silently
+//! read as `None`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,7 +114,8 @@ impl OpaqueTypes {
         self.definitions.extend(definitions.unwrap_or_default());
     }
 
-    /// The outline of those fields whose types are known.
+    /// The outline of the opaque fields of `shape` whose Rust types have a schema here. `None` if there are no
+    /// such fields.
     pub(crate) fn outline(&self, shape: &Shape) -> Option<Outline> {
         let known = |(name, rust_type): (&String, &str)| {
             Some((name.clone(), self.schemas.get(rust_type)?.clone()))
@@ -153,10 +155,10 @@ pub(super) fn defaults(root: &Value, variant: &str) -> Described {
 struct Walk<'a> {
     root: &'a Value,
     outline: Outline,
-    /// The references that are being followed.
+    /// The `$ref`s that are being visited. They are not entered again, so recursive schemas terminate.
     open: Vec<&'a str>,
     schemas: usize,
-    /// `None` if only the outline is wanted.
+    /// The field defaults found so far. `None` if the walk only builds the outline.
     defaults: Option<Described>,
 }
 
@@ -206,8 +208,8 @@ impl<'a> Walk<'a> {
                 self.visit(&schema[key], &format!("{path}[]"));
             }
         }
-        // An untagged enum reads a value as the first variant that fits, so their order matters. An `Option` is also an
-        // `anyOf`, of its content and null.
+        // An untagged enum reads a value as the first variant that fits, so the order of its variants matters.
+        // An `Option` is also an `anyOf`, of its content and null; the null does not count as a variant.
         let is_untagged = |it: &&Value| tag(it).is_none() && it["type"] != "null";
         let untagged: Vec<_> = items(&schema["anyOf"]).filter(is_untagged).collect();
         for alternative in ["oneOf", "anyOf", "allOf"]

@@ -1,7 +1,8 @@
 //! A deserializer that follows one path into a type, records what the type requests there, and aborts.
 //!
-//! The target itself needs no value, so types that validate their input can be traced. Only values read before it,
-//! such as earlier tuple elements, get a *sample*: candidates are tried until the type accepts one.
+//! No value is needed at the end of the path, so types that validate their input can be traced. Only the
+//! values that are read on the way there, such as earlier tuple elements, must be supplied. Each gets a
+//! *sample*: candidates are tried until its type accepts one.
 
 use std::any::type_name;
 use std::cell::RefCell;
@@ -17,9 +18,10 @@ use serde::de::{
 use super::Shape;
 use crate::replay::fold::guarded;
 
-/// Sample strings for common parsed types. Their count limits the attempts for any type.
+/// Sample strings for common parsed types. Their count is also the most samples tried for any one type.
 ///
-/// Shapes record by index which samples a type refuses: never change these, or the number and byte samples.
+/// Stored shapes record, by index, which samples a type refuses. So never change these strings, nor the
+/// samples for numbers and bytes.
 const TEXTS: [&str; 14] = [
     "1",
     "a",
@@ -122,7 +124,7 @@ pub(super) struct Prober {
     has_new_choice: bool,
 }
 
-/// Runs a type's `Deserialize` on a probe. It is not generic over the path, so each type is compiled once.
+/// Runs one type's `Deserialize` on a probe. The path is a runtime value, so each type is compiled only once.
 pub(super) type Subject = fn(Probe<'_>);
 
 pub(super) fn subject<T: DeserializeOwned>(probe: Probe<'_>) {
@@ -152,7 +154,8 @@ pub(super) fn ask(
     }
 }
 
-/// A sample in which the struct at `path` is given only these fields. The path names fields by their index.
+/// Builds a sample `T` in which the struct at `path` is given only `fields`. The steps of `path` must select
+/// struct fields by index, not by name.
 pub(super) fn build<T: DeserializeOwned>(path: &[Step], fields: &[String]) -> Option<T> {
     let prober = &RefCell::new(Prober {
         query: Query::Build(fields.to_vec()),
@@ -167,7 +170,7 @@ pub(super) fn build<T: DeserializeOwned>(path: &[Step], fields: &[String]) -> Op
     }
 }
 
-/// Aborts a probe. Holds the missing field's name, if any.
+/// The error that aborts a probe. If the type reported a missing field, it holds that field's name.
 #[derive(Debug, thiserror::Error)]
 #[error("the probe has stopped")]
 pub(super) struct Stop(Option<&'static str>);
@@ -257,7 +260,8 @@ impl<'a> Probe<'a> {
         Some(prober.query.clone())
     }
 
-    /// The index of the sample for a primitive.
+    /// Records that the type asked for this primitive, and returns the index of the sample to supply. Aborts the
+    /// probe if no sample is needed.
     fn leaf(self, shape: Shape) -> Result<usize, Stop> {
         match (self.arrive(Request::Leaf(shape)), self.mode) {
             (Some(Query::Accept(choice)), _) | (_, Mode::Sample { choice, .. }) => Ok(choice),
@@ -278,7 +282,7 @@ impl<'a> Probe<'a> {
         TEXTS.get(self.leaf(shape)?).copied().ok_or(STOP)
     }
 
-    /// Deserializes one part. If its sample is refused, the next probe tries another one.
+    /// Deserializes one nested value. If its type refuses the sample, the next probe tries another sample.
     fn element<'de, S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Stop> {
         let name = type_name::<S::Value>();
         let result = self.note_result(seed.deserialize(self.choose(name)));
@@ -303,8 +307,8 @@ impl<'a> Probe<'a> {
         }
     }
 
-    /// Records which field or variant has this name. serde represents it as a private enum, so only a hash of the
-    /// discriminant is kept.
+    /// Records which field or variant has this name. serde's derived code parses the name into a private enum,
+    /// so the result is identified by a hash of that enum's discriminant.
     fn identify<'de, S: DeserializeSeed<'de>>(self, seed: S, name: &str) -> Stop {
         let identifier: Result<_, Stop> = seed.deserialize(name.into_deserializer());
         self.prober.borrow_mut().findings.identity = identifier.ok().map(|identifier| {
@@ -561,7 +565,7 @@ enum Key<'a> {
     Probed(Mode<'a>),
 }
 
-/// Map or struct entries. `SeqAccess` yields only the values.
+/// The entries of a map or struct, or the elements of a sequence. `SeqAccess` ignores the keys.
 struct Items<'a> {
     probe: Probe<'a>,
     items: VecDeque<(Key<'a>, Mode<'a>)>,
@@ -635,7 +639,7 @@ impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
     }
 }
 
-/// A variant's fields have no Rust type to record.
+/// These methods do not call `note_type`, because a tuple or struct variant has no Rust type of its own.
 impl<'de> VariantAccess<'de> for Probe<'_> {
     type Error = Stop;
 

@@ -11,7 +11,8 @@ use serde::de::{
 use super::{Member, Node, Shape};
 use crate::format::codec;
 
-/// How far a list's length may exceed the remaining bytes, which only zero-sized elements allow.
+/// By how much a list's element count may exceed the number of remaining bytes. A valid list exceeds it only
+/// if its elements are zero-sized.
 const MAX_EMPTY_ELEMENTS: usize = 1 << 16;
 
 /// Reads a whole value.
@@ -21,7 +22,7 @@ pub(crate) fn read<T: DeserializeOwned>(shape: &Shape, mut bytes: &[u8]) -> Resu
     finish(bytes).map(|()| value)
 }
 
-/// Reads the fields of the variant that has this index in `T`.
+/// Decodes `bytes` as the fields of the variant of the enum `T` that has this index.
 pub(crate) fn read_variant<T: DeserializeOwned>(
     index: u32,
     shape: &Shape,

@@ -11,8 +11,8 @@ use super::{Member, Shape};
 
 /// Deeper shapes are `Unknown`, which keeps a shape's JSON within `serde_json`'s nesting limit.
 const MAX_DEPTH: usize = 36;
-/// Tracing yields `Unknown` after this many shapes, since mutually recursive types can expand
-/// enormously.
+/// Limits how many shapes one trace visits; any further ones are `Unknown`. Mutually recursive types can
+/// expand enormously.
 const MAX_PLACES: usize = 50_000;
 /// A name that no field or variant has.
 const NO_NAME: &str = "\0";
@@ -30,7 +30,7 @@ struct Tracer {
     subject: Subject,
     prober: RefCell<Prober>,
     path: Vec<Step>,
-    /// The Rust types of the shapes above the current place, outermost first.
+    /// The Rust types of the shapes that enclose the one being traced, outermost first.
     ancestors: Vec<Vec<&'static str>>,
     places: usize,
 }
@@ -117,7 +117,7 @@ impl Tracer {
     }
 
     fn structure(&mut self, names: &'static [&'static str]) -> Shape {
-        // A hand-written `Deserialize` may take its fields only in order.
+        // A hand-written `Deserialize` may read its fields only by position, not by name. Treat it as a tuple.
         if names
             .first()
             .is_some_and(|name| self.identify(name).is_none())
@@ -133,7 +133,8 @@ impl Tracer {
         Shape::Struct(fields)
     }
 
-    /// The variants, if this struct is an adjacently tagged enum with a variant that can be traced.
+    /// serde presents an adjacently tagged enum as a struct with a tag field and a content field. Returns the
+    /// variants if `fields` are such a pair and at least one variant can be traced.
     fn tagged(&mut self, names: &[&'static str], fields: &[Member]) -> Option<Vec<Member>> {
         let (names, [tag, content]) = (names.try_into().ok()?, fields) else {
             return None;

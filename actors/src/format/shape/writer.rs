@@ -7,11 +7,11 @@ use super::reader::{finish, take, take_length, take_value, take_variant};
 use super::{Member, Node, Shape};
 use crate::format::codec;
 
-/// Converts `bytes` from the shape `own` to `stored`, and appends them. `own` must be able to
-/// [read](super::compare::check) `stored`.
+/// Converts `bytes` from this binary's shape `own` to the earlier shape `stored`, and appends the result to
+/// `out`. `own` must be able to [read](super::compare::check) `stored`.
 ///
 /// # Errors
-/// When `stored` lacks the value's variant, or a field that is non-empty or must be stored.
+/// When `stored` lacks the value's variant, or lacks a field that is non-empty or is marked `must_be_stored`.
 pub(crate) fn rewrite(
     own: &Shape,
     stored: &Shape,

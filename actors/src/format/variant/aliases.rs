@@ -24,7 +24,8 @@ pub(crate) fn names_by_variant<T: DeserializeOwned>() -> Vec<&'static [&'static 
     }
 }
 
-/// Maps a variant's name, alias or index to the same number; `None` if unknown.
+/// Returns a number that identifies the variant with this name, alias or index. All keys of one variant give
+/// the same number. `None` if `T` has no such variant.
 fn identify<T: DeserializeOwned, K: IntoDeserializer<'static, Error>>(key: K) -> Option<u64> {
     let mut found = None;
     // Fails deliberately before reading the variant's fields.
@@ -49,14 +50,15 @@ impl<'de, K: IntoDeserializer<'de, Error>> Deserializer<'de> for Probe<'_, K> {
 
 impl<'de, K: IntoDeserializer<'de, Error>> EnumAccess<'de> for Probe<'_, K> {
     type Error = Error;
-    // Never constructed.
+    // A placeholder type: `variant_seed` always fails, so no value of it is constructed.
     type Variant = <serde::de::value::U32Deserializer<Error> as EnumAccess<'de>>::Variant;
 
     fn variant_seed<S: DeserializeSeed<'de>>(
         self,
         seed: S,
     ) -> Result<(S::Value, Self::Variant), Error> {
-        // The derived identifier is a private enum that mirrors the type's variants.
+        // serde's derived code parses the key into a private enum with one variant for each of the type's
+        // variants, so that enum's discriminant identifies the variant.
         let identifier = seed.deserialize(self.0.into_deserializer())?;
         let mut hasher = DefaultHasher::new();
         std::mem::discriminant(&identifier).hash(&mut hasher);

@@ -11,7 +11,7 @@ const MAX_DEPTH: usize = 128;
 /// Digits of the largest Rust integer.
 const MAX_INTEGER_DIGITS: usize = 39;
 
-/// The body in UTF-8, without a byte order mark. Windows tools write one, and some write UTF-16.
+/// The body in UTF-8, without a byte order mark. Windows tools write such a mark, and some encode in UTF-16.
 pub(crate) fn utf8(body: &[u8]) -> Cow<'_, [u8]> {
     let utf16 = |text: &[u8], unit: fn([u8; 2]) -> u16| {
         let (units, rest) = text.as_chunks::<2>();
@@ -29,8 +29,8 @@ pub(crate) fn utf8(body: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Rewrites numbers such as `100.0` and `1e2`, which JSON Schema counts as integers, to `100`; `None` if there are
-/// none.
+/// Rewrites numbers such as `100.0` and `1e2`, which JSON Schema counts as integers, to `100`. Returns `None`
+/// if `text` has no such number.
 pub(crate) fn with_integers(text: &[u8]) -> Option<Vec<u8>> {
     let mut scanner = Scanner(text);
     let mut out = Vec::with_capacity(text.len());
@@ -48,17 +48,17 @@ pub(crate) fn with_integers(text: &[u8]) -> Option<Vec<u8>> {
     (out != text).then_some(out)
 }
 
-/// Valid JSON without the white space between its tokens.
+/// Removes the white space between the tokens of `text`, which must be valid JSON.
 pub(crate) fn compact(text: &[u8]) -> Vec<u8> {
     let mut scanner = Scanner(text);
     let tokens = std::iter::from_fn(|| scanner.token());
     tokens.flat_map(<[u8]>::trim_ascii).copied().collect()
 }
 
-/// One spelling for each JSON value: no white space, members in the order of their names, only the
-/// necessary escapes, one form for each number. `text` must be valid JSON; `None` when it is nested too deeply.
+/// The canonical form of `text`, which must be valid JSON: no white space, members sorted by name, only the
+/// necessary escapes, and one form for each number. Returns `None` if `text` is nested too deeply.
 ///
-/// Hashes of the result are stored, so it must never change.
+/// Hashes of the result are stored, so the canonical form must never change.
 pub(crate) fn canonical(text: &[u8]) -> Option<Vec<u8>> {
     let mut scanner = Scanner(text);
     let mut out = Vec::with_capacity(text.len());
@@ -131,7 +131,7 @@ impl<'a> Scanner<'a> {
 
     fn append_object(&mut self, out: &mut Vec<u8>, depth: usize) -> Option<()> {
         let mut text = Vec::with_capacity(64);
-        // The ranges in `text` of each member's name and the whole member.
+        // For each member: the range of its name in `text`, and the range of the whole `name:value`.
         let mut members: Vec<(Range<usize>, Range<usize>)> = Vec::new();
         while let Some(name) = Some(self.significant()?).filter(|token| *token != b"}") {
             let start = text.len();

@@ -1,4 +1,5 @@
-//! Notices a field that was renamed after a body was written, which serde would silently ignore.
+//! Detects that a field was renamed in the code after a JSON body was written. serde would silently ignore
+//! the value under the old name.
 
 use serde::de::value::{Error, StrDeserializer};
 use serde::de::{
@@ -7,8 +8,8 @@ use serde::de::{
 
 use super::Members;
 
-/// Finds a probably renamed top-level field: `body` has an unknown field and also lacks a declared one. Mere removals
-/// are not reported.
+/// Returns the old name of a top-level field of the variant `name` that was probably renamed. A rename is
+/// assumed if `body` has an unknown field and also lacks a declared one, so a mere removal is not reported.
 pub(crate) fn renamed_field<T: DeserializeOwned>(name: &str, body: &[u8]) -> Option<String> {
     let mut declared = None;
     // Fails deliberately after capturing the names.

@@ -1,8 +1,8 @@
 //! Runs the handlers of a module's view, for many events in one call.
 //!
 //! The JavaScript engine cannot fetch rows during a call, so the rows that the handlers are likely to read are sent
-//! along. The engine returns the row changes up to the first event that reads an unloaded row. It also returns the row
-//! keys needed by that event and later ones.
+//! with the events. The engine returns the row changes up to the first event that reads a row that was not sent.
+//! It also returns the row keys needed by that event and later ones.
 //!
 //! Invariant: an event becomes a dead letter only after failing in a call of its own, so it is never blamed for
 //! another event's failure.
@@ -25,8 +25,8 @@ use crate::api::projection::{
 use crate::format::erasure::ERASED_EVENT;
 use crate::modules::request::{EventRef, Request, ScriptError, ScriptMeta, ViewInput, read_reply};
 
-/// Limits reruns, in case a handler reads different rows on each run. This is higher than `MAX_READS` in
-/// `runtime/rows.js`.
+/// Limits how often a handler is rerun to load more rows, in case it reads different rows on each run. Each
+/// read may cause one rerun, so this is higher than `MAX_READS` in `runtime/rows.js`.
 const MAX_RUNS_PER_PART: usize = 300;
 /// A batch closes once its events and rows reach this size.
 const MAX_INPUT_BYTES: usize = 256 << 10;
@@ -35,8 +35,8 @@ const MAX_INPUT_BYTES: usize = 256 << 10;
 const MAX_INPUT_ADDRESSES: usize = 4096;
 /// Once this many row keys are recorded for an event, further keys from speculative runs of its handler are ignored.
 const MAX_SPECULATIVE_KEYS: usize = 1000;
-/// If a handler reads one row per item of an array in the event, those rows are prefetched. Stop looking for that
-/// pattern after this many cache misses for one event.
+/// Limits the search for a handler that reads one row per item of an array in the event (`loop_addresses`).
+/// The search stops once one event has missed this many rows.
 const MAX_SEARCHED_MISSES: usize = 12;
 
 /// The answer to [`Request::Project`].
@@ -58,7 +58,7 @@ pub(super) enum Change<'a> {
     Put(#[serde(borrow)] Fields<'a>),
     /// Puts a row into the named private table.
     PutIn(String, #[serde(borrow)] Fields<'a>),
-    /// Holds the row's key, or `[table, key]`.
+    /// Deletes a row. Holds the row's key, or `[table, key]` for a row of a private table.
     Delete(Json),
 }
 
@@ -90,7 +90,8 @@ impl CrossCheck {
     }
 }
 
-/// [`Projected::done`] as JSON. Fails if the code could not be run.
+/// The row changes of each completed event ([`Projected::done`]), as JSON. Empty if the module's code failed,
+/// and an error if it could not be run.
 fn changes(replied: &Replied) -> Result<Vec<&str>, ScriptError> {
     #[derive(Deserialize)]
     struct Changes<'a> {
@@ -118,15 +119,15 @@ pub(super) struct ViewEvent {
     learned: Mutex<Learned>,
 }
 
-/// What earlier calls revealed about an event.
+/// What earlier engine calls revealed about the rows that an event's handler reads, and whether it may fail.
 #[derive(Debug, Default)]
 struct Learned {
     keys: Vec<Json>,
     /// The row keys that the handler will probably read, if it reads one row per item of an array in the event.
     guessed: Vec<Json>,
-    /// How many calls stopped at this event on a missing row.
+    /// How many calls stopped at this event because its handler read a row that was not loaded.
     runs: usize,
-    /// Whether the event may fail, and so must not be batched.
+    /// Whether the event is suspected of having made a call fail, and so must run in a call of its own.
     runs_alone: bool,
 }
 

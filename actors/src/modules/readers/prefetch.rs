@@ -8,7 +8,8 @@ use serde_json::Value as Json;
 use super::rows::split_address;
 
 const MAX_PATTERNS: usize = 3;
-/// Equals the limit in `runtime/rows.js` on a handler's separate row reads for one event.
+/// The most row keys that are guessed for one loop. Equals `MAX_READS` in `runtime/rows.js`, which limits a
+/// handler's separate row reads for one event.
 const MAX_LOOP_KEYS: usize = 250;
 
 /// Predicts the row keys that a handler will read, from those that it read for earlier events. There is one entry per
@@ -25,7 +26,7 @@ struct Learned {
 }
 
 impl Prefetch {
-    /// The row addresses that an event of this aggregate will likely read.
+    /// The addresses of the rows that the handler will probably read for an event of the aggregate `id`.
     pub(super) fn keys(&self, id: &str) -> Vec<Json> {
         let around = |(before, after): &(String, String)| [before, id, after].concat().into();
         let mut addresses = Vec::new();
@@ -36,7 +37,7 @@ impl Prefetch {
         addresses
     }
 
-    /// Records an address that was not predicted.
+    /// Learns from a row `address` that the handler read for the aggregate `id`, and that was not predicted.
     pub(super) fn learn(&self, id: &str, address: &Json) {
         let (table, key) = split_address(address);
         let mut tables = self.0.lock();
@@ -62,7 +63,8 @@ fn address_of(table: Option<&str>, key: Json) -> Json {
 }
 
 /// Detects a handler that reads one row per item of an array in the event's `data`, and returns the addresses of all
-/// those rows. A loop is assumed if `missed` and an `earlier` address differ only in the value of one item field.
+/// those rows. Such a loop is assumed if the address `missed` and one of the `earlier` addresses are the same text
+/// around two values of one item field, such as `stock:a` and `stock:b` for the items' ids `a` and `b`.
 pub(super) fn loop_addresses(data: &str, missed: &Json, earlier: &[Json]) -> Option<Vec<Json>> {
     let (table, key) = split_address(missed);
     let earlier: Vec<String> = (earlier.iter().map(split_address))

@@ -50,7 +50,7 @@ impl PublicationCode {
         &self.code.manifest.publications[self.index]
     }
 
-    /// Builds the definition, which reads its sources with the code in `types`.
+    /// Builds the publication's definition. It decodes the events of its source types with their code in `types`.
     pub(in crate::modules) fn definition(
         self: &Arc<Self>,
         types: &TypeRegistry,

@@ -19,7 +19,7 @@ use crate::modules::names::intern;
 const TIME_RANGE: &str =
     "a time from -9999-01-02T01:59:59Z to 9999-12-30T22:00:00Z; for \"never\", use null";
 
-/// A row as a module has written it.
+/// A row as a module's handler has written it: the JSON value of each column, by name.
 pub(super) type Fields<'a> = BTreeMap<Text<'a>, &'a RawValue>;
 
 /// A JSON string, which is copied only if it has an escape.
@@ -40,7 +40,8 @@ pub(super) struct Layouts {
     private: Vec<Layout>,
 }
 
-/// A row's *address* is its key, or `[table, key]` in a private table.
+/// Splits a row's *address* into its table and key. The address is just the key for the view's own table
+/// (returned as `None`), and `[table, key]` for a private table.
 pub(super) fn split_address(address: &Json) -> (Option<&str>, &Json) {
     match address.as_array().map(Vec::as_slice) {
         Some([Json::String(table), key]) => (Some(table), key),

@@ -1,4 +1,4 @@
-//! The views of a module, as projections.
+//! Adapts the views that a module defines to the projection interface.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -70,7 +70,7 @@ impl ViewCode {
         &self.code.manifest.views[self.index]
     }
 
-    /// The aggregate type, if this is a state view.
+    /// For a state view, the aggregate type whose states it shows. `None` for other views.
     fn state_type(&self) -> Option<&str> {
         let manifest = self.manifest();
         let source = manifest.reader.sources.first();
@@ -88,7 +88,7 @@ impl ViewCode {
         })
     }
 
-    /// `None` unless this is a state view.
+    /// The handler that turns aggregate states into rows. `None` unless this is a state view.
     fn state_handler(self: &Arc<Self>, types: &TypeRegistry) -> Option<StateHandler> {
         let known = types.erased(self.state_type()?)?;
         let rules = Arc::clone(&known.rules) as Arc<dyn Rules>;
@@ -102,7 +102,7 @@ impl ViewCode {
         Some(handler)
     }
 
-    /// The record's upcast events that this view handles.
+    /// Upcasts the record's events, and returns those that this view handles.
     fn events(
         &self,
         types: &TypeRegistry,
@@ -171,7 +171,8 @@ impl ViewCode {
 /// The revision whose code a view's handlers use.
 #[derive(Debug)]
 pub(in crate::modules) enum CodeSource {
-    /// Uses whichever revision is installed, so a deployment restarts the view only if its version or tables change.
+    /// Uses whichever revision is installed at the moment. A deployment therefore needs to restart the view only if
+    /// the view's version or tables change.
     Installed(Weak<Revisions>),
     Fixed(Arc<Revision>),
 }
@@ -208,7 +209,7 @@ impl ViewHandler {
         Some((former, CrossCheck { view, reporter }))
     }
 
-    /// Fails, before it appends anything, if the record cannot be handled.
+    /// Appends the record's events from sequence number `from` on to `out`. On an error, nothing is appended.
     fn try_decode(
         &self,
         shard: ShardId,
@@ -357,7 +358,7 @@ impl Body for Replaced {
     }
 }
 
-/// The function `row` of a view.
+/// A state view's `row` function, which turns an aggregate's state into a row.
 #[derive(Debug)]
 struct ScriptedRow {
     view: Arc<ViewCode>,

@@ -18,7 +18,7 @@ use crate::replay::rules::{DynEvent, Rules};
 /// The most events in one request.
 pub(crate) const MAX_INSERTS: usize = 1000;
 
-/// The most fields of one event that are checked for being unknown; each costs a parse.
+/// The most fields of one event that `unknown_field` tests. Each test parses the whole event again.
 const MAX_PROBES: usize = 32;
 
 #[derive(Debug, Deserialize)]
@@ -76,7 +76,7 @@ pub(crate) fn parse(
         .collect()
 }
 
-/// Parses an event's data. `pointer` locates the data in errors.
+/// Parses an event's data. `pointer` is the data's JSON pointer in the request, for use in errors.
 pub(crate) fn parse_event(
     rules: &dyn Rules,
     name: &str,
@@ -136,8 +136,8 @@ fn unknown_field<E: DeserializeOwned + PartialEq + Serialize>(
         // The event itself parsed, so the unreadable value is in an unknown field.
         return Some(String::new());
     };
-    // With `skip_serializing_if` or `alias`, a known field may not be serialized. So a field is unknown only if filling
-    // it with garbage changes nothing.
+    // A field that is missing from the serialized event may still be a known one, because of `skip_serializing_if`
+    // or `alias`. So it counts as unknown only if the event parses the same with garbage in that field.
     let is_ignored = |pointer: &String| {
         let mut probe = given.clone();
         if let Some(field) = probe.pointer_mut(pointer) {

@@ -57,8 +57,8 @@ impl<A: Aggregate> Folded<A> {
         replayed.to_snapshot(&Native::<A>::new())
     }
 
-    /// Reads a snapshot; `None` when it is damaged, of another version or shape, or the domain's code fails
-    /// on it.
+    /// Decodes a snapshot. Returns `None` if it is damaged, has another state version or shape, or makes the
+    /// domain's code fail.
     #[must_use]
     pub fn from_snapshot(bytes: &[u8]) -> Option<Self> {
         Replayed::from_snapshot(&Native::<A>::new(), bytes).map(Self::of)
@@ -78,8 +78,8 @@ impl<A: Aggregate> Folded<A> {
     }
 }
 
-/// Loads a stream's state at `bound`, from the newest snapshot within it. Also returns that snapshot's sequence
-/// number.
+/// Loads a stream's state at `bound`, starting from the newest snapshot that is not past `bound`. Also returns
+/// that snapshot's sequence number, or 0 if no snapshot was used.
 ///
 /// # Errors
 /// See [`LoadError`].

@@ -19,11 +19,11 @@ use crate::format::{state_hash, variant};
 use crate::replay::compare;
 use crate::replay::fold::{self, LoadError, Replayed};
 
-/// Adapts the aggregate type `A`.
+/// Implements `Rules` for the Rust aggregate type `A`.
 pub(crate) struct Native<A: Aggregate> {
-    /// Cached, because the lookup takes a lock.
+    /// The event schema of `A`. It is cached here, because looking it up takes a lock.
     schema: &'static EventSchema<A::Event>,
-    /// Set only for actors that decide commands.
+    /// The reactors, which declare the effects of new events. Set only for actors that decide commands.
     pub(crate) reactors: Option<Arc<Vec<Reactor<A>>>>,
     pub(crate) presenter: Option<Presenter<A::State>>,
 }
