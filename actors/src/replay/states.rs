@@ -8,7 +8,7 @@ use super::rules::Rules;
 use crate::api::names::ShardId;
 use crate::format::record::{Record, RecordView};
 
-/// The state before a record, from the journal.
+/// Replays the stream of `record` from the journal, and returns the state just before that record.
 pub(crate) async fn before(
     rules: &dyn Rules,
     journal: &dyn Journal,
@@ -22,8 +22,8 @@ pub(crate) async fn before(
     };
     let (mut folded, _) = fold::replay(rules, journal, shard, &record.stream, bound).await?;
     if folded.sequence < sequence {
-        // The index has not caught up with the feed yet. We did not wait up front, because waiting forces an index
-        // write.
+        // The journal's index does not cover the earlier records yet. Wait for it only in this case, because
+        // waiting forces an index write.
         journal.wait_indexed(shard, record.first_position).await?;
         (folded, _) = fold::replay(rules, journal, shard, &record.stream, bound).await?;
     }
@@ -36,7 +36,8 @@ pub(crate) async fn before(
     Ok(folded)
 }
 
-/// Folds the next record, and returns the state after each upcast event.
+/// Applies `record` to `folded`, and returns the state as JSON after each of its events. The events are
+/// upcast first, which may change their number.
 pub(crate) fn after_each(
     rules: &dyn Rules,
     folded: &mut Replayed,

@@ -17,7 +17,7 @@ const GAUGE: &str = "phalanx_unverified_aggregates";
 /// One node's unverified streams.
 #[derive(Debug)]
 pub struct Unverified {
-    /// Maps each stream to a sequence number it has reached.
+    /// Maps each stream to its sequence number when it was last added.
     streams: Mutex<BTreeMap<StreamName, u64>>,
     added: Notify,
     gauge: Gauge,

@@ -22,9 +22,9 @@ use crate::format::state_hash::StateHash;
 const CHUNK: usize = 256;
 /// The maximum number of differing fields in a report.
 const MAX_FIELDS: usize = 50;
-/// How many times a state is decoded and hashed again to test whether its hash is deterministic. A mismatch with the
-/// stored hash is reported only if it is. A `HashMap` in the state makes the hash random, and each attempt has a chance
-/// of about half or better to reveal that.
+/// How many times a state is decoded and hashed again to test whether its hash is deterministic. A mismatch
+/// with the stored hash is reported only for a deterministic hash. A `HashMap` in the state makes the hash
+/// random, which each attempt detects with a probability of about 50% or more.
 const ORDER_PROBES: usize = 64;
 
 /// Upcast counts for one event type and version.
@@ -54,7 +54,7 @@ impl EventCount {
 /// A field that differs between two states.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct FieldDifference {
-    /// JSON pointer to it.
+    /// The JSON pointer to the field.
     pub path: String,
     /// The recorded value; `None` if the field is absent.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +67,7 @@ pub struct FieldDifference {
 /// Where this binary diverges from the recorded states.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Divergence {
-    /// The first event after which the recorded state differs.
+    /// The sequence number of the first event after which the replayed state differs from the recorded one.
     pub sequence_number: u64,
     /// The last earlier event at which the states agree, or 0.
     pub agrees_up_to: u64,
@@ -79,10 +79,11 @@ pub struct Divergence {
     pub state_before: Value,
     /// The replayed state at `sequence_number`.
     pub state_after: Value,
-    /// The sequence number of the compared snapshot, if one exists at or after the event.
+    /// The sequence number of the snapshot from which `difference` was computed. `None` if there is no usable
+    /// snapshot at or after `sequence_number`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compared_at: Option<u64>,
-    /// The fields that differ at that snapshot.
+    /// The fields in which the snapshot at `compared_at` differs from the replayed state.
     pub difference: Vec<FieldDifference>,
 }
 
@@ -104,8 +105,8 @@ pub struct StreamCheck {
     pub failure: Option<String>,
 }
 
-/// Checks one stream. Fold failures are reported in the result. An erased stream has no events. After each record,
-/// `should_stop` gets the count so far, and can end the check early.
+/// Checks one stream. Fold failures are reported in the result, and an erased stream is reported as empty.
+/// After each record, `should_stop` gets the number of records checked, and can end the check early.
 ///
 /// # Errors
 /// When the journal cannot be read.
@@ -208,7 +209,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// The snapshot, if it is at the current position.
+    /// The stored snapshot, if it was taken at the event that the replay has just reached.
     fn snapshot_here(&self) -> Option<&Replayed> {
         let (sequence, position) = (self.folded.sequence, self.folded.position);
         let snapshot = self.snapshot.as_ref();
@@ -260,7 +261,8 @@ impl<'a> Checker<'a> {
         self.describe_at_snapshot();
     }
 
-    /// A hash only shows that states differ; a snapshot shows how.
+    /// If the replay has just reached the snapshot, adds the differing fields to the divergence report. A hash
+    /// only shows that two states differ, whereas a snapshot shows in which fields.
     fn describe_at_snapshot(&mut self) {
         let Some(snapshot) = self.snapshot_here() else {
             return;
@@ -304,7 +306,8 @@ fn has_stable_order(rules: &dyn Rules, folded: &Replayed) -> bool {
         .all(|copy| hash(&copy) == original)
 }
 
-/// Compares the encodings, then the contents, since hash maps and sets have arbitrary order.
+/// Whether two states are equal. If their encodings differ, compares their contents, because hash maps and
+/// sets are encoded in arbitrary order.
 fn is_same(rules: &dyn Rules, recorded: &DynState, replayed: &Replayed) -> bool {
     let same_bytes = match (
         rules.state_bytes(recorded, 0),

@@ -56,7 +56,7 @@ impl Activations {
         }
     }
 
-    /// Records a load and its latency since the first request.
+    /// Records a finished load in the metrics. `seconds` includes the time spent waiting for a slot.
     pub(crate) fn loaded(&self, seconds: f64) {
         self.metrics.total.increment(1);
         self.metrics.seconds.record(seconds);

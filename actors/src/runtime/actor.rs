@@ -43,7 +43,7 @@ use crate::api::names::StreamName;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::replay::fold::LoadError;
 
-/// The behaviour; the data lives in [`AggregateState`].
+/// The message handler of an aggregate's actor. Its data lives in [`AggregateState`].
 #[derive(Debug)]
 pub(crate) struct AggregateActor;
 
@@ -190,7 +190,8 @@ impl AggregateState {
             Phase::Live(live) if live.has_been_replayed(&self.stream, &self.shard_term) => {
                 Some(live.ticket)
             }
-            // Try loading again: an erasure needs a state for the `erase` hook, and newer code may not fail.
+            // Try loading again: an erasure needs a state for the `erase` hook, and newly deployed code may have
+            // fixed the cause of the quarantine.
             Phase::Quarantined(_, _, ticket) if message.is_erasure() || is_outdated => {
                 let clock = &self.shard_term.services().clock;
                 self.occupancy.count_uses(clock.monotonic_ns());
@@ -200,7 +201,8 @@ impl AggregateState {
         }
     }
 
-    /// Drops the state once `ticket` is committed, because loading reads only committed records.
+    /// Waits until the record numbered `ticket` is committed, then drops the state. Reloading any earlier would
+    /// miss events, because a load reads only committed records.
     async fn unload(&mut self, ticket: u64) {
         // This is rare, so polling will do.
         let sequencer = self.shard_term.sequencer();
@@ -251,8 +253,8 @@ impl AggregateState {
         Ok(())
     }
 
-    /// For an unregistered type, serves idempotency key lookups without loading the stream. Such an actor receives only
-    /// requests to store a refusal.
+    /// Activates an aggregate whose type is not registered on this node. The stream is not loaded, but
+    /// idempotency keys can be looked up. Such an actor receives only requests to store a refusal.
     async fn activate_placeholder(&mut self) -> Result<(), Failure> {
         let term = &self.shard_term;
         let released = term.sequencer().released_position();
@@ -494,8 +496,8 @@ impl AggregateState {
     fn quarantine(&mut self, reason: &str) {
         tracing::error!(stream = %self.stream, reason = %self.rules.loggable(reason), "aggregate quarantined");
         self.shard_term.services().metrics.quarantines.increment(1);
-        // Stop counting requests as activity, so that the aggregate is reloaded after the idle timeout even under
-        // constant traffic. Either it is passivated or, if requests are always in flight, the next message reloads it.
+        // Stop counting requests as activity, so that the quarantine ends after the idle timeout even under
+        // constant traffic. The actor is then passivated or, if it is never idle, reloads on its next message.
         self.occupancy.ignore_uses();
         let (keys, ticket) = match std::mem::replace(&mut self.phase, Phase::Cold) {
             Phase::Live(live) => (live.keys, live.ticket),
@@ -504,7 +506,7 @@ impl AggregateState {
         self.phase = Phase::Quarantined(self.rules.disclosable(reason).to_owned(), keys, ticket);
     }
 
-    /// Whether the quarantine has outlasted the idle timeout, and the failed state's records are committed.
+    /// Whether the quarantine has outlasted the idle timeout, and all records appended before it are committed.
     fn has_quarantine_expired(&self) -> bool {
         let Phase::Quarantined(_, _, ticket) = &self.phase else {
             return false;
@@ -550,7 +552,8 @@ impl AggregateState {
     }
 }
 
-/// The answer for a quarantined aggregate. It depends on state, so it waits like a read.
+/// The answer for a quarantined aggregate. Like a read, it depends on the state, so it may be sent only once
+/// that state is committed and leadership is confirmed.
 pub(crate) fn quarantined(reason: &str) -> Answer {
     Answer::Failed(Failure::new(
         FailureKind::Quarantined,

@@ -14,14 +14,15 @@ use crate::api::names::StreamName;
 use crate::api::request::StateView;
 use crate::replay::rules::DynState;
 
-/// State replies up to this size are not charged: the request limit already bounds their memory.
+/// State replies up to this size do not count against the memory budget, because the limit on requests in
+/// flight already bounds their memory.
 const SMALL_STATE_BYTES: usize = 16 * 1024;
 
-/// How far the requests that enforce unique values may exceed the limits of the node and of a shard.
+/// The number of extra requests that a node and a shard admit beyond their limits, for enforcing unique values.
 const RESERVE_REQUESTS: usize = 1024;
 const RESERVE_BYTES: usize = 4 * 1024 * 1024;
 
-/// How much may be in flight.
+/// The limits on requests in flight.
 #[derive(Debug, Clone, Copy)]
 pub struct AdmissionLimits {
     /// Requests on this node.
@@ -57,16 +58,16 @@ impl Gauge {
     }
 }
 
-/// The node's counters.
+/// Counts the requests and bytes in flight on this node, and grants permits while they are within the limits.
 #[derive(Debug)]
 pub struct Admission {
-    /// The ceilings.
+    /// The limits that the counters may not exceed.
     pub limits: AdmissionLimits,
     requests: Gauge,
     bytes: Gauge,
     /// The bytes of state replies in flight. They are counted apart from `bytes`, so that reads cannot starve commands.
     state_bytes: Gauge,
-    /// See [`Permit::enter_elsewhere`].
+    /// Requests in flight per aggregate, for shards that this node does not lead. See [`Permit::enter_elsewhere`].
     elsewhere: Mutex<BTreeMap<StreamName, usize>>,
 }
 
@@ -88,17 +89,18 @@ impl Admission {
         self.requests.get()
     }
 
-    /// Takes a node permit and a shard permit. A request above the node's byte limit is admitted when nothing else
-    /// is in flight.
+    /// Admits a request with a body of `bytes`, and counts it against the limits of the node and of `shard`. A
+    /// body larger than the node's byte limit is admitted only when no other bytes are in flight.
     ///
     /// # Errors
-    /// The bound that is reached.
+    /// The limit that the request would exceed.
     pub fn admit(self: &Arc<Self>, shard: &Arc<Gauge>, bytes: usize) -> Result<Permit, Exhausted> {
         self.admit_with(shard, bytes, false)
     }
 
-    /// Like [`Self::admit`], but `may_use_reserve` raises the limits. Commands keep their permits while their unique
-    /// values are claimed, so the claims need permits that commands cannot take.
+    /// Like [`Self::admit`], but `may_use_reserve` raises the limits. This is for claims of unique values. A
+    /// command keeps its permit while it waits for its claims, so without a reserve, waiting commands could
+    /// hold all the permits that their claims need.
     pub(crate) fn admit_with(
         self: &Arc<Self>,
         shard: &Arc<Gauge>,
@@ -166,7 +168,7 @@ impl Drop for Charge {
     }
 }
 
-/// Which bound is reached.
+/// The admission limit that a request would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Exhausted {
     /// Too many requests on the node.
@@ -199,8 +201,8 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Counts the request against the aggregate's limit. Call with the registry entry locked, so passivation sees the
-    /// request. A transaction calls it for each participant.
+    /// Counts the request against the aggregate's limit. Call this with the aggregate's entry in the actor registry
+    /// locked, so that passivation sees the request. A transaction calls it for each participant.
     ///
     /// # Errors
     /// When the aggregate has too much in flight already.
@@ -217,8 +219,10 @@ impl Permit {
     }
 
     /// Applies the per-aggregate limit when the shard is led by another node or has no leader. Otherwise, one busy
-    /// aggregate could take all of the shard's permits during a failover. Requests are counted only while the whole
-    /// shard has more in flight than that limit, so an aggregate can reach at most twice the limit.
+    /// aggregate could take all of the shard's permits during a failover.
+    ///
+    /// Counting starts only once the whole shard has more requests in flight than the per-aggregate limit. The
+    /// earlier requests stay uncounted, so an aggregate can have up to twice that limit in flight.
     ///
     /// # Errors
     /// When the aggregate has too much in flight already.
@@ -257,7 +261,7 @@ impl Drop for Permit {
     }
 }
 
-/// The shared status of one resident aggregate.
+/// The status of one aggregate in memory, shared between its actor and the rest of the runtime.
 #[derive(Debug, Default)]
 pub struct Occupancy {
     in_flight: Gauge,
@@ -280,7 +284,7 @@ pub struct Occupancy {
 #[derive(Debug, Clone)]
 pub(crate) struct Rendered {
     pub(crate) view: StateView,
-    /// The input for `present`; `None` if the type has none.
+    /// The decoded state to pass to `present`. `None` if the aggregate type has no `present` function.
     pub(crate) state: Option<Arc<DynState>>,
 }
 

@@ -1,7 +1,10 @@
-//! Applies `present` to a state that a client reads.
+//! Passes a state that a client reads through the aggregate type's `present` function, which decides what that
+//! client may see.
 //!
-//! The leader runs `present`, so one code version computes and presents the state. Invariant: a client gets the real
-//! state only if neither the leader nor the receiving node has `present`.
+//! The leader runs `present`, so the same version of the code computes and presents the state.
+//!
+//! Invariant: a client gets the unfiltered state only if the type has no `present` function on either the
+//! leader or the node that received the request.
 
 use std::sync::Arc;
 
@@ -13,7 +16,8 @@ use crate::api::presentation::{Identity, Viewer};
 use crate::api::request::{Failure, FailureKind, StateView};
 use crate::replay::rules::DynState;
 
-/// The client that a state is read for. It is sent between nodes, so a change needs a new protocol version.
+/// The client that a state is read for. This struct is sent between nodes, so changing it needs a new
+/// protocol version.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Audience {
     identity: Option<Arc<Identity>>,

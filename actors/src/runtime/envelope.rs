@@ -23,18 +23,18 @@ pub struct CommandEnvelope {
     pub(crate) lasting: Option<Arc<Lasting>>,
     /// Whether the application itself sent the command. If so, it may be a command that HTTP clients cannot send.
     pub is_internal: bool,
-    /// Replaces the body in the idempotency fingerprint.
+    /// If set, the idempotency fingerprint is computed from this digest instead of the request's body.
     pub request_digest: Option<[u8; 16]>,
 }
 
 /// Metadata of a command with a [non-expiring idempotency key](crate::format::lasting).
 #[derive(Debug, Clone)]
 pub(crate) struct Lasting {
-    /// `None` for a client's command.
+    /// Where the effect that sent the command came from. `None` if no effect sent it.
     pub(crate) cause: Option<Cause>,
     /// If a timer sent the command, its name and effect id. The command is dropped if the timer is no longer current.
     pub(crate) timer: Option<(String, EffectId)>,
-    /// Rejection codes that are not stored, so retries are decided again.
+    /// The codes of rejections that are not stored under the key, so that a retry is decided again.
     retryable: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ impl CommandEnvelope {
         }
     }
 
-    /// The built-in erase command. It replaces the request's name and body.
+    /// Turns `request` into the built-in erase command, by replacing its command name and body.
     #[must_use]
     pub fn erase(request: CommandRequest) -> Self {
         let request = CommandRequest {

@@ -19,7 +19,7 @@ use crate::replay::fold::guarded;
 
 /// The claim namespace for signed request bodies.
 const SIGNATURES: &str = "_inbox_signature";
-/// The namespace of the `Claim` aggregates that record where each transaction's idempotency key is stored.
+/// The namespace of the `Claim` aggregates that record which aggregate stores a transaction's idempotency key.
 const HOMES: &str = "_inbox_home";
 
 /// Why an inbox was not accepted.
@@ -47,7 +47,7 @@ pub enum MappingError {
     /// The mapping has called [`Commands::refuse`].
     #[error("{0}")]
     Refused(String),
-    /// The event names an aggregate of this type by an invalid id.
+    /// The mapping sent a command to an invalid aggregate id. Holds the target's aggregate type.
     #[error("the id of the target `{0}` is invalid: {InvalidId}")]
     Id(String),
     /// The mapping is at fault: it panicked, or made a command that does not read back from JSON.
@@ -80,13 +80,13 @@ pub struct InboxCommand {
     pub command: JsonCommand,
     /// Its idempotency key.
     pub key: String,
-    /// Rejection codes that are not stored, so retries are decided again.
+    /// The codes of rejections that are not stored under `key`, so that a retry is decided again.
     pub retryable: Vec<String>,
 }
 
 /// A transaction's idempotency key is stored at one participant, its [home](crate::format::effects::transactions), and
-/// retries must look there. But an inbox maps each retry afresh, so a deployment may change the participants. The
-/// first attempt therefore records the home in a `Claim` aggregate.
+/// retries must look there. But an inbox runs its mapping again for each retry, so after a deployment a retry
+/// may have different participants. The first attempt therefore records the home in a `Claim` aggregate.
 impl InboxCommand {
     /// The name of the `Claim` aggregate that records where this transaction's idempotency key is stored.
     #[doc(hidden)]
@@ -95,8 +95,8 @@ impl InboxCommand {
         StreamName::new(Claim::TYPE, &claims::id(HOMES, &self.key)).expect("a valid id")
     }
 
-    /// Builds the `Claim` command that records `home` as the aggregate that stores the idempotency key. Without the
-    /// `_inbox/` prefix on the owner, erasing `home` would release the claim.
+    /// Builds the `Claim` command that records `home` as the aggregate that stores the idempotency key. The claim's
+    /// owner has the prefix `_inbox/`, because a claim owned by `home` itself would be released if it were erased.
     #[doc(hidden)]
     #[must_use]
     pub fn claim_for(home: &StreamName) -> ClaimCommand {
@@ -137,7 +137,7 @@ type MapJson = fn(&[u8], &Headers, &mut Commands) -> Result<Option<String>, Mism
 pub(crate) enum Mapping {
     /// An [`Inbox`].
     Typed {
-        /// Includes aliases.
+        /// The event types that the inbox handles, including their aliases.
         event_types: &'static [&'static str],
         map: fn(&Attributes, &[u8], &mut Commands) -> Result<(), Mismatch>,
     },
@@ -223,7 +223,7 @@ impl InboxDefinition {
         self.keyed(&event, commands)
     }
 
-    /// The id and the commands of a request to a [plain](Self::is_plain) inbox.
+    /// Maps a request to a [plain](Self::is_plain) JSON inbox, and returns the event's id and its commands.
     ///
     /// # Errors
     /// See [`MappingError`].
@@ -256,7 +256,8 @@ impl InboxDefinition {
         let id = id.or_else(|| default_id.map(str::to_owned));
         let id = id.filter(|it| !it.trim().is_empty());
         let id = id.ok_or_else(|| refused("the inbox found no event id in the request"))?;
-        // Hash the id with an empty source. A CloudEvent always has a source, so the idempotency keys cannot collide.
+        // Hash the id with an empty source. A CloudEvent's source is never empty, so these idempotency keys
+        // cannot collide with those of CloudEvents.
         let commands = self.keyed(&digest(b"", id.as_bytes()), commands)?;
         Ok((id, commands))
     }
@@ -322,8 +323,9 @@ impl InboxDefinition {
         Ok(keyed.collect())
     }
 
-    /// Builds a command that ties a signed body to the attributes it arrived with, which the signature does not cover.
-    /// The command is rejected if the same body arrived earlier with different attributes.
+    /// Builds a `Claim` command that ties a signed body to the CloudEvent attributes it arrived with, because the
+    /// signature covers only the body. The claim is rejected if the same body arrived earlier with different
+    /// attributes.
     ///
     /// # Errors
     /// [`MappingError::Failed`].
@@ -371,7 +373,8 @@ fn unescaped(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// A cryptographic hash, because senders choose the input.
+/// Hashes two byte strings together. Uses a cryptographic hash, because senders choose the input and could
+/// otherwise craft collisions.
 fn digest(first: &[u8], second: &[u8]) -> String {
     let digest = Sha256::new()
         .chain_update((first.len() as u64).to_le_bytes())

@@ -27,7 +27,7 @@ use crate::replay::fold::Bound;
 use crate::replay::ports::JournalError;
 use crate::replay::snapshots;
 
-/// One term in which this node serves a shard. Cheap to clone.
+/// A handle to a shard for one term in which this node leads it. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Leadership {
     term: Arc<ShardTerm>,
@@ -56,7 +56,8 @@ impl Leadership {
         self.term.sequencer().closed().await;
     }
 
-    /// Sets the shard's minimum module revision. Until then, the term serves no module aggregates.
+    /// Sets the shard's minimum module revision. Until this is called, the leader serves no aggregates whose type
+    /// comes from a module.
     pub fn require_revision(&self, revision: u64) {
         self.term.marked_revision.get_or_init(|| revision);
         self.term.services().revisions.has(revision);
@@ -69,7 +70,8 @@ impl Leadership {
         ShardValues(Arc::clone(&self.term))
     }
 
-    /// Passivates idle actors that hold module source texts, which each member reads only once.
+    /// Passivates the idle actors of aggregates that store a module's source text. Each member reads such a text
+    /// only once, so keeping it in memory is of no use.
     pub fn passivate_texts(&self) {
         let residents = self.term.registry.iter().filter(|it| is_text(it.key()));
         let texts: Vec<_> = residents.map(|it| it.key().clone()).collect();
@@ -118,8 +120,8 @@ impl Leadership {
         Ok(!services.unverified.contains(stream))
     }
 
-    /// Waits until everything appended so far is committed and indexed, and this node is known to have led
-    /// after the call began.
+    /// Waits until everything appended so far is committed and indexed, and this node's leadership has been
+    /// confirmed at some time after the call began.
     ///
     /// # Errors
     /// When the term has ended or the node is overloaded.
@@ -159,8 +161,8 @@ impl Leadership {
         self.released_indexed().await
     }
 
-    /// Stores updates of this shard's pending effects, and waits until the index shows them. `outcomes` locates the
-    /// completed effects' stored outcomes.
+    /// Stores updates of this shard's pending effects, and waits until the journal has indexed them. `outcomes`
+    /// holds the positions of the records that store the outcomes of the completed effects.
     ///
     /// # Errors
     /// When the term has ended, the shard takes no commands, the node is overloaded or the disk is full.
@@ -180,11 +182,11 @@ impl Leadership {
         .await
     }
 
-    /// Stores a [purge record](erasure::purge_record), and waits until the index shows it.
+    /// Stores a [purge record](erasure::purge_record), and waits until the journal has indexed it.
     ///
     /// # Errors
-    /// As for [`Self::update_effects`]; also while a member may be unable to read it, and for more than
-    /// [`MAX_PURGE_STREAMS`](erasure::MAX_PURGE_STREAMS).
+    /// As for [`Self::update_effects`]. Also if the cluster's data format is below 3, or `streams` has more than
+    /// [`MAX_PURGE_STREAMS`](erasure::MAX_PURGE_STREAMS) entries.
     pub async fn purge(
         &self,
         streams: Vec<StreamName>,
@@ -281,7 +283,8 @@ async fn answered(answer: AnswerReceiver) -> Result<(), Failure> {
     }
 }
 
-/// The type of bookkeeping records, registered so that readers of the log know it.
+/// The hidden aggregate type of bookkeeping records, such as effect updates and receipts. It is registered only
+/// so that readers of the log recognize these records.
 #[derive(Debug)]
 pub struct Bookkeeping;
 

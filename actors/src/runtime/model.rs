@@ -39,8 +39,8 @@ pub use crate::replay::history::{At, Compared, Comparison, HistoryPage, Recorded
 use crate::replay::ports::BoxFuture;
 use crate::replay::unverified::Unverified;
 
-/// The limit on concurrent state comparisons. Each may read all of an aggregate's events, and must not crowd out
-/// commands. Requests over the limit keep their admission permits while they wait.
+/// The limit on concurrent state comparisons. Each may read all of an aggregate's events, so too many would
+/// slow down commands. Requests over the limit keep their admission permits while they wait.
 const MAX_CONCURRENT_COMPARISONS: usize = 8;
 
 /// Dispatches commands and reads to the aggregates of this node. Cheap to clone.
@@ -92,8 +92,8 @@ impl CommandModel {
         }))
     }
 
-    /// Replays a stored reply only to the principal that sent its command; anyone else's use of the key is
-    /// answered with [`Answer::KeyReused`].
+    /// From now on, gives a stored reply only to the principal that sent the original command. Anyone else who
+    /// uses its idempotency key gets [`Answer::KeyReused`].
     pub fn restrict_replays(&self) {
         let services = &self.0.services;
         services.restricts_replays.store(true, Ordering::Relaxed);
@@ -110,7 +110,7 @@ impl CommandModel {
         self.0.services.claims.get_or_init(|| claims);
     }
 
-    /// The term in which this node serves a shard now.
+    /// A handle to the shard for the current term. `None` unless this node leads the shard.
     #[doc(hidden)]
     #[must_use]
     pub fn leadership(&self, shard: ShardId) -> Option<Leadership> {
@@ -146,7 +146,7 @@ impl CommandModel {
         Arc::clone(deployed.as_ref().map_or(&self.0.types, |it| &it.types))
     }
 
-    /// The types in Rust, which no deployment changes.
+    /// The aggregate types that are compiled into this binary, without those of modules.
     #[doc(hidden)]
     #[must_use]
     pub fn compiled_types(&self) -> &TypeRegistry {
@@ -173,7 +173,7 @@ impl CommandModel {
         (self.revisions()).follow(types, projections, publications, engines);
     }
 
-    /// Refuses `what` unless every member is known to read this data format.
+    /// Fails unless every member is known to read data format `format`. `what` names the feature in the error.
     #[doc(hidden)]
     pub fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
         self.0.services.require_format(format, what)
@@ -197,14 +197,14 @@ impl CommandModel {
             .sum::<u32>()
     }
 
-    /// The streams that wait for a replay under new code.
+    /// The streams whose state comes from older code's snapshot, and that wait for a replay by the current code.
     #[doc(hidden)]
     #[must_use]
     pub fn unverified(&self) -> &Unverified {
         &self.0.services.unverified
     }
 
-    /// The time that an event would get now.
+    /// The current time on the clock that gives events their timestamps.
     #[doc(hidden)]
     #[must_use]
     pub fn now(&self) -> jiff::Timestamp {
@@ -328,7 +328,7 @@ impl CommandModel {
             .await
     }
 
-    /// [`Self::command_in`] for a command in its envelope.
+    /// Like [`Self::command_in`], but takes a `CommandEnvelope`, which adds the request's internal fields.
     #[doc(hidden)]
     pub async fn submit(
         &self,
@@ -389,7 +389,8 @@ impl CommandModel {
         self.read_for(stream, None).await
     }
 
-    /// Answers a read from the cached state, bypassing the actor. Only Rust types cache one.
+    /// Answers a read from the state that the actor cached at an earlier read, bypassing the actor. `None` if the
+    /// read must go to the actor, as it always must for a module's aggregate.
     fn read_unchanged(&self, stream: &StreamName, audience: Option<&Audience>) -> Option<Answer> {
         let (_, term) = self.serving(stream).ok()?;
         let Rendered { view, state } = term.read_unchanged(stream)?;
@@ -430,8 +431,8 @@ impl CommandModel {
         self.0.shards.get(place)
     }
 
-    /// A new idempotency key. Events expose their keys, so the next ones are guessable; a space, which client keys
-    /// cannot contain, stops clients from using them first.
+    /// Generates an idempotency key. Events expose their keys, so a client could guess the next one. The key
+    /// therefore contains a space, which is not allowed in a client's key, so that no client can use it first.
     #[must_use]
     pub fn generate_key(&self) -> String {
         let number = self.0.next_key.fetch_add(1, Ordering::Relaxed);
@@ -441,7 +442,7 @@ impl CommandModel {
         key
     }
 
-    /// A [request id](CommandRequest::request_id). Two collide with probability 2^-64.
+    /// Generates a [request id](CommandRequest::request_id). Any two ids collide with probability 2^-64.
     #[must_use]
     pub fn generate_request_id(&self) -> u64 {
         let number = self.0.next_key.fetch_add(1, Ordering::Relaxed);
@@ -450,14 +451,16 @@ impl CommandModel {
     }
 }
 
-/// The bytes charged for an in-flight command.
+/// The bytes that a command counts against the node's limit on bytes in flight.
 #[must_use]
 pub fn weight(request: &CommandRequest) -> usize {
     request.body.len() + request.command.len() + 256
 }
 
-/// The failure for a write whose reply channel was dropped. A term that ends cleanly answers every appended record, so
-/// in that case the write never left the mailbox. Otherwise its outcome is unknown.
+/// The failure for a write whose reply channel was dropped without an answer.
+///
+/// If the leader ended its term deliberately, with a final record, every appended write gets an answer. So
+/// this write was never appended, and has not taken effect. In any other case its outcome is unknown.
 fn dropped(term: &ShardTerm) -> Failure {
     match term.sequencer().has_last_record() {
         true => closed(),

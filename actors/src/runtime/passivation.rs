@@ -1,11 +1,11 @@
-//! Bounds the number and size of resident aggregates, and passivates idle ones. One task per node.
+//! The task, one per node, that limits the number and size of aggregates in memory, and passivates idle ones.
 //!
-//! To free capacity, it scans all resident aggregates and evicts a batch, least recently used
-//! first. For idle aggregates it scans a few shards at a time, covering all within an eighth of the
-//! idle timeout, because the cost of a full scan every second would grow with the number of
-//! residents. An aggregate with work in flight is never passivated.
+//! When the node is over a limit, the task scans all aggregates in memory and passivates a batch, least
+//! recently used first. Otherwise it looks for idle aggregates in a few shards per second, and covers all
+//! shards within an eighth of the idle timeout. A full scan every second would be too costly with many
+//! aggregates. An aggregate with work in flight is never passivated.
 //!
-//! After a deployment it passivates actors that still hold replaced code, to free that code.
+//! After a deployment, the task passivates actors that still hold replaced code, to free that code.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -22,10 +22,11 @@ const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The sweep interval while the node is over a limit. It is short, because busy aggregates may soon become idle.
 const OVER_LIMIT_SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Passivation is late by at most the idle timeout divided by this.
+/// An idle aggregate is passivated at most `idle timeout / IDLE_SHARE` after its idle timeout has expired.
 const IDLE_SHARE: u64 = 8;
 
-/// Passivations per batch after a deployment. Pauses between batches keep commands from queueing.
+/// How many actors with replaced code are passivated at a time after a deployment. The task pauses between
+/// batches, so that commands do not queue up.
 const RELEASE_BATCH: usize = 128;
 const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 
@@ -117,7 +118,8 @@ fn serving(shards: &[ShardHandle]) -> Vec<Arc<ShardTerm>> {
 fn sweep(services: &Services, terms: &[Arc<ShardTerm>], excess: usize) {
     let now_ns = services.clock.monotonic_ns();
     let idle_since = now_ns.saturating_sub(services.limits.idle_ns);
-    // A max-heap by last use. Most aggregates are newer than its top, and cost one comparison.
+    // The aggregates to passivate, in a max-heap by time of last use. Most aggregates were used more recently
+    // than the heap's top, so one comparison rules them out.
     let mut oldest: BinaryHeap<(u64, usize, StreamName)> = BinaryHeap::new();
     for (place, term) in terms.iter().enumerate() {
         for entry in &term.registry {
@@ -174,7 +176,7 @@ fn shed_bytes(services: &Services, terms: &[Arc<ShardTerm>]) {
     }
 }
 
-/// How many aggregates to passivate, including some headroom.
+/// How many aggregates to passivate to get a little below `max_resident`; 0 if the node is within that limit.
 fn excess(services: &Services) -> usize {
     let max = services.limits.max_resident;
     let resident = services.resident();

@@ -43,7 +43,7 @@ pub enum PublicationError {
     /// Two mappings for one aggregate type.
     #[error("the publication `{0}` maps `{1}` twice")]
     Twice(&'static str, &'static str),
-    /// It maps a type that is not registered, or a hidden one.
+    /// The publication maps an aggregate type that is hidden or not registered.
     #[error("the publication `{0}` maps `{1}`, which is not a registered aggregate type")]
     UnknownType(&'static str, &'static str),
 }
@@ -54,9 +54,9 @@ pub enum PublicationError {
 pub struct PublicEvent {
     /// Its name.
     pub event_type: &'static str,
-    /// The sequence number of the internal event.
+    /// The sequence number of the stored event that this public event was mapped from.
     pub sequence_number: u64,
-    /// Above 0 for the later parts of a stored event that an upcaster splits.
+    /// The index of this part, from 0, if an upcaster splits the stored event into several. Otherwise 0.
     pub part: usize,
     /// The sequence number of the aggregate's previous public event, or 0 if this is the first. `None` if
     /// [`Publication::PREVIOUS_SEQUENCE`] is off, if this is an erasure, or if the previous event was not found.
@@ -70,9 +70,9 @@ pub struct PublicEvent {
 #[error("{reason}")]
 #[non_exhaustive]
 pub struct UnmappedEvent {
-    /// The sequence number of the internal event.
+    /// The sequence number of the stored event that could not be mapped.
     pub sequence_number: u64,
-    /// Above 0 for the later parts of a stored event that an upcaster splits.
+    /// The index of the failed part, from 0, if an upcaster splits the stored event into several. Otherwise 0.
     pub part: usize,
     /// What went wrong.
     pub reason: String,
@@ -287,7 +287,7 @@ struct Cached {
 pub struct Publisher {
     definition: Arc<PublicationDefinition>,
     shard: ShardId,
-    /// When `recent` is full, it replaces `older`.
+    /// The newer of two cache generations. When it is full, it becomes `older`, whose entries are dropped.
     recent: HashMap<StreamName, Cached>,
     older: HashMap<StreamName, Cached>,
     max_states: usize,

@@ -1,17 +1,17 @@
 //! The per-shard FIFO that orders records and holds back replies until the records they depend on
 //! are committed.
 //!
-//! The only way to reply from state is `Reply::release`, which needs a [`Committed`] receipt, and
-//! only this file creates one.
+//! A reply that depends on an aggregate's state can be sent only with `Reply::release`. That needs a
+//! [`Committed`] proof, which only this file can create.
 //!
 //! Records get tickets 1, 2, 3 ... as they are appended; commits arrive in the same order. A reply
 //! carries the ticket of the last record that it depends on, and is queued until that record is
 //! committed. Replies derived from state (reads, rejections, commands without events) then wait at
-//! the read gate, so that a leader unaware of being deposed cannot reply from stale state. Stored
-//! replies depend only on their record and bypass the gate.
+//! the *read gate* until leadership is confirmed, so that a deposed leader cannot reply from stale
+//! state. Stored replies depend only on their record and bypass the gate.
 //!
-//! One failed proposal closes the sequencer permanently, because all later speculative state is
-//! invalid. The shard's next `ShardTerm` starts from the log.
+//! One failed proposal closes the sequencer permanently, because actors may have built later states on
+//! the failed records. The shard's next `ShardTerm` starts from the log.
 //!
 //! A record can also end the term cleanly, as a phase change does. Everything before it commits and
 //! is answered, everything after it is refused, and its commit closes the sequencer.
@@ -180,7 +180,7 @@ impl Sequencer {
         self.released_position.load(Ordering::Acquire)
     }
 
-    /// Whether every record ever appended is committed and every reply is out.
+    /// Whether every appended record is committed, and every reply has been sent.
     pub fn is_quiet(&self) -> bool {
         let inner = self.inner.lock();
         inner.held.is_empty() && inner.issued == inner.committed && self.gate.lock().is_empty()
@@ -192,8 +192,9 @@ impl Sequencer {
         ticket <= self.inner.lock().committed
     }
 
-    /// Appends a record and holds its reply until it is committed. `accepted` gets its position here. If the shard is
-    /// closed, fails the reply and returns `None`.
+    /// Appends a record, and holds its reply until the record is committed. Returns the record's ticket, and
+    /// `accepted` with the record's position filled in. If the sequencer is closed, fails the reply and returns
+    /// `None`.
     pub fn append(
         &self,
         record: NewRecord,
@@ -214,7 +215,8 @@ impl Sequencer {
         self.append_records(records, accepted, reply, false)
     }
 
-    /// Appends at least one record, contiguously. With `ends_term`, they are the term's last.
+    /// Appends `records`, which must not be empty, with no other record between them. With `ends_term`, all later
+    /// records are refused, and the term ends once these are committed.
     pub(crate) fn append_records(
         &self,
         records: impl IntoIterator<Item = NewRecord>,
@@ -262,8 +264,8 @@ impl Sequencer {
         Some((ticket, accepted))
     }
 
-    /// Answers as soon as everything up to `ticket` is committed; unless the answer is a stored reply,
-    /// leadership is confirmed after that as well.
+    /// Sends `answer` once everything up to `ticket` is committed. A stored reply to a retry is sent at that
+    /// point. Any other answer also waits for leadership to be confirmed.
     pub fn answer_after(&self, ticket: u64, answer: Answer, reply: Reply) {
         if matches!(&answer, Answer::Accepted(accepted) if accepted.replayed) {
             if let Some((reply, answer)) = self.hold(ticket, reply, answer, Held::Replay) {
@@ -274,8 +276,8 @@ impl Sequencer {
         }
     }
 
-    /// Answers from state as soon as everything up to `ticket` is committed and this node's
-    /// leadership was confirmed after that.
+    /// Sends an answer that was derived from an aggregate's state. First waits until everything up to `ticket` is
+    /// committed, and then until this node's leadership is confirmed.
     pub fn read_after(&self, ticket: u64, answer: Answer, reply: Reply) {
         if let Some((reply, answer)) = self.hold(ticket, reply, answer, Held::Derived) {
             self.pass_gate(vec![(reply, answer)]);
@@ -335,7 +337,7 @@ impl Sequencer {
             if idle {
                 self.wake.notified().await;
             }
-            // Let runnable actors append first, for larger batches without delay.
+            // Yield so that actors that are ready to run can append first. This enlarges the batch without a timer.
             tokio::task::yield_now().await;
             let batch = {
                 let mut inner = self.inner.lock();
@@ -360,8 +362,8 @@ impl Sequencer {
         }
     }
 
-    /// Whether to propose now, which requires at least as many queued records as uncommitted ones. That keeps
-    /// concurrent batches similar in size; a small batch costs every replica as much as a full one.
+    /// Whether to propose a batch now. The queue must hold at least as many records as are already proposed but
+    /// uncommitted. That avoids small batches, each of which costs every replica as much as a full one.
     fn may_propose(&self, inner: &Inner) -> bool {
         let uncommitted = inner.proposed - inner.committed;
         !inner.queue.is_empty()
@@ -369,7 +371,7 @@ impl Sequencer {
             && inner.queue.len() as u64 >= uncommitted
     }
 
-    /// The next batch and the tickets of its records. It never ends inside a transaction.
+    /// Takes the next batch from the queue, with its records' tickets. A batch never ends inside a transaction.
     fn take_batch(&self, inner: &mut Inner) -> Option<(Batch, std::ops::RangeInclusive<u64>)> {
         if !self.may_propose(inner) {
             return None;
@@ -426,8 +428,8 @@ impl Sequencer {
                 .take_while(|(t, _)| *t <= last_ticket)
                 .count();
             released.extend(inner.held.drain(..ready));
-            // Publish the position while holding the lock. Another task may reply as soon as it sees the commit, and
-            // any read after that reply must wait for this position.
+            // Advance `released_position` while holding the lock. Another task may reply as soon as it sees the
+            // commit, and a read that follows that reply must wait for the new position.
             self.note_released(&released);
             let has_ended = inner.has_last_record && last_ticket == inner.issued;
             (!inner.queue.is_empty(), has_ended)
@@ -482,7 +484,7 @@ impl Sequencer {
         gate.extend(reads);
         drop(gate);
         if self.is_closed() {
-            // The gate's task may have exited already.
+            // `run_gate` may have exited already, so fail the queued replies here.
             for (reply, _) in std::mem::take(&mut *self.gate.lock()) {
                 reply.fail(closed());
             }
@@ -495,7 +497,8 @@ impl Sequencer {
     pub async fn run_gate(self: Arc<Self>) {
         loop {
             tokio::task::yield_now().await;
-            // Check before draining: a read queued after the final drain then sees the sequencer closed.
+            // Read `closed` before draining the gate. If this is the last drain, any read queued after it then
+            // finds the sequencer closed, and `pass_gate` fails it.
             let closing = self.is_closed();
             let reads = std::mem::take(&mut *self.gate.lock());
             if reads.is_empty() {
@@ -544,8 +547,8 @@ impl Sequencer {
         }
     }
 
-    /// Closes the sequencer: commands that were proposed have an unknown outcome, everything else
-    /// did not happen.
+    /// Closes the sequencer, and fails all waiting replies. Commands that were already proposed fail with an
+    /// unknown outcome. All others are reported as not stored.
     pub fn close(&self) {
         self.close_refusing(NO_TICKETS);
     }
@@ -562,7 +565,7 @@ impl Sequencer {
             let uncertain = ticket <= proposed && !refused.contains(&ticket);
             match held {
                 Held::Command(reply, _) if uncertain => reply.fail(unknown()),
-                // A retry waiting on the command shares its outcome.
+                // This retry was waiting for the original command to commit, so its outcome is unknown too.
                 Held::Replay(reply, _) if uncertain => reply.fail(unknown()),
                 Held::Command(reply, _) | Held::Replay(reply, _) | Held::Derived(reply, _) => {
                     reply.fail(closed());

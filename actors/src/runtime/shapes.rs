@@ -55,13 +55,14 @@ pub struct Installed {
 }
 
 impl Admitted {
-    /// The catalog to record before this binary stores events.
+    /// The catalog with this binary's shapes added. It must be stored before this binary stores any event.
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
-    /// Whether this binary stores events just as it would without a catalog of event shapes, as older releases did.
+    /// Whether events need no translation: this binary stores them just as older releases did, which had no
+    /// catalog of event shapes.
     #[must_use]
     pub fn is_native(&self) -> bool {
         (self.translations.iter()).all(|(.., translation)| translation.is_native())
@@ -136,7 +137,7 @@ impl Shapes {
         })
     }
 
-    /// Keeps the node from reading the events of these types, for this reason.
+    /// Blocks this node from reading the registered types' events. Requests fail with `reason` until `release`.
     pub fn hold(&self, reason: String) {
         self.hold.send_replace(Some(reason));
         self.is_held.store(true, Ordering::Release);
@@ -207,8 +208,8 @@ pub(crate) fn declare<A: Aggregate>() -> Declared {
     }
 }
 
-/// Uses the JSON Schema to mark the fields that have defaults. Probing the type with sample values misses those fields
-/// if a required field rejects every sample.
+/// Uses the JSON Schema to mark the fields that have defaults. Defaults are otherwise found by deserializing
+/// sample values, which finds none if some required field rejects every sample.
 fn add_defaults(shape: &mut Shape, schema: &Value) {
     let Shape::Struct(fields) = shape else {
         return;

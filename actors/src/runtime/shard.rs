@@ -1,7 +1,7 @@
 //! The shard actor: supervises one shard's aggregates, and starts and ends each `ShardTerm`.
 //!
-//! The replication layer notifies it of leadership changes. `Lead` must mean that an entry of that
-//! same term has been applied locally, so that no older entry can still appear.
+//! The replication layer notifies it of leadership changes. That layer may send `Lead` only after an entry of
+//! the new term has been applied locally, so that no entry of an older term can still be applied.
 
 use std::sync::Arc;
 
@@ -150,7 +150,7 @@ impl ShardHandle {
         self.shared.refusal.read().clone()
     }
 
-    /// The `ShardTerm` that serves now.
+    /// The current `ShardTerm`; `None` if this node does not serve the shard.
     pub fn serving(&self) -> Option<Arc<ShardTerm>> {
         self.shared.serving.read().clone()
     }
@@ -166,7 +166,7 @@ impl ShardHandle {
         }
     }
 
-    /// The term in which this node serves the shard now.
+    /// A handle to the shard for the current term. `None` if this node does not serve it, or the term is ending.
     pub(crate) fn leadership(&self) -> Option<Leadership> {
         let serving = self.serving().filter(|term| !term.sequencer().is_closed());
         serving.map(|term| Leadership::new(term, Arc::clone(self.load())))
@@ -185,7 +185,7 @@ impl ShardHandle {
 
     /// Waits until a `ShardTerm` ends although this node has not stepped down. The `ShardTerm` proposes nothing more,
     /// but its earlier proposals may still commit. Serving resumes in a new Raft term, or through [`Self::lead_again`]
-    /// once their outcomes are known.
+    /// once the outcomes of those proposals are known.
     pub async fn abandoned(&self) {
         self.shared.abandoned.notified().await;
     }
@@ -201,7 +201,7 @@ impl ShardHandle {
     }
 
     fn cast(&self, message: ShardMessage) {
-        // Only a stopped shard refuses messages, and it has nothing left to do.
+        // Sending fails only if the shard's actor has stopped, and then the message no longer matters.
         let _stopped = self.actor.send_message(message);
     }
 }
@@ -215,8 +215,8 @@ struct ShardState {
     services: Arc<Services>,
     replicator: Arc<dyn Replicator>,
     limits: SequencerLimits,
-    /// The newest Raft term in which a `ShardTerm` was started. `Lead` must not start another `ShardTerm` in that term,
-    /// because proposals of the first may still commit without its knowledge.
+    /// The newest Raft term in which a `ShardTerm` was started. `Lead` must not start a second one in that term,
+    /// because the first one's proposals may still commit, and the second would not know of them.
     last_led_term: u64,
     /// The task that proposes for the newest `ShardTerm`.
     proposals: Option<JoinHandle<()>>,
@@ -265,8 +265,8 @@ impl Actor for ShardActor {
         state: &mut ShardState,
     ) -> Result<(), ActorProcessingErr> {
         if let SupervisionEvent::ActorFailed(_, error) = event {
-            // Domain panics never get here, so this is a runtime bug. The actor's speculative state is lost:
-            // restart the shard from its log.
+            // Panics in domain code are caught earlier, so this is a runtime bug. The actor's state may have
+            // included uncommitted events and is now lost, so restart the shard from its log.
             tracing::error!(shard = state.shared.shard, %error, "an aggregate's actor failed");
             let tasks = state.tasks.clone();
             tasks.supervise("shard", state.abandon()).await;
@@ -371,7 +371,7 @@ impl ShardState {
         }
         self.retire();
         if let Some(proposals) = self.proposals.take() {
-            // The task exits because its sequencer is closed, or has already panicked.
+            // This wait is short: the task exits now that its sequencer is closed, unless it has already panicked.
             let _ended = proposals.await;
         }
         self.shared.abandoned.notify_one();

@@ -1,7 +1,7 @@
-//! One term of one shard on its leader: the sequencer and the aggregates in memory.
+//! What a shard's leader keeps for one term: the sequencer and the aggregates in memory.
 //!
-//! All speculative state belongs to a `ShardTerm` and never outlives the term. On retirement its
-//! actors stop and pending requests are answered; the next one starts from the log.
+//! All state that may include uncommitted events belongs to a `ShardTerm`, and never outlives it. When a
+//! `ShardTerm` is retired, its actors stop and pending requests fail. The next `ShardTerm` starts from the log.
 
 pub(crate) mod phase;
 mod spare_actors;
@@ -87,7 +87,7 @@ pub struct Services {
     /// Set by `CommandModel::new`, before any command arrives.
     pub(crate) types: OnceLock<Arc<TypeRegistry>>,
     pub(crate) revisions: Arc<Revisions>,
-    /// Weak, because the implementation holds the command model.
+    /// The service that claims unique values. `Weak` avoids a cycle, since that service holds the command model.
     pub(crate) claims: OnceLock<Weak<dyn Claims>>,
     pub(crate) boundaries: Boundaries,
     /// Set by the command model, which knows the shard count.
@@ -98,7 +98,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Refuses `what` unless every member is known to read this data format.
+    /// Fails unless every member is known to read data format `format`. `what` names the feature in the error.
     pub(crate) fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
         let is_accepted = match format {
             2 => self.journal.accepts_format_2(),
@@ -135,7 +135,7 @@ impl Services {
             resident: AtomicUsize::new(0),
             resident_bytes: AtomicUsize::new(0),
             max_resident_bytes: usize::MAX,
-            // Twice the number of actors that one round of passivation frees.
+            // Keep at most twice as many spare actors as one round of passivation frees.
             spare_room: Arc::new(AtomicUsize::new(limits.max_resident / 16 + 1)),
             over_limit: Notify::new(),
             room: Notify::new(),
@@ -174,7 +174,7 @@ impl Services {
         self
     }
 
-    /// Passivates aggregates with large states while their total encoded size exceeds `max_bytes`.
+    /// Limits the total encoded size of the large states in memory. Above `max_bytes`, some are passivated.
     #[must_use]
     pub fn with_max_resident_bytes(mut self, max_bytes: usize) -> Self {
         self.max_resident_bytes = max_bytes;
@@ -226,7 +226,7 @@ impl Services {
         self.max_effects.load(Ordering::Relaxed)
     }
 
-    /// Whether a stored reply is replayed only to its own principal.
+    /// Whether a stored reply is given only to the principal that sent the original command.
     pub(crate) fn restricts_replays(&self) -> bool {
         self.restricts_replays.load(Ordering::Relaxed)
     }
@@ -237,8 +237,8 @@ impl Services {
     }
 
     /// The hard limit on aggregates in memory, slightly above `max_resident`. At this limit, loading an aggregate
-    /// waits until another is passivated. The hidden aggregates that enforce unique values do not wait: the limits on
-    /// requests in flight bound how many of them are in use.
+    /// waits until another is passivated. The hidden aggregates that enforce unique values are exempt, because the
+    /// limits on requests in flight already bound how many of them are in use.
     pub fn hard_bound(&self) -> usize {
         self.limits.max_resident + self.limits.max_resident / 16 + 1
     }
@@ -275,11 +275,12 @@ pub struct ShardTerm {
     pub(crate) registry: DashMap<StreamName, Resident>,
     cached: Arc<Partition>,
     pub(crate) spares: SpareActors,
-    /// The stream of this term's effect updates and its sequence number, once there is one.
+    /// The stream that stores this term's effect updates and purges, and its last sequence number. `None` until the
+    /// first such record.
     pub(crate) bookkeeping: Mutex<Option<(StreamName, u64)>>,
     /// Held while a transaction enters its participants' mailboxes.
     lending: Mutex<()>,
-    /// The shard's minimum module revision at the term's start, once read.
+    /// The shard's minimum module revision at the start of the term. Unset until `Leadership::require_revision`.
     pub(crate) marked_revision: OnceLock<u64>,
     pub(crate) phase: TermPhase,
     /// The newest standby progress `Mark` read in this term. Locked while a batch is copied.
@@ -353,8 +354,8 @@ impl ShardTerm {
         if has_it { Ok(()) } else { Err(not_installed()) }
     }
 
-    /// The time since which this node has lacked the module revision that the shard requires, which is the start of
-    /// the term. `None` if [`Self::check_revision`] passes.
+    /// If this node lacks the module revision that the shard requires, returns when the term began, since the
+    /// revision has been missing from then on. `None` if [`Self::check_revision`] passes.
     pub(crate) fn lacks_revision_since(&self) -> Option<Instant> {
         self.check_revision().is_err().then_some(self.began)
     }
@@ -381,8 +382,8 @@ impl ShardTerm {
         self.sequencer.passes_gate_now().then_some(view)
     }
 
-    /// If the aggregate is deciding a command, waits until that command has appended its events. Any later command
-    /// reads the clock only after that.
+    /// If the aggregate is deciding a command, waits until that command has appended its events. Commands that are
+    /// decided later take their timestamps after this call began.
     pub(crate) async fn decided(&self, stream: &StreamName) {
         let resident = self.registry.get(stream);
         let occupancy = resident.map(|resident| Arc::clone(&resident.occupancy));
@@ -420,7 +421,7 @@ impl ShardTerm {
         }
     }
 
-    /// Finds or starts the stream's actor, and counts the request against its limit.
+    /// Finds or starts the stream's actor, and counts the request against the per-aggregate limit.
     pub(crate) fn actor(
         self: &Arc<Self>,
         rules: &Arc<dyn Decider>,
@@ -455,8 +456,8 @@ impl ShardTerm {
         Ok(resident.cell.clone())
     }
 
-    /// Call with the registry entry locked: [`ShardTerm::retire`] closes the sequencer and then visits every entry,
-    /// so it cannot miss a new actor.
+    /// Starts an actor for the stream. Call this with the stream's registry entry locked. [`ShardTerm::retire`]
+    /// closes the sequencer and then visits every entry, so the lock ensures that it cannot miss the new actor.
     fn start(
         self: &Arc<Self>,
         rules: &Arc<dyn Decider>,

@@ -102,14 +102,15 @@ impl StateCache {
         }
     }
 
-    /// Lets this actor [fill](Self::fill) the stream's entry. Call it while the registry entry is locked.
+    /// Reserves the stream's cache entry for this actor, which may then [fill](Self::fill) it. Call this with the
+    /// stream's entry in `ShardTerm::registry` locked.
     pub(crate) fn reserve(partition: &Partition, stream: &StreamName, actor: &Arc<Occupancy>) {
         let mut entries = partition.entries.lock();
         entries.reserved.insert(stream.clone(), Arc::clone(actor));
     }
 
-    /// Hands a stream's state to its new actor, and cancels the previous actor's reservation. Call with the
-    /// registry entry locked.
+    /// Removes a stream's cached state for its new actor, and cancels any reservation by the previous actor. Call
+    /// this with the stream's entry in `ShardTerm::registry` locked.
     pub(crate) fn take(&self, partition: &Partition, stream: &StreamName) -> Option<CachedState> {
         let mut entries = partition.entries.lock();
         entries.reserved.remove(stream);
@@ -146,8 +147,8 @@ impl StateCache {
         while self.bytes() > self.max_bytes && self.evict() {}
     }
 
-    /// Evicts the oldest state of the shard that uses the most cache space. This lets a shard that this node has just
-    /// begun to lead get its share.
+    /// Evicts the oldest state of the shard that uses the most cache space. Choosing that shard lets a newly led
+    /// shard, whose partition starts empty, get its share of the cache.
     fn evict(&self) -> bool {
         let partitions = self.partitions.read();
         let size = |partition: &&Arc<Partition>| partition.bytes.load(Ordering::Relaxed);
@@ -163,7 +164,7 @@ impl StateCache {
         true
     }
 
-    /// Call it while the partition is locked.
+    /// Updates the byte counts and metrics after `count` entries were removed. Call with the partition locked.
     fn removed(&self, partition: &Partition, count: usize, bytes: usize) {
         partition.bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);

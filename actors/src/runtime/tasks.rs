@@ -29,7 +29,8 @@ pub struct TaskPanic {
 pub struct Tasks(watch::Sender<Option<TaskPanic>>);
 
 impl Tasks {
-    /// The supervisor of the calling task or [scope](Self::scope). Outside both, returns a new one that only logs.
+    /// The supervisor of the calling task or [scope](Self::scope). If there is none, returns a new supervisor,
+    /// which logs panics but does not stop the node.
     ///
     /// Request handlers and actors run without a supervisor. A component that spawns tasks on their behalf must call
     /// this when it is constructed, and keep the result.
@@ -43,7 +44,7 @@ impl Tasks {
         CURRENT.scope(self.clone(), Box::pin(future))
     }
 
-    /// Spawns a supervised task. It may return or be aborted; only a panic counts.
+    /// Spawns a supervised task. Only a panic is recorded as a failure; the task may return or be aborted.
     pub fn spawn<F>(&self, name: &'static str, future: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -87,7 +88,7 @@ impl Tasks {
             if let Some(panic) = self.first_panic() {
                 return panic;
             }
-            // It cannot fail: `self` holds the sender.
+            // `changed` cannot fail, because `self` holds the sender.
             let _open = changes.changed().await;
         }
     }

@@ -15,9 +15,10 @@ use crate::api::request::{Accepted, Answer, CommandRequest, Failure};
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TransactionEnvelope {
-    /// Its `command` is the transaction's name, or empty for the built-in command list. Its precondition is ignored.
+    /// The request. Its `command` is the transaction's name, or is empty if the body is a list of commands. Its
+    /// precondition is ignored.
     pub request: CommandRequest,
-    /// Replaces the body in the idempotency fingerprint.
+    /// If set, the idempotency fingerprint is computed from this digest instead of the request's body.
     pub request_digest: Option<[u8; 16]>,
     /// The aggregate that stores the idempotency key, if an effect, timer or inbox sent the transaction. Only the
     /// leader sets this, because such transactions travel between nodes as commands.
@@ -42,7 +43,7 @@ impl TransactionEnvelope {
         }
     }
 
-    /// The transaction's name; `None` for the built-in command list.
+    /// The transaction's name; `None` if the request is a plain list of commands.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         Some(self.request.command.as_str()).filter(|name| !name.is_empty())
@@ -61,7 +62,7 @@ impl TransactionEnvelope {
 pub enum TransactionAnswer {
     /// The transaction's events, if it produced any, are all stored.
     Accepted {
-        /// The log position after the transaction's last event.
+        /// The log position at which the transaction ends. A read at this position includes all its events.
         position: Position,
         /// Whether this is the stored reply of an earlier request.
         replayed: bool,
@@ -79,7 +80,7 @@ pub enum TransactionAnswer {
     Invalid(InvalidTransaction),
     /// The idempotency key belongs to another request.
     KeyReused,
-    /// Its records do not fit into one replication message. Nothing is stored.
+    /// The transaction's records do not fit into one replication message. Nothing is stored.
     TooLarge {
         /// The records' total size.
         bytes: usize,
@@ -99,8 +100,9 @@ enum Verdict {
 
 /// The reply channel of a transaction.
 ///
-/// The sequencer delays an ordinary [`Reply`] until the records that it depends on are committed. The transaction's
-/// outcome travels through a second channel. Reading it requires that reply, so the caller cannot see it too early.
+/// The sequencer delays an ordinary [`Reply`] until the records that it depends on are committed. The
+/// transaction's outcome travels through a second channel, which the caller can read only by passing in the
+/// answer to that `Reply`. So the caller cannot see the outcome before the commit.
 pub(crate) struct TransactionReply {
     reply: Reply,
     verdict: oneshot::Sender<Verdict>,

@@ -127,7 +127,7 @@ impl TypeRegistry {
         let typed = ErasedType::new(Arc::new(Native::<A>::new()), &description);
         self.types
             .insert(name, (Arc::new(description), Arc::new(typed)));
-        // Always succeeds: only `with_modules` clones the `Arc`, after all registrations.
+        // `get_mut` always succeeds, because only `with_modules` clones the `Arc`, after all registrations.
         if let Some(shapes) = Arc::get_mut(&mut self.shapes) {
             shapes.register::<A>();
         }
@@ -178,8 +178,8 @@ impl TypeRegistry {
         Ok(())
     }
 
-    /// Attaches an effects hook to the events of `A`. It runs after the aggregate's own, and after the
-    /// reactors that were added before it.
+    /// Attaches a reactor, an additional effects hook, to the events of `A`. It runs after the aggregate's own
+    /// effects hook, and after the reactors that were added before it.
     pub fn add_reactor<A: Aggregate>(
         &mut self,
         name: &'static str,
@@ -222,8 +222,9 @@ impl TypeRegistry {
         known.check_command(command, body, true, true)
     }
 
-    /// Refuses an effect's command or transaction if a field was renamed after the effect was stored. Applies only if
-    /// `source` is a Rust type, since clients and modules may send unknown fields.
+    /// Refuses an effect's command or transaction if a field was renamed after the effect was stored. `source` is
+    /// the sender's aggregate type, and `kind` is the target's. Checks only senders written in Rust, because
+    /// clients and modules may legitimately send unknown fields.
     ///
     /// # Errors
     /// As for a body that does not parse.
@@ -375,8 +376,9 @@ impl TypeRegistry {
         Some(known.verify(journal, shard, stream, should_stop))
     }
 
-    /// Starts refreshing the snapshots of a stream with `sequence` events, one every `interval` events. `None` for
-    /// unregistered types, and for hidden ones, whose streams are short or never loaded.
+    /// Starts refreshing the snapshots of a stream that has `sequence` events, with one snapshot every `interval`
+    /// events. Returns `None` for an unregistered type. Also returns `None` for a hidden type, whose streams are
+    /// too short to need snapshots or are never loaded.
     #[doc(hidden)]
     #[must_use]
     pub fn refresh_snapshots(
@@ -404,14 +406,14 @@ impl TypeRegistry {
         Some(known.import())
     }
 
-    /// The version in which events of a type are stored now; 0 when the type is not registered.
+    /// The schema version in which new events named `event` are stored; 0 if `aggregate_type` is not registered.
     #[must_use]
     pub fn event_version(&self, aggregate_type: &str, event: &str) -> u16 {
         let known = self.erased(aggregate_type);
         known.map_or(0, |known| known.event_version(event))
     }
 
-    /// The module revision of a type's code; `None` for other types.
+    /// The module revision of a type's code; `None` if the type is written in Rust or is not registered.
     #[doc(hidden)]
     #[must_use]
     pub fn activated_by(&self, aggregate_type: &str) -> Option<u64> {

@@ -1,7 +1,7 @@
-//! Decides a transaction and appends its records. Meanwhile, it has exclusive access to its participants' states.
+//! Decides a transaction and appends its records, with exclusive access to its participants' states.
 //!
-//! The transaction waits for its unique values to be reserved, but not for the fsync. Later commands may therefore
-//! build on its uncommitted events.
+//! The states are held while unique values are reserved, but are released before the fsync. Later commands
+//! may therefore build on the transaction's uncommitted events.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -68,7 +68,8 @@ struct Member {
     effects: Vec<StoredEffect>,
 }
 
-/// Decides, appends the events, and hands the reply to the sequencer. `loans` has every participant.
+/// Decides a transaction, appends its events, and hands the reply to the sequencer. `loans` must hold the
+/// state of every participant.
 pub(super) async fn decide(
     term: &ShardTerm,
     request: &TransactionRequest,
@@ -227,7 +228,7 @@ impl<'a> Decision<'a> {
         Box::new(TransactionAnswer::Aborted { item, answer })
     }
 
-    /// Builds the transaction's header; `None` for a dry run or without events.
+    /// Builds the transaction's header record. Returns `None` for a dry run, or if there are no events to store.
     fn header(&mut self) -> Result<Option<NewRecord>, Box<TransactionAnswer>> {
         if self.records.is_empty() {
             return Ok(None);

@@ -101,11 +101,11 @@ impl Erased {
         }
     }
 
-    /// Refuses a client's command, and tells the client if a command with the same idempotency key was accepted
-    /// earlier.
+    /// Refuses a client's command to the erased aggregate. The failure says whether a command with the same
+    /// idempotency key was accepted before the erasure.
     ///
-    /// If that key never expires, returns the original success reply instead. Such keys come from queues, which would
-    /// stall if they could not learn the outcome.
+    /// If such a command was accepted and the key never expires, returns the original success reply instead.
+    /// These keys come from queues, which would stall if they could not learn the outcome.
     fn answer_client(
         &self,
         rules: &dyn Decider,
@@ -121,8 +121,8 @@ impl Erased {
         let Some((_, Answer::Accepted(mut reply))) = earlier else {
             return Err(erased);
         };
-        // Scheduling a command reserves its idempotency key by storing a rejection under that key. This is such a
-        // reservation, so report that the key is already in use.
+        // Scheduling a command reserves its idempotency key by storing a rejection under that key. This
+        // message is such a reservation, and an earlier request has taken its key, so report the key as used.
         if let Instruction::Answer(answer) = &message.command
             && matches!(**answer, Answer::Rejected { .. })
             && transactions::name_in(&message.name).is_none()
@@ -143,7 +143,8 @@ impl Erased {
         Ok(reply)
     }
 
-    /// Answers an effect: another erasure succeeds, a timer is dropped, and anything else is rejected.
+    /// Answers an effect sent to the erased aggregate. A repeated erasure succeeds, a timer is acknowledged
+    /// without running, and any other command is rejected.
     fn answer_effect(&mut self, stream: &StreamName, term: &ShardTerm, message: CommandMessage) {
         // The tombstone cancelled every timer, so drop those in flight.
         let is_timer = message.key.timer().is_some();

@@ -30,7 +30,7 @@ use crate::runtime::types::decider::Decider;
 /// The idempotency keys of one aggregate's answered commands.
 #[derive(Default)]
 pub(crate) struct Keys {
-    /// Keys whose index rows may not be visible yet, oldest first.
+    /// Recent keys that the journal may not have indexed yet, oldest first.
     pending: VecDeque<PendingKey>,
     filter: KeyFilter,
 }
@@ -41,7 +41,7 @@ pub(crate) struct PendingKey {
     /// Whether the journal indexes the key.
     pub(crate) remembered: bool,
     pub(crate) fingerprint: Fingerprint,
-    /// See [`principal_hash`].
+    /// The hash of the sender's name, from [`principal_hash`].
     pub(crate) principal: u128,
     pub(crate) request_id: Option<u64>,
     pub(crate) ticket: u64,
@@ -51,8 +51,8 @@ pub(crate) struct PendingKey {
 }
 
 impl Keys {
-    /// Remembers a key until the journal has indexed it. Every keyed record must pass here, or the filter treats
-    /// its retry as new.
+    /// Remembers a key until the journal has indexed it. Call this for every record that has an idempotency key.
+    /// Otherwise the Bloom filter misses the key, and a retry is treated as a new command.
     pub(crate) fn push(&mut self, key: PendingKey) {
         if key.remembered {
             self.filter.insert(key.hash);
@@ -65,7 +65,7 @@ impl Keys {
         !key.is_new && self.filter.is_page_due()
     }
 
-    /// Reads the next page of the index's keys into the filter.
+    /// Adds the next page of keys from the journal's index to the Bloom filter.
     pub(super) async fn extend_filter(&mut self, term: &ShardTerm, stream: &StreamName) {
         let remembered = self.pending.iter().filter(|key| key.remembered);
         let pending: Vec<u128> = remembered.map(|key| key.hash).collect();
@@ -113,8 +113,8 @@ impl Keys {
                 .is_some_and(|(_, hash)| is_pending(hash))
     }
 
-    /// Answers a command whose key was used before; otherwise returns it. `stored` holds the journal's records
-    /// under the key.
+    /// If the command's idempotency key was used before, answers the command and returns `None`. Otherwise
+    /// returns the command for the caller to handle. `stored` holds the journal's records under the key.
     pub(crate) fn answer_duplicate(
         &self,
         rules: &dyn Decider,
@@ -179,7 +179,7 @@ impl Keys {
         }
     }
 
-    /// [`Self::earlier_reply`] for the key's quoted or unquoted form.
+    /// Like [`Self::earlier_reply`], but checks only one spelling of the key, quoted or unquoted.
     fn reply_under(
         &self,
         rules: &dyn Decider,
@@ -227,7 +227,8 @@ impl Keys {
     }
 }
 
-/// Identifies a command's sender without keeping the name; 0 if anonymous.
+/// Hashes the name of a command's sender, so that senders can be compared without keeping their names.
+/// Returns 0 for an anonymous sender.
 pub(super) fn principal_hash(principal: &str) -> u128 {
     if principal.is_empty() {
         0
@@ -236,7 +237,8 @@ pub(super) fn principal_hash(principal: &str) -> u128 {
     }
 }
 
-/// Whether a command repeats the earlier one under its key, and may be given its reply.
+/// Whether `message` is a retry that may get the stored reply. `fingerprint` and `principal` belong to the
+/// earlier command with the same idempotency key.
 fn is_retry(
     term: &ShardTerm,
     message: &CommandMessage,
@@ -250,7 +252,7 @@ fn is_retry(
         && fingerprint.matches(&message.fingerprint)
 }
 
-/// Whether the reply that was stored for `principal` is withheld from this sender.
+/// Whether a reply that was stored for `principal` must be withheld from the current sender, `origin`.
 fn is_reply_withheld(
     term: &ShardTerm,
     key: &Key,

@@ -1,14 +1,15 @@
-//! Brings the states of a transaction's participants together.
+//! Collects the states of a transaction's participants in one place, so that the transaction can be decided.
 //!
-//! Each participant gets a [`Lend`] in its mailbox, lends its state and waits. The one that arrives last
-//! decides the transaction in its own handler and hands the states back. A task is spawned only to wait for the claims
-//! of unique values, and nothing depends on the caller.
+//! Each participant's actor gets a [`Lend`] in its mailbox, lends its state and waits. The last actor to do so
+//! decides the transaction in its own message handler, and hands the states back. A task is spawned only if
+//! the decision must wait to reserve unique values. No step runs in the caller's task.
 //!
 //! One module revision must decide the whole transaction. A participant whose code was replaced while it waited
 //! reloads its state and lends it again before it handles its next message. If the transaction itself was prepared
 //! under an older revision, it is refused here and then prepared again.
 //!
-//! Invariant: every `Lend` arrives exactly once, at the latest on drop, so no participant waits forever.
+//! Invariant: every `Lend` reports to the transaction's `Barrier` exactly once, at the latest when it is
+//! dropped, so no participant waits forever.
 
 use std::cell::LazyCell;
 use std::sync::Arc;
@@ -89,7 +90,8 @@ enum Arrival {
 }
 
 impl Lend {
-    /// One message per participant, in order, plus one if another aggregate stores the idempotency key.
+    /// Builds one `Lend` per participant, in order. If the aggregate that stores the idempotency key is not a
+    /// participant, adds one for that aggregate.
     pub(crate) fn for_all(
         term: Arc<ShardTerm>,
         request: TransactionRequest,
@@ -111,8 +113,8 @@ impl Lend {
         (0..count).map(|place| barrier.lend(place)).collect()
     }
 
-    /// The request, if this participant must look up the idempotency key. An earlier attempt may have stored it at any
-    /// participant.
+    /// Returns the request if this participant must look up its idempotency key. `key_participant` always must.
+    /// The others must if an earlier attempt may have stored the key with one of them.
     pub(super) fn own_request(&self) -> Option<&TransactionRequest> {
         let request = &self.barrier.request;
         let may_have_moved = !request.key.is_new && request.key.lasting.is_none();
@@ -139,8 +141,8 @@ impl Lend {
         self.place == 0 || earlier.reply.is_some() || earlier.is_reordered
     }
 
-    /// Records whether this participant may have the idempotency key. `stored` holds its journal records under that
-    /// key.
+    /// Records whether this participant may have stored the transaction's idempotency key. `stored` holds the
+    /// participant's journal records under that key.
     pub(super) fn check_key(&mut self, keys: &Keys, stored: &[Record]) {
         self.may_have_key = self.may_have_key && keys.contains(&self.barrier.request.key, stored);
     }
@@ -262,8 +264,8 @@ impl Barrier {
         {
             declined = Some((0, not_installed()));
         }
-        // Prefer a stored reply to any failure, since it stays valid whatever has happened to the participants. The
-        // exception is an erased participant, whose events the reply would reveal.
+        // Prefer a stored reply to any failure, since the reply stays valid whatever has happened to the
+        // participants. But do not send it if a participant is erased, because it would reveal erased events.
         if let Some(earlier) = earlier.filter(|_| erased.is_none()) {
             self.answer_duplicate(earlier, reply);
         } else if let Some((ticket, failure)) = erased.or(declined) {

@@ -62,7 +62,7 @@ pub(crate) struct Live {
     pub(crate) keys: Keys,
     /// Position of the newest record that sets or cancels a timer; 0 if none since loading.
     pub(super) timers_position: u64,
-    /// The state includes events that were refused afterwards, so the aggregate must be loaded again.
+    /// Set if events were applied to the state but then not stored. The aggregate must then be loaded again.
     pub(crate) is_stale: bool,
     /// How the current command or transaction changed the aggregate's values that must be unique.
     unique_change: Option<Box<Change>>,
@@ -71,7 +71,7 @@ pub(crate) struct Live {
     pub(super) held: Option<Box<Held>>,
 }
 
-/// What a decision led to.
+/// The outcome of deciding a command, before anything is appended or replied.
 pub(super) enum Plan {
     /// There are no events to store.
     Answer(Answer),
@@ -131,9 +131,9 @@ impl Live {
                 term: shard_term.term(),
                 charge,
             };
-            // Cache the JSON where possible. Skip large states, whose memory use would double. Also skip states that
-            // can change without a command: a deployment can change a module's state, and a replay can change an
-            // unverified one.
+            // Cache the JSON for later reads. Skip large states, whose memory use would double. Also skip states
+            // that can change without a command: a module's state changes with a deployment, and a state from
+            // older code's snapshot may change when the background replay finishes.
             if view.charge.is_none()
                 && !self.rules.is_module()
                 && !self.folded.is_unverified
@@ -392,7 +392,8 @@ impl Live {
         Ok(Plan::Store(record, accepted, section.effects))
     }
 
-    /// The reply to a command with these events. Its position is provisional.
+    /// Builds the success reply to a command that produced `events`. Its position is that of the current state,
+    /// and the sequencer replaces it if a record is appended.
     fn accepted(
         &self,
         stream: &StreamName,
@@ -409,7 +410,8 @@ impl Live {
         }
     }
 
-    /// Replies to a command without events. If its idempotency key never expires, the outcome is stored first.
+    /// Replies to a command that has no events to store. If its idempotency key never expires, a final outcome
+    /// is first stored as a receipt.
     fn answer(
         &mut self,
         stream: &StreamName,
@@ -506,7 +508,8 @@ fn event_views(
         .collect()
 }
 
-/// The answer to a command whose event at `index` does not round-trip. The state is untouched.
+/// The failure for a command whose event at `index` cannot be encoded and decoded again. No event has been
+/// applied to the state.
 fn unstorable(
     stream: &StreamName,
     event: Option<&str>,

@@ -10,7 +10,7 @@ use crate::runtime::shard_term::ShardTerm;
 pub(super) struct Lookup<'a> {
     /// Hashes of the idempotency key's quoted and unquoted forms.
     hashes: [Option<u128>; 2],
-    /// The timer that sent the command, by name.
+    /// The name of the timer that sent the command, if one did.
     timer: Option<&'a str>,
     /// The position that the index must reach to show the aggregate's current timers.
     timers_position: u64,

@@ -17,7 +17,7 @@ use crate::runtime::sequencer::Reply;
 pub(crate) enum AggregateMessage {
     /// Decide a command.
     Command(Box<CommandMessage>),
-    /// Reply with the state, through `present` if there is an `Audience`.
+    /// Reply with the state. If there is an `Audience`, the type's `present` function decides what it may see.
     Read(Reply, Option<Audience>),
     /// Lend the state to a transaction, and wait until it is back.
     Lend(Lend),
@@ -63,9 +63,9 @@ pub(crate) struct Key {
     pub(crate) request_id: Option<u64>,
     /// Set if the key never expires.
     pub(crate) lasting: Option<Arc<Lasting>>,
-    /// See `CommandEnvelope::is_internal`.
+    /// The application itself sent the command, so it may be one that HTTP clients cannot send.
     pub(crate) is_internal: bool,
-    /// See `CommandEnvelope::request_digest`.
+    /// If set, this digest replaces the command's body in the fingerprint.
     pub(crate) request_digest: Option<[u8; 16]>,
     /// The aggregate is erased. Redacted records have no fingerprint, so any reuse of the key counts as a retry.
     pub(super) is_target_erased: bool,
@@ -97,8 +97,8 @@ impl Key {
         Self::new(self.text.clone(), true, false, None, None)
     }
 
-    /// Whether an effect sent the command. An effect's idempotency key is unique, and unlike a client's it is never
-    /// wrapped in quotation marks.
+    /// Whether an effect sent the command. An effect's idempotency key is unique. Unlike a client's key, it is
+    /// never wrapped in quotation marks.
     pub(crate) fn is_of_effect(&self) -> bool {
         self.lasting.as_ref().is_some_and(|key| key.cause.is_some())
     }
@@ -115,13 +115,13 @@ impl Key {
         Refusal::answer_from_request(request)
     }
 
-    /// The fingerprint that distinguishes a retry from a reuse of this key.
+    /// Hashes the command, so that a retry can be told apart from a different command that reuses this key.
     pub(crate) fn fingerprint(&self, name: &str, body: &[u8]) -> Fingerprint {
         if let Some(digest) = &self.request_digest {
             Fingerprint::of_bytes(name, digest)
         } else if self.is_new || self.is_of_effect() {
-            // Only the node that generated a key retries with it, and it sends the same bytes, so hashing the raw body
-            // is enough.
+            // A node generated this key, and its retries send the same bytes. So the raw body can be hashed
+            // without parsing it.
             Fingerprint::of_bytes(name, body)
         } else {
             Fingerprint::of_value(name, body)
@@ -139,7 +139,8 @@ impl Key {
         Some((text, hash))
     }
 
-    /// Whether to mark a stored reply as replayed. Returns `false` only if this same request stored the reply.
+    /// Whether to mark a stored reply as replayed. `stored_by` is the id of the request that stored the reply.
+    /// Returns `false` only if that is the id of this request.
     pub(crate) fn replays(&self, stored_by: Option<u64>) -> bool {
         stored_by.is_none() || stored_by != self.request_id
     }

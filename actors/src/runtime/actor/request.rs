@@ -30,7 +30,8 @@ pub(super) struct Request<'a> {
     pub(super) dry_run: bool,
     pub(super) traceparent: &'a str,
     pub(super) circumstances: CommandMetadata<'a>,
-    /// The transaction's time, if the command is part of one. Disk space and size are then checked per transaction.
+    /// The transaction's time, if the command is part of one. Free disk space and the record size limit are then
+    /// checked once for the whole transaction, not for each command.
     pub(super) group_time_us: Option<i64>,
 }
 
@@ -64,7 +65,7 @@ impl OwnedRequest {
     }
 }
 
-/// What a record holds besides its request.
+/// The parts of a record that do not come from the `Request`.
 pub(super) struct Content<'a> {
     pub(super) stream: &'a StreamName,
     pub(super) first_sequence: u64,
@@ -74,7 +75,7 @@ pub(super) struct Content<'a> {
     pub(super) state: Option<StateHash>,
     pub(super) section: Option<&'a Section>,
     pub(super) step_id: Option<StepId>,
-    /// A transaction header, which replaces `section`.
+    /// Set for a transaction's header or receipt record, and then stored instead of `section`.
     pub(super) header: Option<&'a Header>,
 }
 
@@ -84,8 +85,8 @@ impl Request<'_> {
         self.key.lasting.as_ref()?.cause.as_ref()
     }
 
-    /// The saga step id, if an effect sent the command. `None` below format 3, because older releases would publish the
-    /// events under different ids.
+    /// The saga step id, if an effect sent the command. Always `None` before data format 3: the ids of published
+    /// events derive from the step id, and a node on an older release would derive different ones.
     pub(super) fn step_id(&self, term: &ShardTerm, events: &[EventView]) -> Option<StepId> {
         let cause = self.cause();
         let cause = cause.filter(|_| term.services().journal.is_at_format_3())?;

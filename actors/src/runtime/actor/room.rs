@@ -1,5 +1,5 @@
-//! Checks that a record may be stored now: there is disk space, the disk keeps up, and every member
-//! can read it.
+//! Checks that a record may be stored now: there is disk space, the disk keeps up with writes, and every
+//! member of the cluster can read the record's format.
 
 use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
@@ -15,7 +15,8 @@ use crate::runtime::shard_term::ShardTerm;
 /// The hidden aggregate type for cluster membership. It is the only hidden type that exists in data format 1.
 pub(crate) const MEMBERS_TYPE: &str = "_members";
 
-/// [`Space::Reserve`] must leave a quarter of the disk reserve free, or this many bytes if that is less.
+/// A [`Space::Reserve`] record is refused when free space falls below a quarter of the disk reserve, or below
+/// this many bytes, whichever is less.
 const MAX_FLOOR_BYTES: u64 = 64 << 20;
 
 /// The disk space that a record may use.

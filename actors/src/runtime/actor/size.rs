@@ -1,9 +1,11 @@
-//! Tracks a resident state's encoded size, at a cost proportional to its new events.
+//! Tracks the encoded size of a state in memory. The state is measured again only after enough new events, so
+//! the cost of measuring stays proportional to the bytes appended.
 
 use crate::format::state_hash::encoded_len;
 use crate::replay::rules::{DynState, Rules};
 
-/// Below this size a state is smaller than its actor, so the actor limit already bounds its memory.
+/// A state below this size takes less memory than its actor does, so the limit on the number of actors is
+/// enough to bound the memory of such states.
 const LARGE_STATE_BYTES: usize = 4096;
 
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! Changes a shard's phase, and appends the batches that a standby copies.
+//! Changes a shard's `Phase` (serving, sealed or standby), and appends the batches that a standby copies.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::runtime::shard_term::phase::READ_ON_STANDBY;
 use crate::runtime::types::AnswerReceiver;
 
 impl Leadership {
-    /// The shard's phase throughout this term.
+    /// Whether the shard is serving, sealed or a standby. The phase never changes within a term.
     #[doc(hidden)]
     #[must_use]
     pub fn phase(&self) -> &Phase {
@@ -32,7 +32,7 @@ impl Leadership {
     }
 
     /// Runs a read barrier without waiting for the index, and returns the last acknowledged position. Success also
-    /// proves that [`Self::phase`] was current when the call began.
+    /// proves that no newer leader had changed [`Self::phase`] when the call began.
     ///
     /// # Errors
     /// When the term is ending or the node is overloaded.
@@ -44,8 +44,9 @@ impl Leadership {
         Ok(self.term.sequencer().released_position())
     }
 
-    /// Changes the shard's phase if `change` applies to the current phase. This ends the term, and works even on a full
-    /// disk. The `gap` records, which skip unused positions, are committed before the new phase.
+    /// Changes the shard's phase if `change` applies to the current phase. A change ends the term, and works even
+    /// on a full disk. `gap` holds records that only skip unused positions; they are appended just before the
+    /// record of the new phase.
     ///
     /// # Errors
     /// When the term is ending, the node is overloaded, or a member may be unable to read the record.
@@ -90,8 +91,11 @@ impl Leadership {
         Ok(newest.clone())
     }
 
-    /// Appends the copied records at new positions, plus a progress `Mark`, as one log entry, and waits until they are
-    /// indexed. Appends nothing unless the newest mark is number `after` (0 for none). Returns the newest mark.
+    /// Appends a batch of records that a standby has copied, and waits until they are indexed. The records get new
+    /// positions, and share one log entry with a progress `Mark` that holds `content`.
+    ///
+    /// Appends nothing unless the newest mark has the number `after` (0 if there is no mark yet). Either way,
+    /// returns the newest mark.
     ///
     /// # Errors
     /// As for [`Self::mark`], and when the disk is full. [`FailureKind::Internal`] outside [`Phase::Standby`], and
@@ -136,7 +140,7 @@ impl Leadership {
         stream: &StreamName,
         known: &mut Option<Mark>,
     ) -> Result<(), Failure> {
-        // A cancelled call may have left a batch in flight.
+        // A cancelled call to `copy` may have appended a batch that is not indexed yet, so wait for it.
         self.barrier().await?;
         let (mut step, mut has_overshot) = (1_u64, false);
         while step > 0 {

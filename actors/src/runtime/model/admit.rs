@@ -21,8 +21,9 @@ use crate::runtime::types::{AnswerReceiver, ErasedType, unknown_type};
 /// How long a request waits for passivation to make room.
 const PASSIVATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether the stream is a unique value's claim or the backfill's progress. Commands wait for these streams while they
-/// hold their own actors and permits, so a limit that commands can exhaust must not block them.
+/// Whether the stream holds the claim of a unique value, or the progress of claiming the values of existing
+/// aggregates. Commands wait for these streams while holding their own actors and permits. So requests to
+/// these streams must not be blocked by a limit that the waiting commands can exhaust.
 fn enforces_uniqueness(stream: &StreamName) -> bool {
     // Check the first byte before splitting the name, because this runs for every request.
     stream.as_str().starts_with('_') && matches!(stream.aggregate_type(), UNIQUE_TYPE | PASSES_TYPE)
@@ -39,7 +40,7 @@ pub(super) struct Admitted<'a> {
 }
 
 impl Admitted<'_> {
-    /// Enqueues the request and returns the answer's receiver and the term.
+    /// Calls `enter` to put the request in the mailbox. Returns the receiver of its answer, and the `ShardTerm`.
     pub(super) fn enter(
         self,
         enter: impl FnOnce(&ErasedType, &Arc<ShardTerm>, Reply),
@@ -50,8 +51,9 @@ impl Admitted<'_> {
 }
 
 impl CommandModel {
-    /// Takes a permit for a request that this node forwards, since it counts as in flight here too. Does not check for
-    /// shutdown, because a stopping node finishes the requests it has begun: the caller must check that.
+    /// Takes a permit for a request that this node forwards to the leader, since the request counts as in flight
+    /// here too. The caller must check for shutdown. This function does not, because a stopping node still
+    /// finishes the requests that it has begun.
     ///
     /// # Errors
     /// When no permit is free.
@@ -125,7 +127,8 @@ impl CommandModel {
         Ok((shard_term, permit))
     }
 
-    /// Whether a request must [wait for room](Self::wait_for_room), or queue after others that do.
+    /// Whether a request must [wait for room](Self::wait_for_room) in memory, either because the node is at its
+    /// limit of aggregates, or because earlier requests for the same stream are still waiting.
     pub(super) fn must_queue(&self, shard_term: &ShardTerm, stream: &StreamName) -> bool {
         let services = &self.0.services;
         let has_room = services.resident() < services.hard_bound()
@@ -168,7 +171,8 @@ impl CommandModel {
             })
     }
 
-    /// Looks up a type's code. Fails if its events may not be read yet.
+    /// Looks up an aggregate type's code. Except for hidden types, fails until the code has been checked against
+    /// the shapes of the stored events.
     pub(super) fn erased(
         &self,
         name: &str,

@@ -1,10 +1,13 @@
 //! Runs a transaction from an effect, timer or inbox. Its [home](crate::format::effects::transactions) is the aggregate
 //! that stores its idempotency key.
 //!
-//! The home aggregate is a participant. It aborts the transaction if the key is already used, or if the timer must
-//! not fire. On success, the events are stored together with a receipt for the key. Any other result is sent to the
-//! home's mailbox, and handled like a command's answer. If the key already has an outcome, that outcome is returned.
-//! If the timer was replaced, the result is dropped. Otherwise it is stored as a receipt.
+//! The home takes part in the transaction, and aborts it if the key is already used or the timer must not
+//! fire. If the transaction produces events, they are stored together with a receipt for the key.
+//!
+//! Any other result is sent to the home's mailbox, and handled like a command's answer:
+//! - If the key already has an outcome, that outcome is returned.
+//! - If the timer was replaced, the result is dropped.
+//! - Otherwise the result is stored as a receipt.
 
 use std::sync::Arc;
 
@@ -105,7 +108,8 @@ fn as_answer(home: &StreamName, unstored: TransactionAnswer) -> Answer {
             None => rejected(&code, "its own rules have rejected it"),
         },
         TransactionAnswer::Aborted { answer, .. } => answer,
-        // This check passed when the transaction was sent, so the code or layout has changed.
+        // The participants shared a partition when the transaction was sent, so the code or the layout has
+        // changed since.
         TransactionAnswer::Invalid(InvalidTransaction::CrossPartition(_)) => rejected(
             transactions::CROSS_PARTITION_CODE,
             "its aggregates no longer share a partition",

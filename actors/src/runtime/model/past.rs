@@ -26,8 +26,9 @@ const FIRST_CHUNK: usize = 16;
 const MAX_CHUNK: usize = 256;
 
 impl CommandModel {
-    /// Up to `limit` events from `from_sequence` on, stopping once their records reach `max_bytes`, but at least
-    /// one if any exists. The parts of a split event stay together, even beyond the limit.
+    /// Reads a page of up to `limit` events, starting at `from_sequence`. The page also ends once its records reach
+    /// `max_bytes`, but has at least one event if any exists. If an upcaster splits an event, all parts stay on
+    /// one page, even beyond `limit`.
     ///
     /// # Errors
     /// When the aggregate is [erased](Failure::is_erased), the node is overloaded, the shard is not served here
@@ -92,7 +93,7 @@ impl CommandModel {
                 return Ok(page);
             }
             drop(records);
-            // Size the next read by the average so far.
+            // Use the average event size so far to estimate how many more records fit on the page.
             let average_bytes = (bytes / page.events.len().max(1)).max(1);
             let room = max_bytes.saturating_sub(bytes) / average_bytes;
             let missing = limit.saturating_sub(page.events.len());
@@ -101,8 +102,9 @@ impl CommandModel {
         }
     }
 
-    /// The state at `at`; `None` if the aggregate did not exist then. Past the stream's end it is the newest state.
-    /// The answer for a past time is final: the read waits for commands decided by then to commit.
+    /// The state at `at`; `None` if the aggregate did not exist then. If `at` is beyond the stream's end, returns
+    /// the newest state. The result for a time in the past never changes later, because the read first waits
+    /// for all commands that have been decided to commit.
     ///
     /// # Errors
     /// When the node is overloaded, the shard is not served here, its storage fails or the events
@@ -152,12 +154,13 @@ impl CommandModel {
         Ok(Some(view))
     }
 
-    /// Two states of an aggregate: at two points in its history (clamped to its end), or the actual and a
-    /// hypothetical one. `None` if the aggregate does not exist.
+    /// Computes two states of an aggregate to compare: either those at two sequence numbers, or the actual state
+    /// and a hypothetical one. A sequence number beyond the stream's end means the newest state. Returns `None`
+    /// if the aggregate does not exist.
     ///
     /// # Errors
     /// When the node is overloaded, the shard is not served here, its storage fails, the events
-    /// cannot be folded, or the inserted ones do not fit.
+    /// cannot be folded, or the hypothetical events are invalid.
     pub async fn compare(
         &self,
         stream: &StreamName,
@@ -225,8 +228,8 @@ impl CommandModel {
                 ));
             }
         }
-        // The leadership check has released its permit by now, so taking another works even if only one request may be
-        // in flight.
+        // Take the read's permit only now that the leadership check has released its own. Holding both would
+        // fail if the limit on requests in flight is 1.
         let permit = admit(bytes)?;
         let released = shard_term.sequencer().released_position();
         services
@@ -243,14 +246,14 @@ impl CommandModel {
 enum Visibility {
     /// All acknowledged records.
     Acknowledged,
-    /// All records of commands that have been decided, even if not yet committed, including the stream's current
-    /// command. Events get their timestamps before they commit. Without waiting for them, a later read of the same
-    /// point in time could return more events.
+    /// The records of all commands that have been decided, even if not yet committed, and of any command that the
+    /// aggregate is deciding now. Events get their timestamps before they commit. If a read by time did not wait
+    /// for them, a later read of the same time could return more events.
     Decided,
 }
 
-/// Fails if this node stopped serving the shard during a historical read. The read may then have missed records,
-/// because a damaged replica is discarded once it is out of service, and its replacement starts incomplete.
+/// Fails if this node stopped serving the shard during a historical read. The read may then have missed records:
+/// the replica may have been discarded as damaged, and replaced by one that has not caught up yet.
 fn still_serves(shard_term: &ShardTerm) -> Result<(), Failure> {
     if shard_term.sequencer().is_closed() {
         return Err(Failure::new(

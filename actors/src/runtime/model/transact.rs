@@ -46,7 +46,7 @@ impl CommandModel {
         Box::pin(self.transact_in_module(term, name, &transaction)).await
     }
 
-    /// A transaction's participants under this node's module revision.
+    /// The aggregates that take part in a transaction, according to the code that this node has installed.
     #[doc(hidden)]
     pub async fn participants(
         &self,
@@ -96,7 +96,8 @@ impl CommandModel {
         }
     }
 
-    /// Returns `Invalid`, or a retryable error if a newer module revision might accept the transaction.
+    /// Answers a transaction that was found invalid under module revision `revision`. Returns `Invalid`, or a
+    /// retryable failure if a newer revision might accept the transaction.
     fn refuse_transaction(
         &self,
         invalid: InvalidTransaction,
@@ -178,8 +179,8 @@ impl CommandModel {
         verdict.open(released).ok_or_else(unanswered)
     }
 
-    /// Waits in the queue of every participant, so that a retry with the same idempotency key cannot overtake this
-    /// attempt. The queues are joined in name order, which prevents deadlocks between transactions.
+    /// Waits in every participant's activation queue, so that a retry with the same idempotency key cannot overtake
+    /// this attempt. The queues are joined in name order, which prevents deadlocks between transactions.
     async fn wait_for_turns(
         &self,
         shard_term: &ShardTerm,

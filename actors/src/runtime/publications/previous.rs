@@ -1,7 +1,8 @@
 //! Finds the previous public event of an aggregate, by mapping its earlier events again.
 //!
-//! Invariant: the result depends only on the stream and the mapping, so a repeated message is the same whatever was
-//! cached. An event whose mapping fails counts as public, so that receivers notice the gap.
+//! Invariant: the result depends only on the stream and the mapping, never on the cache, so a message that is
+//! sent twice is the same both times. An event whose mapping fails counts as public, so that receivers notice
+//! that it is missing.
 
 use super::{JsonMapping, PublicEvent, UnmappedEvent};
 use crate::api::names::ShardId;
@@ -12,7 +13,8 @@ use crate::replay::ports::{Journal, JournalError};
 
 /// The maximum distance to the previous public event, in sequence numbers.
 const MAX_LOOK_BACK: u64 = 1000;
-/// Each search range is this many times longer than the last. That keeps the ranges few, since each may cost a replay.
+/// Each range of events that is searched is this many times longer than the one before. That keeps the number
+/// of ranges small, since each may cost a replay.
 const RANGE_GROWTH: u64 = 8;
 
 /// A cached search result. `sequence` is the number of the stream's last public event below `before`, or 0 if there is
@@ -23,7 +25,7 @@ pub(super) struct LastPublic {
     before: u64,
 }
 
-/// A backward search from one record.
+/// A search backwards from `record` for the previous public event of its stream.
 pub(super) struct LookBack<'a> {
     pub(super) mapping: &'a dyn JsonMapping,
     pub(super) journal: &'a dyn Journal,
@@ -55,7 +57,8 @@ impl LookBack<'_> {
         Ok(last.map(|sequence| LastPublic { sequence, before }))
     }
 
-    /// `None` if the event is too far back, or precedes an unreadable record.
+    /// Returns the sequence number of the last public event before `self.record`, or 0 if the stream has none.
+    /// Returns `None` if the search reaches `MAX_LOOK_BACK` or an unreadable record without finding one.
     async fn search(&self) -> Result<Option<u64>, JournalError> {
         let (mut end, mut length) = (self.record.first_sequence, 1);
         let floor = end.saturating_sub(MAX_LOOK_BACK).max(1);

@@ -12,8 +12,8 @@ use crate::format::unique::PASSES_TYPE;
 use crate::format::version::SHAPES_TYPE;
 use crate::runtime::actor::room::MEMBERS_TYPE;
 
-/// The types whose aggregates a standby may load while it copies their records. Copying bypasses actors and leaves
-/// their states stale, so a batch with such a record must end the term.
+/// The aggregate types that a standby may load while it copies their records. Copying bypasses the actors, so
+/// their states go stale. A batch with a record of such a type must therefore end the term, which stops them.
 pub(crate) const READ_ON_STANDBY: [&str; 3] = [MODULES_TYPE, SHAPES_TYPE, PASSES_TYPE];
 
 /// What a request asks of an actor. A dry run and a retry count as writes.

@@ -9,7 +9,7 @@ use ractor::ActorCell;
 
 use crate::runtime::sequencer::Sequencer;
 
-/// The spare actors of one shard and term.
+/// Running actors that hold no aggregate, kept for reuse within one shard and term.
 #[derive(Debug)]
 pub(crate) struct SpareActors {
     actors: Mutex<Vec<ActorCell>>,
@@ -25,7 +25,7 @@ impl SpareActors {
         }
     }
 
-    /// Keeps an actor that holds no aggregate, or stops it.
+    /// Keeps a passivated actor as a spare. Stops it instead if the node has enough spares or the term has ended.
     pub(crate) fn offer(&self, actor: ActorCell, sequencer: &Sequencer) {
         let mut actors = self.actors.lock();
         let take_room = || {

@@ -1,4 +1,4 @@
-//! The handlers of calls, behind a type-erased interface.
+//! The handlers of calls (effects that call another service), behind a type-erased interface.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl fmt::Debug for CallHandler {
 }
 
 impl CallHandler {
-    /// Runs the handler with a stored input. No application code runs before the first poll.
+    /// Runs the handler with the call's stored input. No application code runs until the future is first polled.
     pub async fn run(self, input: String, attempt: Attempt) -> Returned {
         match self.0 {
             Handler::Rust { run, .. } => run(&input, attempt).await,
@@ -145,10 +145,11 @@ impl TypeRegistry {
         }
     }
 
-    /// Checks that the sender accepts an effect's reply command, using a placeholder outcome.
+    /// Checks an effect's reply, the command that reports the effect's outcome back to the sending aggregate: its
+    /// type, `source_type`, must accept that command. A placeholder stands in for the outcome.
     ///
     /// # Errors
-    /// The failure that would result from sending it.
+    /// The failure that would result from sending the reply.
     #[doc(hidden)]
     pub fn check_reply(
         &self,
@@ -157,8 +158,8 @@ impl TypeRegistry {
         reply: &Reply,
     ) -> Result<(), Failure> {
         let is_module = self.activated_by(source_type).is_some();
-        // A reply command declared in Rust that receives the call's output already holds a placeholder of that type.
-        // For any other reply command, fill in a placeholder string.
+        // If the reply is declared in Rust and receives a call's output, it already holds a placeholder of the
+        // output's type. In any other reply, fill in a placeholder string.
         let sample = match delivery.fills_output(reply) && !is_module {
             true => reply.command.clone(),
             false => reply.filled("rejected"),

@@ -42,7 +42,7 @@ pub(crate) enum Refused {
 /// An accepted command.
 pub(crate) struct Decision {
     pub(crate) events: Vec<DynEvent>,
-    /// Whatever else [`Decider::decide`] has computed for [`Decider::apply`].
+    /// Any other data that [`Decider::decide`] passes on to [`Decider::apply`]. Rust types pass `()`.
     pub(crate) outcome: Box<dyn Any>,
     /// How the events change the aggregate's unique values, if at all. Only modules set this.
     pub(crate) unique: Option<Box<Change>>,
@@ -58,7 +58,8 @@ pub(crate) fn typed_command<C: Any>(command: AnyCommand) -> Result<C, Refused> {
     Ok(*command.downcast().map_err(other_type)?)
 }
 
-/// Moves an internal failure's text to the log, because it may quote state that `present` hides.
+/// Logs an internal failure's text, and replaces it with a generic message for the client. The text may quote
+/// parts of the state that the type's `present` function hides.
 pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
     if failure.kind != FailureKind::Internal {
         return;
@@ -73,7 +74,7 @@ pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
     failure.detail = format!("nothing was stored: the application's code failed; see {log}");
 }
 
-/// The commands of one aggregate type.
+/// The code that parses and decides the commands of one aggregate type.
 pub(crate) trait Decider: Rules {
     /// Whether this is module code, which is replaceable at run time and waits for a JavaScript engine.
     fn is_module(&self) -> bool {
@@ -95,7 +96,8 @@ pub(crate) trait Decider: Rules {
     /// quote hidden parts of the state.
     fn disclosable<'a>(&self, reason: &'a str) -> &'a str {
         match self.presents() {
-            // Keep this phrase: resuming parked effects depends on it.
+            // Let this phrase through: parked effects are matched against it to find those that a newer build
+            // can resume.
             true if needs_newer_build(reason) => NEWER_BUILD,
             true => "its code failed; see the leader's or the module's log",
             false => reason,
@@ -127,8 +129,8 @@ pub(crate) trait Decider: Rules {
         Ok(())
     }
 
-    /// See [`variant::renamed_field`]. Modules return `None`, because their pending commands are checked during
-    /// deployment.
+    /// Returns a field of `body` that the command has probably renamed; see [`variant::renamed_field`]. Modules
+    /// return `None`, because their pending commands are checked during deployment.
     fn renamed_field(&self, _name: &str, _body: &[u8]) -> Option<String> {
         None
     }
@@ -139,8 +141,8 @@ pub(crate) trait Decider: Rules {
     /// Does the async work that the synchronous [`Self::decide`] cannot do. Call it just before `decide`, with the same
     /// state and context.
     ///
-    /// For a JavaScript aggregate, this may run the command handler and save the result in the command for `decide` to
-    /// use. If more JavaScript calls may be needed, it returns a permit from the semaphore that limits them.
+    /// For a module's aggregate, this may run the command handler and save the result in the command for `decide`
+    /// to use. If more JavaScript may have to run for the command, returns a permit to use a JavaScript engine.
     fn prepare<'a, 'r: 'a>(
         &'a self,
         _state: &'a DynState,
@@ -161,7 +163,7 @@ pub(crate) trait Decider: Rules {
     /// Folds a decision's events into the state and collects their effects. The events stay applied even on an error.
     fn apply(&self, state: &mut DynState, decision: Decision, context: &Context<'_>) -> Declared;
 
-    /// The erasure's effects, or the reason for refusing.
+    /// Runs the type's `erase` function. Returns the effects that it declares, or its reason for refusing.
     fn erase(&self, state: &DynState, context: &Context<'_>)
     -> Result<Declared, Cow<'static, str>>;
 
@@ -177,7 +179,8 @@ pub(crate) trait Decider: Rules {
     /// See [`UniqueCode::signature`](crate::runtime::unique::UniqueCode::signature).
     fn unique_signature(&self) -> u64;
 
-    /// The unique values of an aggregate that exists. It does not panic.
+    /// Computes the unique values of `state`. The aggregate must have at least one event. A panic in the type's
+    /// code is returned as an error.
     fn unique_values(&self, state: &DynState, id: &str) -> Result<Values, RuleError>;
 
     /// Whether the type has a `present` function, which determines what a caller sees of a state.

@@ -18,7 +18,8 @@ const RETRY_INTERVAL: u32 = 256;
 /// A new filter's capacity, as a multiple of the key count.
 const GROWTH: usize = 3;
 const MIN_CAPACITY: usize = 320;
-/// Each key sets five bits of one word, giving a full filter 1 % false positives.
+/// The filter's capacity per 64-bit word. With `BITS_PER_HASH` bits set per key, a full filter has 1% false
+/// positives.
 const KEYS_PER_WORD: usize = 5;
 const BITS_PER_HASH: u32 = 5;
 
@@ -114,7 +115,8 @@ impl KeyFilter {
         self.commands_until_page = PAGE_INTERVAL;
     }
 
-    /// The index of a hash's word, and its bits there.
+    /// The index of the word that a hash maps to, and the mask of the bits it sets in that word. `None` if the
+    /// filter is not allocated yet.
     fn locate(&self, hash: u128) -> Option<(usize, u64)> {
         let word = (hash as usize).checked_rem(self.words.len())?;
         let high = (hash >> 64) as u64;

@@ -22,7 +22,7 @@ type StoredReply = (Accepted, Arc<[Accepted]>);
 pub(in crate::runtime::actor) struct Earlier {
     /// The sequencer ticket of the earlier request's last record; 0 if that record was read from the journal.
     pub(in crate::runtime::actor) ticket: u64,
-    /// `None` if a different request used the key.
+    /// The stored reply. `None` if the earlier request was different, so that this one is not a retry.
     pub(in crate::runtime::actor) reply: Option<StoredReply>,
     /// Whether the earlier request had the same sender and the same items, but in a different order.
     pub(in crate::runtime::actor) is_reordered: bool,
@@ -153,9 +153,9 @@ async fn stored_reply(
     request: &TransactionRequest,
     header: &RecordView<'_>,
 ) -> Result<Option<StoredReply>, Failure> {
-    // An empty command name means that a participant was erased and the header's fingerprint was purged. Most retries
-    // include the erased participant, so they fail earlier. A retry identified by a request digest can get here,
-    // because it may have different participants.
+    // An empty command name means that a participant was erased and the header's fingerprint was purged. A
+    // retry usually includes the erased participant, and fails for that reason before it gets here. But a retry
+    // identified by a request digest may have different participants.
     if header.head.command.is_empty() && request.key.request_digest.is_some() {
         return Err(Failure {
             detail: "this idempotency key was used by a transaction in which an aggregate has since been erased"

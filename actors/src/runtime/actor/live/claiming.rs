@@ -56,13 +56,13 @@ impl Live {
         Ok(())
     }
 
-    /// The unique values added since the last call.
+    /// Returns the unique values that the aggregate has gained since the last call, which must be claimed.
     pub(super) fn take_gains(&mut self, stream: &StreamName, term: &ShardTerm) -> Vec<Gain> {
         let change = self.unique_change.take();
         change.map_or_else(Vec::new, |it| it.gains(&*self.rules, term, stream))
     }
 
-    /// Claims the command's unique values, then stores or refuses it.
+    /// Claims the unique values of the waiting command, then stores the command, or refuses it if a claim fails.
     pub(in crate::runtime::actor) async fn claim_and_store(
         &mut self,
         stream: &StreamName,
@@ -93,8 +93,8 @@ impl Live {
             (Ok(Verdict::Taken(index)), _) => Plan::Answer(value_taken(&gains[index].value.name)),
             (Err(failure), _) => Plan::Answer(Answer::Failed(failure)),
         };
-        // The refused events are already in the state, so it must be reloaded. That is cheaper than copying the state
-        // before every command.
+        // The command was refused after its events were applied, so the state must be reloaded. An occasional
+        // reload is cheaper than copying the state before every command to allow a rollback.
         if let (Plan::Answer(_), Some(sequence)) = (&plan, sequence_before) {
             self.is_stale = true;
             self.folded.sequence = sequence;

@@ -1,4 +1,5 @@
-//! The steps before deciding a command: deduplication, timer checks, and a module's wait for an engine.
+//! The steps before a command is decided: deduplication, timer checks and, for a module's aggregate, waiting
+//! for a JavaScript engine.
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use crate::runtime::actor::room::check_effect_gate;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::{Decider, Declared};
 
-/// The effects that a hook has declared, if they can be stored.
+/// Validates the effects that the aggregate's code has declared, and returns them ready to be stored.
 pub(super) fn checked_effects(
     rules: &dyn Decider,
     term: &ShardTerm,
@@ -23,7 +23,8 @@ pub(super) fn checked_effects(
     let types = rules.is_module().then(|| term.services().types()).flatten();
     let effects = match effects {
         effects if let Some(types) = &types => {
-            // If the hook itself failed, that is already logged. Log only the failures of the checks below.
+            // If the module failed while declaring its effects, that is already logged. Log only the failures of
+            // the checks below.
             let has_returned = effects.is_ok();
             let list = effects.and_then(|list| deliverable(term, list, limit));
             let checked = check_targets(types, source, list);
@@ -32,8 +33,8 @@ pub(super) fn checked_effects(
             }
             Ok(checked?)
         }
-        // Skip the check for scheduled commands. The node that accepted the command knew the target's type, but this
-        // node may not know it yet.
+        // Skip `deliverable` for scheduled commands: the node that accepted the schedule knew the target's
+        // type, but this node may not know it yet.
         Ok(list) if source.aggregate_type() != SCHEDULE_TYPE => deliverable(term, list, limit),
         effects => effects,
     };
@@ -58,8 +59,8 @@ pub(super) fn checked_effects(
     Ok(effects)
 }
 
-/// Checks the number of effects and that their targets exist, and picks each transaction's target. Errors carry the
-/// event's index.
+/// Checks that there are at most `limit` effects and that their target types and calls are registered, and
+/// picks the target of each effect that runs a transaction. An error has the index of the effect's event.
 fn deliverable(
     term: &ShardTerm,
     mut effects: Vec<StoredEffect>,
@@ -88,8 +89,9 @@ fn deliverable(
     Ok(effects)
 }
 
-/// Changes a transaction's target from its sender to the aggregate that will store its idempotency key. A timer keeps
-/// the sender as its target, so that firing and cancelling it are ordered.
+/// If the effect runs a transaction, changes its target from the sending aggregate to the aggregate that will
+/// store the transaction's idempotency key. A timer keeps the sender as its target, so that the sender's actor
+/// handles both the firing and any cancellation, in order.
 fn choose_home(term: &ShardTerm, delivery: &mut Delivery) -> Result<(), EffectError> {
     if let Some(name) = delivery.command.transaction()
         && let Some(types) = term.services().types()

@@ -1,7 +1,7 @@
 //! An aggregate while it is lent to a transaction.
 //!
-//! Commands mutate the state in place, as usual. It is copied before the first command, and restored unless the
-//! transaction is appended. So a failure or panic leaves no changes and causes no quarantine.
+//! Commands mutate the state in place, as usual. The state is copied before the first command, and restored
+//! unless the transaction is appended. So a failure or panic leaves no changes and causes no quarantine.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -168,7 +168,8 @@ impl Loan {
         self.live.take_gains(&self.stream, term)
     }
 
-    /// The unique values of the resulting state; `None` if computing them fails.
+    /// The unique values of the state after the transaction's commands. `Ok(None)` if one of the type's unique
+    /// functions fails on that state.
     pub(in crate::runtime::actor) fn unique_values(
         &self,
     ) -> Result<Option<BTreeSet<UniqueValue>>, Failure> {
@@ -196,7 +197,8 @@ impl Loan {
         self.live.snapshot_if_due(&self.stream, term);
     }
 
-    /// Rolls back unless [`Self::keep`] was called, and resumes the actor.
+    /// Returns the aggregate to its actor, first rolling back the state unless [`Self::keep`] was called. If
+    /// `again` is set, the actor reloads the aggregate and lends it once more.
     pub(in crate::runtime::actor) fn hand_back(self, again: Option<Lend>) {
         let Self {
             mut live,
@@ -211,7 +213,7 @@ impl Loan {
             live.size = savepoint.size;
             live.is_stale = savepoint.is_stale;
         }
-        // If the actor is gone, its term has ended too.
+        // Ignore a failed send: the actor stops only when this node's term as leader has ended.
         let _gone = owner.send((live, again));
     }
 }

@@ -16,7 +16,7 @@ use crate::runtime::state_cache::CachedState;
 use crate::runtime::types::decider::Decider;
 
 impl Live {
-    /// Starts from a cached state, or else loads the newest snapshot and the events after it.
+    /// Builds the live aggregate from `cached`, or else from the newest snapshot and the events after it.
     pub(crate) async fn activate(
         rules: Arc<dyn Decider>,
         stream: &StreamName,
@@ -30,8 +30,8 @@ impl Live {
             return Box::pin(Self::load(rules, stream, term)).await;
         };
         let services = term.services();
-        // The cache holds no idempotency keys or timers, so wait until the journal has indexed those of the aggregate's
-        // previous actor. Usually it already has.
+        // The cache holds no idempotency keys or timers, so wait until the journal has indexed the keys and
+        // timers that the aggregate's previous actor wrote. Usually there is no wait.
         let indexed = (services.journal).wait_indexed(term.shard(), cached.needs_indexed);
         let indexed = indexed.await;
         indexed.map_err(|error| LoadError::from(error).into_failure(stream))?;
@@ -102,13 +102,14 @@ impl Live {
         self.folded.is_unverified && !term.services().unverified.contains(stream)
     }
 
-    /// The state's share of the node's limit on resident bytes.
+    /// The bytes that this state counts against the node's memory limit for large states; 0 for a small state.
     pub(crate) fn large_bytes(&self) -> usize {
         self.size.large_bytes()
     }
 
-    /// Returns the state hash, if one is due, for the record that ends at `sequence`. A hash is always due where this
-    /// node or a follower takes a snapshot, because later binaries check the snapshot against it.
+    /// Returns the state hash to store in the record that ends at `sequence`, or `None` if no hash is due. One is
+    /// always due for a record at which this node or a follower takes a snapshot, because later binaries check
+    /// the snapshot against that hash.
     pub(super) fn state_hash(&mut self, term: &ShardTerm, sequence: u64) -> Option<StateHash> {
         let every = term.services().limits.snapshot_every_events;
         let passes_multiple = sequence.checked_div(every) > self.folded.sequence.checked_div(every);
@@ -129,7 +130,7 @@ impl Live {
         }
     }
 
-    /// Fails if the state does not round-trip.
+    /// Encodes the state as a snapshot. Fails if the result cannot be decoded again.
     fn encode(&self) -> Result<Vec<u8>, String> {
         fold::guarded(|| {
             self.folded
@@ -138,8 +139,8 @@ impl Live {
         })
     }
 
-    /// Saves a snapshot once the state is committed. A state that cannot be stored is replayed
-    /// instead.
+    /// Saves `bytes` as a snapshot once the state is committed. If encoding failed, only logs a warning, and the
+    /// next load replays the events instead.
     fn snapshot(&mut self, stream: &StreamName, term: &ShardTerm, bytes: Result<Vec<u8>, String>) {
         self.snapshot_sequence = self.folded.sequence;
         match bytes {
@@ -186,8 +187,8 @@ impl Live {
         Some(CachedState {
             snapshot: snapshot?,
             saved_sequence: self.snapshot_sequence,
-            // The newest idempotency key may be older than the last timer change, because a transaction stores its key
-            // at only one participant.
+            // Take the later of the two positions. A transaction stores its idempotency key at only one
+            // participant, so this aggregate's last timer change may be newer than its newest key.
             needs_indexed: (self.keys.newest_position()).max(self.timers_position),
         })
     }
