@@ -40,7 +40,7 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// is replayed.
     const STATE_SCHEMA_VERSION: u16 = 1;
 
-    /// The values that at most one aggregate of this type may have, such as
+    /// Declares the unique values: those that no two aggregates of this type may share. For example:
     /// `&[Unique::one("email", |state, _id| state.email.clone())]`.
     ///
     /// A command that would give such a value to a second aggregate is rejected with `value-taken`. A value is freed
@@ -81,23 +81,23 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
     /// neither see nor send them.
     fn effects(_state: &Self::State, _event: &Self::Event, _effects: &mut Effects<'_, Self>) {}
 
-    /// Checks a command that this aggregate has sent against the states of any aggregates, just before it is
-    /// delivered. It is for rules that neither the sender nor the target can decide alone. Nothing is locked
-    /// between the check and the delivery, so check facts that do not change.
+    /// Checks a command that this aggregate has sent as an effect, just before it is delivered. The check may read
+    /// the state of any aggregate, so it suits rules that neither the sender nor the target can decide alone. Nothing
+    /// is locked between the check and the delivery, so check facts that do not change.
     ///
     /// It is pure like `decide`, and may be called many times for one command. Timers and replies have no guard.
     ///
     /// # Errors
-    /// [`GuardError::rejected`] gives the effect that rejection in place of the target's decision.
+    /// Return [`GuardError::rejected`] to reject the command without running the target's `decide`.
     fn guard(_guard: &Guard<'_>) -> Result<(), GuardError> {
         Ok(())
     }
 
-    /// Decides whether the aggregate may be erased in this state, and declares the erasure's effects: release its
-    /// claims, and [erase](Effects::erase) the aggregates that belong to it. The default refuses.
+    /// Decides whether the aggregate may be erased in this state, and declares the erasure's effects. Use them to
+    /// release its claims, and to [erase](Effects::erase) the aggregates that belong to it. The default refuses.
     ///
-    /// It is pure like `decide`, and does not decide for an aggregate without events. An erased aggregate takes no
-    /// more commands, so it gets no replies, its timers are cancelled, and setting one here fails the erasure.
+    /// It is pure like `decide`, and is not consulted for an aggregate without events. An erased aggregate takes no
+    /// more commands: it gets no replies, its timers are cancelled, and setting a timer here fails the erasure.
     /// Commands that it has already sent are still delivered.
     ///
     /// # Errors
@@ -155,8 +155,8 @@ pub struct Context<'a> {
     /// The sender of the command, if known. It is stored with the events. `decide` may use it; to keep it in
     /// the state, put it into an event.
     pub principal: Option<&'a str>,
-    /// The real-world time, if the client sent one. It is not checked against `now` and may be later, so the
-    /// domain must validate it. For the command of a cron timer, it is the time at which the timer was due.
+    /// When the command happened in the real world, if the client says so. It is not checked and may be later than
+    /// `now`, so the domain must validate it. For the command of a cron timer, it is the timer's due time.
     pub occurred_at: Option<Timestamp>,
 }
 

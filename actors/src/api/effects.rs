@@ -1,8 +1,8 @@
 //! Effects: commands for other aggregates, transactions, timers, unique claims, calls to the outside, and erasures.
 //!
 //! [`Aggregate::effects`] declares an event's effects. They are stored in the same record as the event and
-//! delivered after its commit, each with exactly one outcome. Replay, rebuilds, dry runs and what-if never
-//! call the hook.
+//! delivered after its commit, each with exactly one outcome. Replay, rebuilds, dry runs and what-if queries never
+//! call `Aggregate::effects`.
 
 #[doc(hidden)]
 pub mod calls;
@@ -36,15 +36,15 @@ pub const MAX_TIMER_NAME_BYTES: usize = 200;
 
 /// Collects the effects of the events of one command.
 ///
-/// An invalid effect, such as one with a bad id, fails the whole command: nothing is stored, and the client's
-/// problem names the cause.
+/// An invalid effect, such as one with a bad id, fails the whole command: nothing is stored, and the error
+/// response names the cause.
 pub struct Effects<'a, A> {
     aggregate_id: &'a str,
     now: Timestamp,
     first_sequence: u64,
-    /// The index of the current event.
+    /// The index, among the command's events, of the one whose effects are being collected.
     event: u32,
-    /// The running reactor's name, if any.
+    /// The name of the reactor whose hook is running; `None` while the aggregate's own hook runs.
     reactor: Option<&'static str>,
     list: Vec<StoredEffect>,
     error: Option<(u32, EffectError)>,
@@ -127,8 +127,8 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         self.deliver(delivery::<T>(id, &command))
     }
 
-    /// Sends this aggregate a command at `at`, or as soon after it as the shard has a leader. It replaces
-    /// a pending timer of the same name.
+    /// Sends this aggregate a command at `at`. If the shard has no leader then, the command is sent as soon as it has
+    /// one. Replaces a pending timer of the same name.
     pub fn timer(&mut self, name: &str, at: Timestamp, command: A::Command)
     where
         A::Command: Serialize,
@@ -143,7 +143,7 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         self.deliver(delivery);
     }
 
-    /// Cancels the timer of this name, if it is pending. Once this event is stored, it does not fire.
+    /// Cancels the timer of this name, if it is pending. The timer cannot fire once the current event is stored.
     pub fn cancel(&mut self, name: &str) {
         let name = self.timer_name(name);
         self.push(name.map(Action::Cancel));
@@ -192,7 +192,8 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         format!("{}/{}", A::TYPE, self.aggregate_id)
     }
 
-    /// Prefixes a reactor's timer names, to separate them from the aggregate's.
+    /// Validates a timer's name. If a reactor sets the timer, prefixes the name with the reactor's, so that it cannot
+    /// collide with the aggregate's own timers.
     fn timer_name(&self, name: &str) -> Result<String, EffectError> {
         if !(1..=MAX_TIMER_NAME_BYTES).contains(&name.len()) {
             return Err(EffectError::TimerName);

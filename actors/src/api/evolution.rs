@@ -6,11 +6,12 @@
 //! the chain fits. Every reader of events goes through [`EventSchema::decode`]. An unknown version
 //! is an error.
 //!
-//! Edits that lose nothing need no new version: another order of variants or fields, a new variant, a new field with a
-//! default, and a new name with the old one as its alias. A node refuses to start after any other edit.
+//! These edits lose nothing, and need no new version: reordering variants or fields, adding a variant, adding a field
+//! with a default, and renaming while keeping the old name as an alias. After any other edit without a new version, a
+//! node refuses to start.
 //!
-//! Invariant: stored events never change, nor do their sequence numbers and positions. The parts of
-//! a split event share both, and a dropped event keeps both.
+//! Invariant: stored events never change, nor do their sequence numbers and positions. If an upcaster splits an event,
+//! the parts share its sequence number and position. If it drops an event, later events are not renumbered.
 
 pub(crate) mod translation;
 
@@ -111,8 +112,8 @@ pub struct Released<T> {
     versions: Vec<OldVersion>,
 }
 
-/// Starts a chain with version 1. `T` is a struct with the fields that the variant had, in the same order and
-/// with the same serde attributes.
+/// Starts a chain of upcasters at version 1. `T` is a struct with the fields that the event variant had in that
+/// version, in the same order and with the same serde attributes.
 #[must_use]
 pub fn first<T: DeserializeOwned + Serialize + 'static>() -> Released<T> {
     Released {
@@ -384,7 +385,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         (0..).zip(&self.types).map(declare).collect()
     }
 
-    /// Appends an event in the first encoding that round-trips, and returns it as replay will read it.
+    /// Encodes an event into `out`, in the first encoding that round-trips. Returns the event as replay will read it.
     pub(crate) fn append(&self, out: &mut Vec<u8>, event: &E) -> Result<E, Unstorable>
     where
         E: fmt::Debug + PartialEq,
@@ -456,7 +457,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
         })
     }
 
-    /// Like [`Self::decode`], but distinguishes a newer binary's event from an invalid one.
+    /// Like [`Self::decode`], but the error says whether the event is invalid or was written by a newer binary.
     pub(crate) fn read(&self, stored: &StoredEvent<'_>) -> Result<Upcast<E>, RuleError> {
         self.decode(stored).map_err(|error| {
             let is_too_new = match &error {
@@ -584,10 +585,12 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
     first.downcast_ref().unwrap_or(made)
 }
 
-/// Marks the text of [`RuleError::TooNew`]. It is stored, and sent between nodes: never change it.
+/// The phrase that identifies the message of a [`RuleError::TooNew`]. Such messages are stored and sent between nodes,
+/// so never change it.
 pub(crate) const NEWER_BUILD: &str = "a newer build wrote it";
 
-/// Whether an error text says that an event needs a newer binary. Stored reasons and `Failure` keep only text.
+/// Whether an error message says that an event needs a newer binary. Matches on text, because stored errors and
+/// `Failure` do not keep the error's type.
 #[doc(hidden)]
 #[must_use]
 pub fn needs_newer_build(reason: &str) -> bool {

@@ -82,11 +82,11 @@ pub trait JsonInbox: Debug + Send + Sync + 'static {
     /// provider sends.
     type Body: DeserializeOwned;
 
-    /// The id by which events are deduplicated. Without one, an HTTP sender gets 400, and a message from a source is
-    /// identified by its offset in the broker.
+    /// The id by which events are deduplicated. If this returns `None`, an HTTP request gets 400, whereas a message
+    /// from Kafka or NATS is identified by its offset in the broker.
     fn id(body: &Self::Body, headers: &Headers) -> Option<String>;
 
-    /// Maps the event to commands, which may be hidden from clients. An event without commands is ignored.
+    /// Maps the event to commands, including ones that HTTP clients cannot send. An event without commands is ignored.
     fn map(body: Self::Body, headers: &Headers, commands: &mut Commands);
 }
 
@@ -126,7 +126,7 @@ impl Attributes {
     }
 }
 
-/// Collects the commands of one event. After an error, such as an invalid id, none is sent.
+/// Collects the commands that one event maps to. If any has an error, such as an invalid id, none is sent.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Commands {
@@ -151,11 +151,11 @@ impl Commands {
         }
     }
 
-    /// Sends a command to the aggregate of type `T` with this id. Commands for one aggregate run in order,
-    /// also after a rejection.
+    /// Sends a command to the aggregate of type `T` with this id. Commands for one aggregate run in order, and a
+    /// rejection does not stop the later ones.
     ///
-    /// A command's idempotency key includes its index among the event's commands for that aggregate, so later
-    /// releases may only append commands for it.
+    /// A command's idempotency key includes its index among the event's commands for that aggregate. So if you change
+    /// the mapping, add new commands only after the existing ones.
     pub fn send<T: Aggregate>(&mut self, id: &str, command: T::Command)
     where
         T::Command: Serialize,
@@ -163,8 +163,9 @@ impl Commands {
         self.send_retryable::<T>(id, command, &[]);
     }
 
-    /// Like [`Self::send`], but these rejections are not final: nothing is stored, the sender gets 503, and its
-    /// retry is decided again. The request's later commands for that aggregate wait for the retry.
+    /// Like [`Self::send`], but the listed `rejections` are not final: nothing is stored, the sender gets 503, and the
+    /// command is decided again when the sender retries. The request's later commands for that aggregate wait until
+    /// then.
     ///
     /// Rejections are compared by their variant; their fields do not matter.
     pub fn send_retryable<T: Aggregate>(
@@ -184,11 +185,11 @@ impl Commands {
         }
     }
 
-    /// Sends a transaction, which must be registered on the node. All of the request's commands and transactions then
-    /// run in order.
+    /// Sends a transaction, which must be registered on the node. If a request leads to any transaction, all of its
+    /// commands and transactions run in order.
     ///
-    /// Its idempotency key includes its index among the event's transactions, so later releases may only append
-    /// transactions.
+    /// A transaction's idempotency key includes its index among the event's transactions. So if you change the
+    /// mapping, add new transactions only after the existing ones.
     pub fn transact<T: Transaction + Serialize>(&mut self, transaction: T) {
         self.transact_retryable(transaction, &[]);
     }

@@ -26,7 +26,7 @@ pub struct Layout {
 #[derive(Debug, PartialEq, Eq)]
 struct Index {
     boundaries: Boundaries,
-    /// The number of each type's boundary.
+    /// Maps each aggregate type in a boundary to that boundary's index, in name order.
     numbers: BTreeMap<String, u64>,
 }
 
@@ -90,8 +90,9 @@ impl Layout {
         Some(self.shard_at(*number))
     }
 
-    /// Whether two aggregates can share a transaction: there is one shard, or they are in one boundary, or they
-    /// are in none and have a common partition. Sharing a shard by chance does not count.
+    /// Whether two aggregates can share a transaction. They can if the cluster has one shard, if both are in the same
+    /// boundary, or if both are outside all boundaries and in the same partition. Sharing a shard by chance does not
+    /// count.
     #[must_use]
     pub fn keeps_together(&self, a: &StreamName, b: &StreamName) -> bool {
         if self.shards <= 1 || a == b {

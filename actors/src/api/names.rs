@@ -45,8 +45,8 @@ impl StreamName {
         Ok(Self(name.into()))
     }
 
-    /// The first of `{id_prefix}.0`, `{id_prefix}.1` ... that hashes to `shard`. It names a hidden aggregate
-    /// of that shard.
+    /// The name of a hidden aggregate in `shard`. Its id is the first of `{id_prefix}.0`, `{id_prefix}.1`, ... for
+    /// which the name hashes to that shard.
     ///
     /// # Errors
     /// [`InvalidId`] when the prefix does not form a valid id, or there is no such shard.
@@ -116,7 +116,7 @@ impl StreamName {
         layout.shard_of(self)
     }
 
-    /// The hash whose remainder is the stream's [shard](Self::shard).
+    /// The hash that determines the stream's [shard](Self::shard): `hash % shards`.
     #[doc(hidden)]
     #[must_use]
     pub fn shard_hash(&self) -> u64 {
@@ -205,7 +205,7 @@ pub fn is_valid_id(id: &str) -> bool {
     id.len() <= MAX_ID_BYTES && parts.all(is_part) && !matches!(id, "." | "..")
 }
 
-/// Hidden types have their own sharding rules, so their ids allow no partition.
+/// Whether `id` is valid for this type. Hidden types have their own sharding rules, so their ids may have no partition.
 fn is_valid_name(aggregate_type: &str, id: &str) -> bool {
     is_valid_id(id) && !(aggregate_type.starts_with('_') && id.as_bytes().contains(&PARTITION_END))
 }

@@ -53,7 +53,7 @@ impl<S> fmt::Debug for Presenter<S> {
     }
 }
 
-/// The caller and aggregate of a read.
+/// What a presenter knows about a read: who the caller is, and which aggregate is read.
 #[derive(Debug, Clone, Copy)]
 pub struct Viewer<'a> {
     pub(crate) id: &'a str,
@@ -73,7 +73,7 @@ impl Viewer<'_> {
         self.identity.principal.as_deref()
     }
 
-    /// The caller's roles that the policy defines; none without `[auth]`.
+    /// The caller's roles, limited to those that the policy defines. Empty without `[auth]`.
     #[must_use]
     pub fn roles(&self) -> &[String] {
         &self.identity.roles

@@ -142,7 +142,7 @@ pub struct EventMeta<'a> {
     pub time: Timestamp,
     /// The sender of the command, if known.
     pub principal: Option<&'a str>,
-    /// The real-world time, if the client sent one.
+    /// When the event happened in the real world, if the client sent that time with the command.
     pub occurred_at: Option<Timestamp>,
 }
 

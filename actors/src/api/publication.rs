@@ -76,8 +76,9 @@ pub trait Publication: Debug + Send + Sync + 'static {
     /// A one-sentence description for subscribers.
     const DESCRIPTION: &'static str;
 
-    /// Whether messages have `previoussequence`, the `sequence` of the aggregate's previous public event, so that
-    /// receivers can detect gaps. Finding it may map up to 1,000 earlier events again.
+    /// Whether messages have the attribute `previoussequence`, with which receivers can detect gaps. It holds the
+    /// `sequence` of the aggregate's previous public event. To find that, the node may map up to 1,000 earlier events
+    /// again.
     const PREVIOUS_SEQUENCE: bool = false;
 
     /// The public events: an enum with named fields. A variant's serde name is the CloudEvents
@@ -124,8 +125,8 @@ impl<E: 'static> Mappings<E> {
         self
     }
 
-    /// Maps the events of an aggregate type. `map` also gets the state right after each event, however late
-    /// the delivery is.
+    /// Maps the events of an aggregate type. `map` also gets the state as it was right after the event, even if the
+    /// aggregate has changed by the time of delivery.
     #[must_use]
     pub fn on_with_state<A: Aggregate>(mut self, map: StatefulFn<A, E>) -> Self {
         let mapping = Typed::<A, E>::Stateful(map);
@@ -133,10 +134,10 @@ impl<E: 'static> Mappings<E> {
         self
     }
 
-    /// Maps the erasure of an aggregate of this type. It is the aggregate's last message; earlier ones that
-    /// are not delivered by then are dropped.
+    /// Maps the erasure of an aggregate of this type to the aggregate's last message. Earlier messages that are still
+    /// undelivered at the time of the erasure are dropped.
     ///
-    /// `map` gets only what outlasts a purge, so `principal` and `occurred_at` are `None`.
+    /// `map` gets only the metadata that a purge leaves, so `principal` and `occurred_at` are `None`.
     #[must_use]
     pub fn on_erased<A: Aggregate>(mut self, map: ErasedFn<E>) -> Self {
         self.erased.push((A::TYPE, map));
@@ -179,7 +180,7 @@ pub(crate) type AnyState = Box<dyn Any + Send + Sync>;
 /// A public event and its place in the stream.
 pub(crate) struct Mapped<E> {
     pub(crate) sequence_number: u64,
-    /// Above 0 for the later parts of a stored event that an upcaster splits.
+    /// If an upcaster split the stored event, the index of the part that was mapped; otherwise 0.
     pub(crate) part: usize,
     /// The event, or the mapping's panic message.
     pub(crate) event: Result<E, String>,
@@ -197,7 +198,7 @@ pub(crate) trait Mapping<E>: Send + Sync {
         cached: Option<AnyState>,
     ) -> BoxFuture<'a, Result<Option<AnyState>, LoadError>>;
 
-    /// Maps the events of a record, and advances `state` past them. `None` is the initial state.
+    /// Maps the events of a record, and applies them to `state`. A `state` of `None` stands for the initial state.
     fn map(
         &self,
         shard: ShardId,

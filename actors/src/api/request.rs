@@ -17,7 +17,7 @@ use crate::runtime::admission::Charge;
 
 /// The `pointer` that identifies a [`FailureKind::Internal`] as [`Failure::erased`].
 const ERASED_POINTER: &str = "/erased";
-/// The `pointer` that identifies [`Failure::with_used_key`]. Unknown to release 0.3.0.
+/// The `pointer` that identifies [`Failure::with_used_key`]. Nodes that run release 0.3.0 do not recognize it.
 const ERASED_KEY_POINTER: &str = "/erased/key";
 /// The `pointer` that identifies [`Failure::module_failed`].
 const MODULE_POINTER: &str = "/module";
@@ -41,8 +41,8 @@ pub struct CommandRequest {
     /// Whether the key is known to be unused, which skips the journal lookup. Only the code that generated
     /// the key may set this, and only on the first attempt.
     pub key_is_new: bool,
-    /// Identifies one client request across the router's attempts, and is stored with the events. An attempt
-    /// that finds its own id gets the original reply, not marked as a replay.
+    /// Identifies one client request across the router's attempts, and is stored with the events. If an attempt finds
+    /// events stored under the same request id, it gets the original reply with `replayed` false.
     pub request_id: Option<u64>,
     /// The condition under which the command runs.
     pub precondition: Precondition,
@@ -109,9 +109,9 @@ pub enum Precondition {
     Any,
     /// `If-Match: "n"`.
     AtSequence(u64),
-    /// `If-Match: *`: it exists.
+    /// `If-Match: *`: the aggregate exists.
     Exists,
-    /// `If-None-Match: *`: it does not exist yet.
+    /// `If-None-Match: *`: the aggregate does not exist yet.
     Absent,
     /// `If-Match` with an entity tag that no aggregate can have.
     Never,
@@ -201,9 +201,9 @@ pub struct Failure {
     pub detail: String,
     /// When to try again, for kinds that may be retried.
     pub retry_after: Option<Duration>,
-    /// A JSON pointer to the error in the body, for [`FailureKind::MalformedBody`], and for
-    /// [`FailureKind::Hypothesis`] if one event caused it. With [`FailureKind::Internal`], it points to the
-    /// decided event that cannot be stored; the command is then known not to have been applied.
+    /// A JSON pointer to the cause. For [`FailureKind::MalformedBody`], and for a [`FailureKind::Hypothesis`] that one
+    /// event caused, it points into the request's body. For [`FailureKind::Internal`], it points to the decided event
+    /// that cannot be stored; the command is then known not to have been applied.
     pub pointer: Option<String>,
 }
 
@@ -256,7 +256,8 @@ impl Failure {
         }
     }
 
-    /// The failure for a feature, named by `what`, that needs a data format which some member may be unable to read.
+    /// The failure for using a feature before the cluster has enabled the data format that it needs. `what` names the
+    /// feature.
     pub(crate) fn needs_format(format: u32, what: &str) -> Self {
         let detail = format!(
             "{what} needs data format {format}, which is enabled only once every member of the cluster is known to \
@@ -275,8 +276,8 @@ impl Failure {
         Self::needs_format(2, "this")
     }
 
-    /// Whether the request failed because it needs a newer data format, as in [`Self::format_gate`]. No other
-    /// `NotReady` failure sets `pointer`.
+    /// Whether the request failed because it needs data format 2, as in [`Self::format_gate`]. No other `NotReady`
+    /// failure sets `pointer`.
     #[doc(hidden)]
     #[must_use]
     pub fn is_format_gate(&self) -> bool {

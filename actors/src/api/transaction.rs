@@ -1,8 +1,8 @@
 //! Transactions: one decision over several aggregates of a partition, stored atomically.
 //!
-//! In the id `acme!a-1`, `acme` is the partition. Aggregates of one partition share a shard, whatever
-//! their types. In a cluster of one shard, all aggregates count as one partition. So do those of a
-//! [boundary](super::layout::Layout).
+//! In the id `acme!a-1`, `acme` is the partition. Aggregates of one partition share a shard, whatever their types. The
+//! aggregates of a [boundary](super::layout::Layout) also count as one partition, and so do all aggregates of a cluster
+//! with one shard.
 
 pub(crate) mod members;
 
@@ -80,7 +80,7 @@ pub trait Transaction: Debug + DeserializeOwned + JsonSchema + Send + Sized + 's
     type Rejection: Error + JsonSchema + PartialEq + Send + Serialize;
 
     /// Names every aggregate that [`Self::decide`] may read or change. They need not exist yet. The idempotency key is
-    /// stored under the first participant, so a retry finds it only if it names that aggregate too.
+    /// stored under the first participant, so a retry is recognized only if it has that participant too.
     fn participants(&self, all: &mut Participants);
 
     /// Sends commands to the participants and checks their states. If it returns `Ok`, the events of all
@@ -170,7 +170,7 @@ pub(crate) fn check_partition(
     }
 }
 
-/// Validates an id. `index` is the list item to report in errors.
+/// Validates an id and builds its stream name. `index` is the request's list item that named it, for error messages.
 pub(crate) fn stream_name(
     aggregate_type: &str,
     id: &str,
@@ -205,13 +205,15 @@ impl Debug for Tx<'_> {
 }
 
 impl<'a> Tx<'a> {
-    /// Sends a command to a participant, and applies the events to its state. The command may be hidden from HTTP
-    /// clients.
+    /// Sends a command to a participant, and applies the events to its state. The command may be one that HTTP clients
+    /// cannot send.
     ///
     /// # Errors
     /// When the aggregate rejects the command. The client gets that rejection with the command's `index`, unless the
-    /// transaction returns one of its own instead. Also when the aggregate is not a participant, [`MAX_ITEMS`] commands
-    /// were sent before, or the node validates commands and this one violates its schema.
+    /// transaction returns its own rejection instead.
+    ///
+    /// Also when the aggregate is not a participant, when [`MAX_ITEMS`] commands have already been sent, or when the
+    /// node validates commands and this one violates its schema.
     pub fn send<A: Aggregate>(&mut self, id: &str, command: A::Command) -> Result<(), Refused>
     where
         A::Command: Serialize,
@@ -299,7 +301,7 @@ impl<'a> Tx<'a> {
         self.members
     }
 
-    /// Sends a command that a module has written as JSON.
+    /// Sends a command from a module. `parsed` is the result of parsing the command's JSON.
     pub(crate) fn send_parsed(
         &mut self,
         participant: usize,
@@ -348,13 +350,14 @@ impl<'a> Tx<'a> {
         Err(self.refuse_item(participant, mismatch))
     }
 
-    /// Records an item that only checks a condition.
+    /// Counts an item of the transaction that only has a precondition and no command, and adds its result.
     pub(crate) fn observe(&mut self, participant: usize) {
         self.members.observe(participant);
         self.items += 1;
     }
 
-    /// The transaction's outcome. A rejection in `returned` overrides a command's rejection, but never a failure.
+    /// The transaction's outcome, given what `decide` has `returned`. The transaction's own rejection overrides a
+    /// command's rejection, but never a failure.
     pub(crate) fn finish<R>(self, returned: Result<(), Abort<R>>) -> Result<(), Ended<R>> {
         let is_rejection = |aborted: &Aborted| matches!(aborted.answer, Answer::Rejected { .. });
         match (self.aborted.into_inner(), returned) {

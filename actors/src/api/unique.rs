@@ -88,7 +88,8 @@ pub(crate) fn values_of<S>(
     Ok(values)
 }
 
-/// The rejection names neither the value nor its holder, which may be another tenant's.
+/// The rejection for a taken value of the unique function `name`. It reveals neither the value nor its holder, which
+/// may belong to another tenant.
 pub(crate) fn value_taken(name: &str) -> Answer {
     Answer::Rejected {
         code: VALUE_TAKEN.to_owned(),

@@ -1,7 +1,8 @@
-//! The stored form of a call: a [`Delivery`] to a hidden aggregate that keeps its outcome. Format 3.
+//! The stored form of a call: a [`Delivery`] to a hidden aggregate that keeps its outcome. Needs data format 3.
 //!
-//! The delivery's command has the call's name, and its input as the body. In the `done` reply, [`Fill::Outcome`] stands
-//! for the output. The hidden aggregate is in the caller's shard, so one purge removes both caller and outputs.
+//! The delivery's command has the call's name, and the call's input as its body. In the `done` reply, [`Fill::Outcome`]
+//! marks the field that receives the output. The hidden aggregate is in the caller's shard, so that purging an erased
+//! caller also removes the outputs of its calls.
 
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
@@ -18,7 +19,7 @@ use crate::api::names::{InvalidId, StreamName, hash_name};
 /// The hidden type that stores the outcomes of calls.
 pub const CALL_TYPE: &str = "_call";
 
-/// The hidden stream for `source`'s calls of this name. Sharing it keeps them in order.
+/// The hidden stream for `source`'s calls of this name. They all go to this one stream, which keeps them in order.
 ///
 /// Its id is `name.<the source's shard hash>-<the hash of the source's name>`. If the source is in a boundary, the
 /// boundary's number replaces the shard hash before the call is stored.
@@ -30,8 +31,8 @@ pub fn target(name: &str, source: &StreamName) -> Result<StreamName, InvalidId> 
     StreamName::new(CALL_TYPE, &format!("{name}.{place:016x}-{hash:016x}"))
 }
 
-/// Renames a call's target, preserving its length, so that `layout` puts it in `source`'s shard. Returns whether it
-/// changed. Ignores other streams.
+/// Renames a call's `target` so that `layout` puts it in `source`'s shard. The name keeps its length. Returns whether
+/// the name changed. Does nothing if `target` is not a call stream.
 fn place_target(target: &mut StreamName, source: &StreamName, layout: &Layout) -> bool {
     let placed = || {
         let (old, new) = (
@@ -105,7 +106,7 @@ pub fn relocated(record: &Record, layout: &Layout) -> Result<Option<Record>, Cod
     Record::from_stored(bytes.into()).map(Some)
 }
 
-/// The shard hash of a call's [`target`], given as `type NUL id`; `None` for any other stream.
+/// The caller's shard hash, taken from the name (`type NUL id`) of a call's [`target`]; `None` for any other stream.
 pub(crate) fn source_hash(name: &[u8]) -> Option<u64> {
     let id = name.strip_prefix(CALL_TYPE.as_bytes())?;
     let id = str::from_utf8(id.strip_prefix(b"\0")?).ok()?;
@@ -137,7 +138,7 @@ pub fn provider_key(effect: &PendingEffect) -> String {
         if matches!(index, 4 | 6 | 8 | 10) {
             key.push('-');
         }
-        // The version and variant of RFC 9562 that providers check for.
+        // Set the UUID version and variant bits (RFC 9562), which external services may validate.
         let byte = match index {
             6 => (byte & 0x0f) | 0x40,
             8 => (byte & 0x3f) | 0x80,
@@ -174,7 +175,8 @@ impl Delivery {
         self.call_name().is_some() && matches!(reply.fill, Fill::Outcome(_))
     }
 
-    /// Example reply commands, to check that they parse. Without `output`, they keep their declared placeholder.
+    /// The delivery's reply commands with sample values filled in, for checking that they parse. A field for a call's
+    /// output gets `output`, or keeps its declared placeholder if `output` is `None`.
     #[must_use]
     pub fn sample_replies(&self, output: Option<&RawValue>) -> Vec<JsonCommand> {
         let sample = |reply: &Reply| match (self.fills_output(reply), output) {

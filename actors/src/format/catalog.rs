@@ -1,11 +1,12 @@
 //! The catalog lists every serialized structure (shape) that a cluster's stored events and states may have.
 //!
-//! A stored event starts with a number, its *tag*. The tag and the event's version together identify the *layout* needed
-//! to decode it. An event's tag is normally the index of its enum variant. It gets a fresh tag instead if that index is
-//! already in use, or if its shape changes without a new version. Older binaries refuse to decode the fresh tag.
+//! A stored event starts with a number, its *tag*. The tag and the event's version together identify the *layout*
+//! needed to decode it. An event's tag is normally the index of its enum variant. The event gets a fresh tag instead if
+//! that index is already in use, or if its shape changes without a new version. Older binaries refuse to decode the
+//! fresh tag.
 //!
-//! Invariant: a tag and version never change their meaning, unless the code
-//! [accepts](crate::evolution::Upcasters::accept) that.
+//! Invariant: a tag and version always identify the same layout, unless the application replaces that layout with
+//! [accept](crate::evolution::Upcasters::accept).
 //!
 //! The catalog is stored as JSON: never rename a field.
 
@@ -32,7 +33,8 @@ impl Catalog {
         other.0.iter().all(has)
     }
 
-    /// Merges a node's local catalog, adopting a type's shapes only if they are a superset of ours.
+    /// Merges a node's local catalog into this one. A type's local shapes are adopted only if they are a superset of
+    /// those in `self`.
     pub fn extend(&mut self, local: &Self) {
         for (name, theirs) in &local.0 {
             let ours = self.0.entry(name.clone()).or_default();
@@ -86,7 +88,8 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Checks that `declared` can read these fields. Returns the field and variant names that it adds.
+    /// Checks that `declared` can read data written with `self`. Returns the field and variant names that only
+    /// `declared` has.
     fn read_by(&self, declared: &Self) -> Result<Vec<String>, Mismatch> {
         let mut added = compare::check(&self.shape, &declared.shape)?;
         if let (Some(stored), Some(declared)) = (&self.outline, &declared.outline) {
@@ -101,8 +104,8 @@ impl Fields {
     }
 }
 
-/// One shape of the state. Snapshots and state hashes carry `stored_version`, so a shape change invalidates them, like
-/// raising `STATE_SCHEMA_VERSION`.
+/// One shape of the state. Each shape has its own `stored_version`, which snapshots and state hashes carry. So changing
+/// the shape invalidates them, just as raising `STATE_SCHEMA_VERSION` does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct StateLayout {
     version: u16,
@@ -223,7 +226,8 @@ impl fmt::Display for Conflict {
 }
 
 impl Layout {
-    /// The index of the variant that reads this layout, and the fields that the variant adds.
+    /// Checks that `declared` can read this layout. Returns the index of the event variant that reads it, and the field
+    /// and variant names that this layout lacks.
     pub(crate) fn read_by(&self, declared: &Declared) -> Result<(u32, Vec<String>), Problem> {
         let (index, event) = declared.owner(self).ok_or(Problem::NoVariant)?;
         let fields = event.fields(self.version).ok_or(Problem::NoVersion)?;
@@ -259,8 +263,8 @@ impl Layout {
             let fingerprint = format!("{:08x}", hash(self.version, &(path, &*recorded)) >> 32);
             match recorded.merged(&field.value, &field.shape) {
                 Some(merged) => *recorded = merged,
-                // The code accepts the changed default. Overwrite the entry instead of removing it, or merging a node's
-                // local catalog would restore the old default.
+                // `Upcasters::accept` allows this change of the default. Overwrite the entry instead of removing it,
+                // or merging a node's local catalog would restore the old default.
                 None if declared.accepted.contains(&(&self.event, &fingerprint)) => {
                     *recorded = field.value.stable().unwrap_or(DefaultValue::Unstable);
                 }
@@ -301,8 +305,8 @@ fn hash(version: u16, fields: &impl Serialize) -> u64 {
 /// Whether the binary may be older than the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rollback {
-    /// A binary whose shapes are already recorded may start even if it cannot read newer layouts. It refuses such
-    /// events when it encounters them.
+    /// A binary whose shapes are already recorded may start even if it cannot read layouts that were added later. It
+    /// fails to decode events with those layouts when it encounters them.
     Allowed,
     Refused,
 }
@@ -387,14 +391,15 @@ impl TypeShapes {
         }
     }
 
-    /// Adds missing layouts. Returns the highest `revision` that `declared` uses.
+    /// Adds the layouts of `declared` that are not recorded yet. Returns the highest `revision` among all layouts that
+    /// `declared` needs.
     fn add_events(&mut self, declared: &Declared) -> u32 {
         let next = self.events.iter().map(|l| l.revision).max().unwrap_or(0) + 1;
         let mut needed = 0;
         for (index, event) in (0..).zip(&declared.events) {
             for (version, fields) in (1..).zip(&event.versions) {
-                // Old versions are read but never written, so any recorded layout will do, even if the upcaster's
-                // struct differs.
+                // Only the current version needs a layout with equivalent fields. Old versions are never written, so
+                // any layout of that version will do, even if the upcaster's struct differs from it.
                 let serves = |layout: &&Layout| {
                     (event.owns(layout) && layout.version == version)
                         && (event.current != Some(version) || layout.fields.is_equivalent(fields))

@@ -70,7 +70,7 @@ pub enum CodecError {
         /// Bytes found.
         len: usize,
     },
-    /// The envelope is foreign, or from a newer release.
+    /// The bytes are not a Phalanx envelope, or come from a newer release.
     #[error("unknown envelope (magic {magic:#04x}, format {format})")]
     Envelope {
         /// The first byte.
@@ -149,8 +149,8 @@ pub(crate) fn describe(error: &bincode::error::DecodeError) -> String {
 /// Stored little-endian with variable-length integers: bincode's standard configuration.
 const CONFIG: bincode::config::Configuration = bincode::config::standard();
 
-/// The most that decoding one value may allocate. bincode allocates a string's stated length before it
-/// reads, and a failed allocation aborts the process.
+/// The most that decoding one value may allocate. The limit is needed because bincode allocates as much as a string's
+/// length prefix says before reading the string, and a failed allocation aborts the process.
 const MAX_ALLOCATED_BYTES: usize = 1 << 30;
 
 /// Serializes without an envelope; for payloads inside one.
@@ -164,7 +164,7 @@ pub fn to_bytes<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, CodecError>
 /// Reads what [`to_bytes`] wrote.
 ///
 /// # Errors
-/// When the bytes are of another shape or longer than the value.
+/// When the bytes are of another shape, or some are left over after the value.
 pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let config = CONFIG.with_limit::<MAX_ALLOCATED_BYTES>();
     whole(bytes, bincode::serde::decode_from_slice(bytes, config)?)
@@ -281,7 +281,7 @@ pub fn append<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) -> Result<(),
     Ok(())
 }
 
-/// Appends `front` and a value with one length prefix (u32 LE), so readers can skip them.
+/// Appends the bytes `front` and then `value`, under one length prefix (u32 LE), so that readers can skip both.
 ///
 /// # Errors
 /// When the type cannot be represented.

@@ -58,7 +58,7 @@ pub struct StoredEffect {
 pub enum Action {
     /// Delivers a command.
     Deliver(Box<Delivery>),
-    /// Cancels the source's timer of this name, if there is one.
+    /// Cancels the timer of this name, if the event's aggregate has one.
     Cancel(String),
 }
 
@@ -78,7 +78,7 @@ pub struct Delivery {
     pub rejected: Option<Reply>,
     /// The condition of a scheduled command.
     pub precondition: Precondition,
-    /// The business time of a scheduled command, in microseconds since the Unix epoch.
+    /// A scheduled command's `occurred_at` (its real-world time), in microseconds since the Unix epoch.
     pub occurred_at_us: Option<i64>,
 }
 
@@ -98,7 +98,7 @@ impl Delivery {
     }
 }
 
-/// A command as a client would send it. JSON stays readable when the command enum is reordered.
+/// A command as a client would send it. Unlike bincode, JSON can still be parsed after the command enum is reordered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JsonCommand {
     /// The command's name.
@@ -170,7 +170,7 @@ pub struct EffectId {
     pub source: StreamName,
     /// The triggering event's sequence number.
     pub sequence: u64,
-    /// Its index among the effects of the record.
+    /// The effect's index among the effects of its record.
     pub number: u32,
 }
 
@@ -209,7 +209,8 @@ impl FromStr for EffectId {
 pub enum Update {
     /// The effect has its outcome, or was discarded.
     Settle(EffectId),
-    /// Suspends the effect for an operator, with a reason. Also encodes a cron [repeat](cron::repeat).
+    /// Suspends the effect, with a reason, until an operator acts on it. A reserved reason instead moves a cron timer
+    /// to its next due time; see [repeat](cron::repeat).
     Park(EffectId, String),
     /// Retries the effect, resetting its chain depth.
     Unpark(EffectId),
@@ -240,8 +241,8 @@ pub struct PendingEffect {
     pub parked: Option<String>,
 }
 
-/// The idempotency key of an effect's command. No client can send it, because it has spaces; the time
-/// keeps it unique even if a recovery reuses the sequence number.
+/// The idempotency key of an effect's command. It contains spaces, which clients' keys cannot. It includes the event's
+/// time, so that it stays unique even if a recovery reuses the sequence number.
 #[must_use]
 pub fn delivery_key(id: &EffectId, time_us: i64) -> String {
     format!("{}/{} {} {time_us}", id.source, id.sequence, id.number)
@@ -259,8 +260,9 @@ pub type StepId = [u8; 16];
 
 /// The [`StepId`] of the command with this [`delivery_key`] or [`reply_key`].
 ///
-/// The key without its timestamp is unique until a restore. The other inputs distinguish steps if a restored cluster
-/// reuses the source's sequence number, or decides the command differently.
+/// The key's timestamp is left out, because it differs when a restored cluster repeats the step. The rest of the key is
+/// unique unless that cluster reuses the source's sequence number for another step, or decides the command differently.
+/// The other inputs tell such steps apart.
 pub(crate) fn step_id<'a>(
     key: &str,
     cause: &Cause,
@@ -291,7 +293,7 @@ pub enum Change {
     Update(Update),
 }
 
-/// What a committed record changes, in order.
+/// The changes that a committed record makes to its shard's pending effects, in order.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -337,8 +339,8 @@ pub fn changes(record: &Record) -> Result<Vec<Change>, CodecError> {
 }
 
 /// Whether a timer set at `now_us` resets the depth of its effect chain. Without the reset, periodic timers would
-/// reach the depth limit. True if the timer is due in the future, or if it continues a series that is catching up
-/// after an outage.
+/// reach the depth limit. True if the timer is due in the future. Also true for a periodic timer that is catching up
+/// after an outage: it is overdue, but due later than the timer that has just fired (`fired_due_us`).
 pub(crate) fn starts_chain(due_us: i64, now_us: i64, fired_due_us: Option<i64>) -> bool {
     due_us > now_us || fired_due_us.is_some_and(|fired_us| fired_us < due_us && due_us < now_us)
 }

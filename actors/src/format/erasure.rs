@@ -37,7 +37,7 @@ pub const REFUSED_CODE: &str = "erasure-refused";
 pub const NOT_ERASABLE: &str = "aggregates of this type cannot be erased";
 /// The rejection of an effect that would erase an aggregate without events.
 pub const NOT_FOUND_CODE: &str = "aggregate-not-found";
-/// The hidden type that holds a shard's running purge.
+/// The hidden aggregate type whose state is the purge that is running in a shard.
 pub const PURGE_REQUEST_TYPE: &str = "_purge";
 /// The most streams that one purge record lists.
 pub const MAX_PURGE_STREAMS: usize = 256;
@@ -50,7 +50,7 @@ const TOMBSTONE_STUB: u16 = MIXED - 3;
 pub(super) const REDACTED_BOOKKEEPING: u16 = MIXED - 4;
 pub(super) const PURGE: u16 = MIXED - 5;
 
-/// An effect removed from a stub: its event's index in the record, and its number.
+/// An effect that redaction has removed from a record: the index of its event, and its `EffectId::number`.
 type LostEffect = (u32, u32);
 
 /// The content of a purge record.
@@ -106,10 +106,11 @@ pub fn original_checksum(record: &Record) -> u32 {
     codec::stated_checksum(&record.bytes).unwrap_or_default()
 }
 
-/// The record without its events, command, principal, trace, effects, fingerprints and state hash.
+/// Builds the record's stub: a copy without its events, command, principal, trace, effects, fingerprints and state
+/// hash.
 ///
-/// The cause stays, so a restore can still order the record. Effects are removed entirely, so none is delivered without
-/// its body.
+/// The `cause` stays, so that a restore still knows which record this one depends on. Effects are removed entirely,
+/// rather than emptied, so that none is delivered without its body.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -175,9 +176,9 @@ pub fn lost_effects(record: &Record) -> Result<Vec<EffectId>, CodecError> {
 
 /// Removes the data of erased aggregates from a record. Returns `None` if the record has no such data.
 ///
-/// An erased aggregate's own records and call outputs are replaced by empty [stubs](stub). The request is removed from
-/// its receipts and transaction headers, and a stored rejection keeps only its code. The failure reason is removed
-/// from its parked effects and dead letters.
+/// An erased aggregate's own records and call outputs are replaced by empty [stubs](stub). Its receipts and
+/// transaction headers lose the request, and a stored rejection keeps only its code. Its parked effects and dead
+/// letters lose their failure reason.
 ///
 /// # Errors
 /// When the record is damaged.
@@ -310,9 +311,9 @@ pub fn tombstone(
     Draft::build(&head, &events, trailer, None, Some((&section, None)))
 }
 
-/// Builds the record that orders a purge of `streams`, as event `sequence` of a [`BOOKKEEPING_TYPE`] stream. A restore
-/// that includes this record must also include the positions in `outcomes`. The list of streams is encoded after the
-/// effects section and a `None` step id.
+/// Builds the record that tells every replica to purge `streams`, as event `sequence` of a [`BOOKKEEPING_TYPE`] stream.
+/// A restore that includes this record must also include the positions in `outcomes`. The list of streams is encoded
+/// after the effects section and a `None` step id.
 ///
 /// # Errors
 /// When it lists more than [`MAX_PURGE_STREAMS`].

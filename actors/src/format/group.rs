@@ -2,14 +2,15 @@
 //!
 //! Invariant: these records, called a *group*, are in one log entry. No view commit or restore ends inside a group.
 //!
-//! The header is a bookkeeping record with a receipt for the first participant, so it is hidden, sharded and indexed
-//! like any receipt, but its idempotency key expires. After the effects section and an empty step id, it stores the
-//! number of records that follow, the participants and each item's result. A restore changes log positions and the
-//! header's stream name, so the header stores no position and nothing depends on that name. This is format 3.
+//! The header is a bookkeeping record with a receipt for the first participant. So it is hidden, sharded and indexed
+//! like any receipt, except that its idempotency key expires. After the effects section and an empty step id, it stores
+//! the number of records that follow, the participants, and the result of each command or condition. A restore changes
+//! log positions and the header's stream name, so the header stores no position, and nothing depends on that name.
+//! Headers need data format 3.
 //!
-//! If the idempotency key [never expires](super::effects::transactions), it is not indexed for the header. Instead the
-//! group ends with a receipt, which has the header's content and a record count of zero. A restore that splits the
-//! group drops only the header.
+//! If the transaction's idempotency key [never expires](super::effects::transactions), the key is stored in a separate
+//! receipt at the end of the group. That receipt is encoded like a header with a record count of zero, and lists the
+//! group's records. If a restore spreads the group over several shards, it drops the header but keeps the receipt.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +23,8 @@ use super::record::{
 };
 use crate::api::names::StreamName;
 
-/// The flags that distinguish a transaction header from other bookkeeping records. Receipts also have
-/// `FLAG_LASTING_KEY`, and updates to pending effects lack [`FLAG_CREATED`].
+/// The flags of a transaction header. They tell it from other bookkeeping records: a receipt has `FLAG_LASTING_KEY` in
+/// addition, and an update to pending effects lacks [`FLAG_CREATED`].
 const HEADER_FLAGS: u8 = FLAG_CREATED | FLAG_EFFECTS;
 
 /// A transaction header's content, apart from the request.
@@ -45,7 +46,7 @@ pub(crate) struct Item {
     pub(crate) participant: usize,
     /// The aggregate's sequence number afterwards.
     pub(crate) sequence_number: u64,
-    /// 0 if the item has no record.
+    /// The number of the command's events; 0 if the item has no record.
     pub(crate) event_count: u32,
 }
 
@@ -134,7 +135,8 @@ pub fn members(record: &Record) -> u32 {
     read.map_or(0, |(members, _)| members)
 }
 
-/// The length of the longest prefix that splits no transaction. `records` must start at a transaction boundary.
+/// The length of the longest prefix of `records` that does not end inside a transaction. `records` must not start
+/// inside one.
 #[must_use]
 pub fn whole(records: &[Record]) -> usize {
     let mut tracker = Tracker::default();

@@ -1,8 +1,8 @@
 //! Decides whether two requests are the same command under the same idempotency key.
 //!
-//! Keys and the fingerprint in a record's head are stored exactly as the client sent them;
-//! equivalent spellings are recognised on lookup. So a byte-identical retry gets its stored reply
-//! even across releases during an upgrade.
+//! A record's head stores the key, and a fingerprint of the body, exactly as the client sent them. Equivalent
+//! spellings are recognised only on lookup. So a byte-identical retry gets its stored reply even if, during an upgrade,
+//! a node with another release handles it.
 
 use super::variant::json_text;
 

@@ -1,12 +1,12 @@
 //! Lasting idempotency keys: they never expire, and every outcome under them is stored.
 //!
 //! An ordinary key remembers only commands that stored events, so a rejected command is decided again on a retry. Under
-//! a lasting key, a duplicate must never be decided again, so an outcome without events is stored as a *receipt*. A
-//! rejection that the command names as *retryable* is not stored.
+//! a lasting key, a duplicate must never be decided again, so an outcome without events is stored as a *receipt*. The
+//! exception is a rejection whose code the sender has listed as *retryable*: it is not stored.
 //!
 //! The public API and the node protocol encode a lasting key in `CommandRequest::idempotency_key`; within a node it
-//! is a field of the `CommandEnvelope`. A receipt travels inside an `Accepted`, and the request to store a refusal
-//! travels as a command. This file alone knows these encodings.
+//! is a field of the `CommandEnvelope`. A receipt is encoded as an `Accepted` reply, and a request to store a refusal
+//! is encoded as a command. Only this file knows these encodings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -15,7 +15,7 @@ use super::effects::{BOOKKEEPING_TYPE, EffectId, JsonCommand};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, CommandRequest, EventView, Failure, FailureKind};
 
-/// Starts an encoded [`LastingKey`]. Every transport rejects it in client keys.
+/// The first character of an encoded [`LastingKey`]. Every transport rejects it in clients' keys.
 const MARKER: char = '\0';
 
 /// The name of [`Refusal::command`]. Release 0.2.0 rejects it as unknown.
@@ -43,7 +43,8 @@ pub struct LastingKey {
     pub key: String,
     /// `None` for a client's command.
     pub cause: Option<Cause>,
-    /// If a timer sent the command, its name and effect id. The command is dropped if the timer is no longer current.
+    /// If a timer sent the command, the timer's name and effect id. The command is dropped if that timer has since been
+    /// cancelled or replaced.
     pub timer: Option<(String, EffectId)>,
 }
 
@@ -301,7 +302,7 @@ fn is_receipt(reply: &Accepted) -> bool {
     matches!(&*reply.events, [only] if only.sequence_number == 0)
 }
 
-/// Converts a receipt to its stored answer. Other replies pass through.
+/// If `reply` encodes a receipt, returns the answer stored in it. Any other reply is returned as `Answer::Accepted`.
 #[must_use]
 pub fn open_receipt(reply: Accepted) -> Answer {
     if !is_receipt(&reply) {

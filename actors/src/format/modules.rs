@@ -5,15 +5,15 @@
 //! event    0xFE | revision, name (bincode) | data (JSON)
 //! ```
 //!
-//! Each event records the module *revision* in which the code that produced it became active. A reader that lacks
-//! that revision must wait. No event of a Rust type begins with `0xFE`.
+//! Each event records the module *revision* that activated the code which produced the event. A node that does not
+//! have that revision yet must wait for it before reading the event. No event of a Rust type begins with `0xFE`.
 //!
 //! | stream of `_modules` | holds |
 //! |---|---|
-//! | `code.<SHA-256>` | a source, a manifest or an index. These are in the shard of the head, and stand before it |
+//! | `code.<SHA-256>` | a source, a manifest or an index. It is in the shard of `code.head`, and is written first |
 //! | `code.head` | the newest revision, with the hash of its index |
 //! | `code.check` | the newest revision whose background check has ended, with its results |
-//! | one in each shard | its *marker*: the oldest revision with which the shard's leaders may decide |
+//! | one in each shard | the shard's *marker*: the oldest revision with which its leaders may decide |
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -139,7 +139,7 @@ pub fn stored_events(record: &Record) -> Result<Vec<(&str, u16, &str)>, CodecErr
     Ok(events)
 }
 
-/// What a stream of [`ModuleLog`] holds as of this record; `None` for any other record.
+/// The state of a [`ModuleLog`] stream after this record; `None` if the record belongs to another type.
 #[must_use]
 pub fn content_of(record: &Record) -> Option<Content> {
     if record.stream.aggregate_type() != MODULES_TYPE {

@@ -93,8 +93,9 @@ impl Encoding {
     }
 }
 
-/// Uses human-readable mode, which serde assumes when reading `flatten` and tagged enums. Otherwise a type with two
-/// representations, such as `IpAddr`, would be written in one and read in the other.
+/// Appends `value` as MessagePack, in serde's human-readable mode. Serde assumes that mode when it reads `flatten` and
+/// tagged enums, so a type with two representations, such as `IpAddr`, would otherwise be written in one and read in
+/// the other.
 fn append_message_pack<T: Serialize>(out: &mut Vec<u8>, value: &T) -> Result<(), CodecError> {
     let writer = rmp_serde::Serializer::new(out);
     let mut writer = writer.with_struct_map().with_human_readable();
@@ -223,7 +224,7 @@ pub(crate) fn append_checked<T: Debug>(
         out.truncate(start);
         write(encoding, out).map_err(|error| error.to_string())?;
         let written = out.get(start..).unwrap_or_default();
-        // bincode may feed a domain's `Deserialize` the bytes of other fields, on which it may panic.
+        // bincode may pass a domain type's `Deserialize` the bytes of the wrong field, which may make it panic.
         let copy = guarded(|| read(written).map_err(|error| error.to_string()))?;
         if is_same(value, &copy) {
             Ok(copy)
@@ -240,8 +241,9 @@ pub(crate) fn append_checked<T: Debug>(
     })
 }
 
-/// Compares `Debug` output, ignoring item order because equal hash maps iterate differently. For values without
-/// `PartialEq`; unlike comparing encodings, it sees fields that serde skips.
+/// Compares two values by their `Debug` output, for values that `PartialEq` cannot compare. Unlike a comparison of
+/// their encodings, this sees fields that serde skips. Item order is ignored, because equal hash maps may iterate in
+/// different orders.
 pub(crate) fn debug_eq<T: Debug>(a: &T, b: &T) -> bool {
     DebugDigest::of(a) == DebugDigest::of(b)
 }

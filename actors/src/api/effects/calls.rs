@@ -25,7 +25,7 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// The input of a call. It is stored as JSON until the call has its outcome.
 pub trait Call: Serialize + DeserializeOwned + Send + 'static {
-    /// Its name in settings, metrics and stored effects: 1 to 64 of `a-z`, `0-9`, `_` and `-`.
+    /// The call's name in settings, metrics and stored effects: 1 to 64 characters from `a-z`, `0-9`, `_` and `-`.
     const NAME: &'static str;
 
     /// What its handler returns, at most [`MAX_CALL_OUTPUT_BYTES`] as JSON. It is stored for ever.
@@ -68,8 +68,8 @@ impl Attempt {
         self
     }
 
-    /// The idempotency key to give the provider: a UUID that is the same for every attempt of this call, on
-    /// every node.
+    /// The idempotency key to pass to the external service: a UUID that is the same for every attempt of this call,
+    /// on every node.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
@@ -98,8 +98,8 @@ pub struct CallError {
 }
 
 impl CallError {
-    /// The provider has refused permanently. The calling aggregate gets its `rejected` reply with this code, such as
-    /// `card-declined`, of 1 to 200 bytes.
+    /// The external service has refused permanently. The calling aggregate gets its `rejected` reply with `code`,
+    /// such as `card-declined`. The code must be 1 to 200 bytes long.
     #[must_use]
     pub fn rejected(code: impl Into<String>) -> Self {
         Self {
@@ -307,7 +307,8 @@ where
     }
 }
 
-/// Builds the reply, checking that the placeholder in `field` has the output's type.
+/// Builds a reply whose `field` will receive the call's output. Checks that the field's current value, a
+/// placeholder, parses as `Option<C::Output>`.
 fn output_reply<C: Call>(command: JsonCommand, field: &str) -> Result<Reply, EffectError> {
     let mut fields: BTreeMap<String, Box<RawValue>> =
         serde_json::from_str(&command.body).unwrap_or_default();

@@ -18,7 +18,7 @@ use crate::format::effects::{Delivery, Timer};
 use crate::format::variant::brief;
 
 const MAX_EXPRESSION_BYTES: usize = 200;
-/// The highest value of each field, from the weekday back to the second.
+/// The highest value of each cron field, in reverse order: weekday, month, day, hour, minute, second.
 const FIELD_MAXIMA: [u8; 6] = [7, 12, 31, 23, 59, 59];
 
 /// Why a schedule has no next time.
@@ -94,7 +94,7 @@ impl Cron<'_> {
                 .find_next_occurrence(&local, false)
                 .map_err(|_| InvalidCron::Never)?;
             let time = first_instant(&zone, local.0).ok_or(InvalidCron::Never)?;
-            // `time` may be in the past if a clock change repeats the hour of `after`.
+            // `time` may precede `after` if a clock change repeats an hour and `after` lies in the repetition.
             if time > after {
                 return Ok(time);
             }
@@ -102,7 +102,8 @@ impl Cron<'_> {
     }
 }
 
-/// The first instant with this local time, or the transition that skips it.
+/// The first instant at which clocks in `zone` show `local`. If a clock change skips `local`, the instant of that
+/// change.
 fn first_instant(zone: &TimeZone, local: DateTime) -> Option<Timestamp> {
     let found = zone.to_ambiguous_timestamp(local);
     let earlier = found.earlier().ok()?;
@@ -148,8 +149,8 @@ fn check_dialect(expression: &str) -> Result<(), InvalidCron> {
     }
 }
 
-/// A time without a zone, for the `croner` crate. Given a zone, `croner` loses an occurrence when a clock change jumps
-/// over it into the next day.
+/// A time without a zone, for the `croner` crate. Given zoned times, `croner` misses an occurrence if a clock change
+/// skips its time and lands in the next day.
 #[derive(Clone)]
 struct LocalTime(DateTime);
 
@@ -171,7 +172,7 @@ impl CronDateTime for LocalTime {
     fn resolve_civil(&self, it: CivilDateTime) -> Result<Resolution<Self>, CronError> {
         let [month, day, hour, minute, second] =
             [it.month(), it.day(), it.hour(), it.minute(), it.second()].map(|part| part as i8);
-        // croner searches no further than the year 5000.
+        // The year fits an `i16`, because croner searches no further than the year 5000.
         let local = DateTime::new(it.year() as i16, month, day, hour, minute, second, 0);
         Ok(Resolution::Single(Self(
             local.map_err(|_| CronError::InvalidTime)?,

@@ -16,10 +16,10 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         self.deliver(erasure(T::TYPE, id))
     }
 
-    /// Erases this aggregate at `at`, in place of any time that was set before.
+    /// Schedules this aggregate's erasure for `at`, replacing any erasure that was scheduled before.
     ///
     /// If [`erase`](Aggregate::erase) refuses at that time, the aggregate stays. The node logs a warning, and
-    /// counts it in `phalanx_erasures_refused_total`.
+    /// counts the refusal in `phalanx_erasures_refused_total`.
     pub fn erase_at(&mut self, at: Timestamp) {
         let timer = Some(Timer {
             name: ERASE_TIMER.to_owned(),

@@ -1,7 +1,7 @@
 //! Guards: checks of an effect's command against the states of other aggregates, just before its delivery.
 //!
-//! Guards are not stored, but their rejections are: at the target, under the effect's idempotency key. So a later
-//! attempt cannot change the effect's outcome.
+//! Only a guard's rejection is stored: at the target aggregate, under the effect's idempotency key. So a later
+//! delivery attempt cannot change the effect's outcome.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,8 @@ impl Guard<'_> {
     /// An aggregate's current state, parsed from its JSON; the default if it has no events.
     ///
     /// # Errors
-    /// Pass every error on with `?`: the guard is run again once the state is read.
+    /// The state has not been loaded yet, or cannot be read. Pass every error on with `?`, so that the runtime can load
+    /// the state and run the guard again.
     pub fn state<T: Aggregate>(&self, id: &str) -> Result<T::State, GuardError> {
         let failed = |reason: String| GuardError(Stop::Failed(reason));
         let stream = StreamName::new(T::TYPE, id).map_err(|error| failed(error.to_string()))?;
@@ -93,7 +94,7 @@ pub(crate) fn rejecting(code: &str) -> JsonCommand {
     Refusal::rejection(code, "the guard of the command's sender has rejected it").command()
 }
 
-/// Timers and transactions have no guard.
+/// Whether the sender's guard must check `delivery`. Timers and transactions have no guard.
 pub(crate) fn applies_to(delivery: &Delivery) -> bool {
     delivery.timer.is_none() && delivery.command.transaction().is_none()
 }

@@ -15,15 +15,15 @@ impl<'a, A: Aggregate> Effects<'a, A> {
     /// Sends a transaction, which must be registered on the node. It has exactly one outcome. A rejection's code comes
     /// from the transaction or from one of its commands.
     ///
-    /// It is delivered in order with this aggregate's commands to the first participant. No [guard](Aggregate::guard)
-    /// checks it.
+    /// It keeps its order relative to the commands that this aggregate sends to the transaction's first participant.
+    /// No [guard](Aggregate::guard) checks it.
     pub fn transact<T: Transaction + Serialize>(&mut self, transaction: T) -> Replies<'_, 'a, A> {
         let delivery = self.transaction_delivery(&transaction);
         self.deliver(delivery)
     }
 
-    /// Like [`timer`](Self::timer), with a transaction. With several shards, its participants must be in this
-    /// aggregate's partition.
+    /// Like [`timer`](Self::timer), but sends a transaction. If the cluster has several shards, the transaction's
+    /// participants must be in this aggregate's partition.
     pub fn timer_transaction<T: Transaction + Serialize>(
         &mut self,
         name: &str,
@@ -40,7 +40,8 @@ impl<'a, A: Aggregate> Effects<'a, A> {
         self.deliver(timer);
     }
 
-    /// Like [`cron`](Self::cron), with a transaction as in [`timer_transaction`](Self::timer_transaction).
+    /// Like [`cron`](Self::cron), but sends a transaction. Its participants are restricted as in
+    /// [`timer_transaction`](Self::timer_transaction).
     pub fn cron_transaction<T: Transaction + Serialize>(
         &mut self,
         name: &str,

@@ -16,7 +16,7 @@ use crate::format::codec::{self, CodecError};
 use crate::format::payload::Encoding;
 use crate::format::shape::{Shape, writer};
 
-/// The differences between this binary's types and a compatible catalog.
+/// The differences between this binary's event and state types and those recorded in a compatible catalog.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Translation {
     /// The version stored in snapshots and state hashes.
@@ -24,7 +24,7 @@ pub(crate) struct Translation {
     /// How to read each stored tag and version. Empty if events need no translation, because every tag is its variant's
     /// index and every shape is this binary's.
     sources: Vec<Source>,
-    /// The current shape of each variant; `None` if it is retired.
+    /// Each event variant's current version and shape in this binary; `None` for a retired variant.
     own: Vec<Option<(u16, Shape)>>,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Translation {
 struct Source {
     tag: u32,
     version: u16,
-    /// The variant's index, or why this binary cannot read the layout.
+    /// The index of the event variant to decode into, or why this binary cannot read these events.
     variant: Result<u32, String>,
     /// The stored shape; `None` if it equals this binary's.
     shape: Option<Shape>,
@@ -116,8 +116,8 @@ impl Translation {
         Ok((*variant, source.shape.as_ref()))
     }
 
-    /// Re-encodes an event in each recorded layout that may fit it. The oldest layout comes first, because more
-    /// binaries can read it. `json` is called only for MessagePack.
+    /// Re-encodes an event in each of the catalog's layouts (tag and shape) that may fit it. The oldest comes first,
+    /// because more binaries can read it. `json` returns the event as JSON, and is called only for MessagePack events.
     pub(super) fn stored_forms<'a>(
         &'a self,
         encoded: &'a [u8],
@@ -166,7 +166,7 @@ fn uses(json: &Value, names: &[String]) -> bool {
 /// The active translation of one aggregate type.
 #[derive(Debug, Default)]
 pub(crate) struct TranslationSlot {
-    /// Lets the common case skip the lock.
+    /// Whether events need translation. Usually they do not, and readers can skip the lock on `current`.
     translates_events: AtomicBool,
     /// The installed translation, and a token that is alive while any node still uses it.
     current: RwLock<(Option<Arc<Translation>>, Weak<()>)>,
@@ -186,7 +186,7 @@ impl TranslationSlot {
         Some(token)
     }
 
-    /// `None` while events need no translation.
+    /// The installed translation, or `None` if events need none.
     pub(super) fn for_events(&self) -> Option<Arc<Translation>> {
         if !self.translates_events.load(Ordering::Acquire) {
             return None;

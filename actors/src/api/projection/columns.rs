@@ -1,6 +1,7 @@
 //! A set of a table's columns.
 //!
-//! Invariant: a set contains every column added to it. For a very wide table it may contain more.
+//! Invariant: a set contains every column added to it. If the table has more than 63 columns, the set may also contain
+//! columns that were never added.
 
 use super::row::Value;
 

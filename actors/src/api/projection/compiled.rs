@@ -1,5 +1,5 @@
-//! The Rust aggregate types whose events a view reads. A new binary can change their code without passing a deployment
-//! check, so the read side keeps a sample of their events to detect such changes.
+//! The Rust aggregate types whose events a view reads. Unlike a module's code, their code can change with a new binary,
+//! without any deployment check. The read side keeps a sample of their events to detect such changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ impl CompiledSources {
         self.0.keys().copied()
     }
 
-    /// Calls `each` with a hash of every event's aggregate type, name and stored version. Ignores other types'
-    /// records.
+    /// Calls `each` once per event in `record`, with a hash of the event's aggregate type, name and stored version.
+    /// Does nothing if the record is not of a source type.
     pub fn event_kinds(&self, record: &Record, mut each: impl FnMut(u64)) {
         let Some((rules, view)) = self.open(record) else {
             return;

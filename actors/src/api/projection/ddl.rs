@@ -70,14 +70,14 @@ pub fn create_table(table: &Table, dialect: Dialect, stored_as: &str) -> Vec<Str
     for (number, columns) in (1..).zip(table.sql_indexes()) {
         let column = |name: &Cow<'_, str>| {
             let nullable = table.find(name).is_some_and(|column| column.nullable);
-            // Match the sort order of views.
+            // Views sort nulls first, so the index must too.
             let order = match dialect {
                 Dialect::Postgres if nullable => " NULLS FIRST",
                 Dialect::Postgres | Dialect::Sqlite => "",
             };
             format!("{}{order}", quoted(name))
         };
-        // Views break ties by key, which SQLite appends to every index implicitly.
+        // Views break ties by key, so every index needs the key column. SQLite appends it implicitly.
         let lacks_key = dialect == Dialect::Postgres
             && !columns.contains(&table.key)
             && columns.len() < MAX_POSTGRES_INDEX_COLUMNS;

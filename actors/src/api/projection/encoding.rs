@@ -119,7 +119,7 @@ pub(super) fn float_text(stored: &Value) -> Value {
     }
 }
 
-/// Converts a handler's value to the stored form of `kind`. `Err` returns a value that does not fit.
+/// Converts a handler's value to the stored form of `kind`. A value that does not fit is returned as the `Err`.
 pub(super) fn encode(kind: ColumnKind, value: Value) -> Result<Value, Value> {
     let encoded = match (kind, &value) {
         (ColumnKind::Plain, _) | (_, Value::Null) => return Ok(value),

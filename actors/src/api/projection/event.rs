@@ -51,7 +51,7 @@ pub(crate) struct DifferenceReporter {
 }
 
 impl DifferenceReporter {
-    /// Returns the error that keeps the event from being applied.
+    /// Requests the rebuild, and returns an error that keeps the event from being applied.
     pub(crate) fn report(&self) -> RuleError {
         self.differing
             .send_if_modified(|views| views.insert(self.view.to_owned()));
@@ -71,7 +71,7 @@ pub(crate) trait Body: Any + Debug + Send + Sync {
         false
     }
 
-    /// A batch handler that replaces [`Self::apply`].
+    /// The batch handler to call instead of [`Self::apply`], if there is one.
     fn batcher(&self) -> Option<&dyn Batcher> {
         None
     }
@@ -192,8 +192,8 @@ impl DecodedEvent {
         self.body.as_ref().is_ok_and(|body| body.is_erasure())
     }
 
-    /// Whether the event is handled even if its aggregate has a dead letter. Such an event replaces or resolves the
-    /// dead letter. This applies to erasures and to all events of state views.
+    /// Whether the event is handled even if its aggregate has a dead letter, which it then replaces or resolves. True
+    /// for erasures, and for all events of views whose rows are derived from states.
     #[doc(hidden)]
     #[must_use]
     pub fn supersedes_letter(&self) -> bool {

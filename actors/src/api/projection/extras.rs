@@ -1,9 +1,9 @@
 //! What a table declares beyond plain columns and indexes: lists, JSON, floats, searchable columns,
 //! links and the scope.
 //!
-//! Users may write [`Table`] as a struct literal, so it cannot gain fields. Each declaration is therefore an entry of
-//! `indexes` that starts with a marker, which is never a valid column name. It is thus stored with a view build, in a
-//! form that earlier releases can parse. Only this file knows the markers.
+//! Users may write [`Table`] as a struct literal, so it cannot gain fields. Instead, each declaration is an entry of
+//! `Table::indexes` that starts with a marker such as `#list`, which is never a valid column name. Declarations are
+//! thus stored with each build of a view, in a form that earlier releases can parse. Only this file knows the markers.
 //!
 //! Invariant: the names of derived columns and tables start with `_`, which no declared name does.
 
@@ -80,7 +80,8 @@ impl Table {
         columns.into_iter().fold(self, declare)
     }
 
-    /// Lets queries add the row of `view` whose key is in `column`, with `page[with]=NAME`.
+    /// Declares a link to `view`, whose key is held in `column`. A query with `page[with]=NAME` gets the linked row
+    /// along with each of its rows.
     #[must_use]
     pub fn link(self, name: &'static str, column: &'static str, view: &'static str) -> Self {
         self.index([LINK, name, column, view])
@@ -110,8 +111,8 @@ impl Table {
         self.declared(SEARCH).any(|name| name == column)
     }
 
-    /// Whether this is a table of search terms that also holds each word's variants. Tables created by release 0.4.0 do
-    /// not.
+    /// Whether this is a table of search terms that also holds each word's spelling variants. Tables created by release
+    /// 0.4.0 do not.
     #[doc(hidden)]
     #[must_use]
     pub fn has_variants(&self) -> bool {
@@ -135,8 +136,8 @@ impl Table {
         entries.filter(|entry| marker(entry).is_none())
     }
 
-    /// Declares that the projection's rows belong to aggregates. `state` identifies the state's schema, so changing
-    /// that triggers a rebuild.
+    /// Declares that each row of the projection belongs to one aggregate. For rows derived from states, `state` is a
+    /// fingerprint of the state's schema. It becomes part of the table definition, so a new schema triggers a rebuild.
     pub(super) fn declare_scope(&mut self, state: Option<&str>) {
         let state = state.unwrap_or_default().to_owned();
         self.indexes.push(vec![SCOPE.into(), state.into()]);
@@ -222,14 +223,14 @@ fn marker<'a>(entry: &'a [Cow<'static, str>]) -> Option<&'a str> {
     first.starts_with(MARKER_PREFIX).then_some(first)
 }
 
-/// Whether a column or table was derived from declarations.
+/// Whether this names a column or table that Phalanx has added to the declared ones.
 pub(super) fn is_derived(name: &str) -> bool {
     name.starts_with('_')
 }
 
 const FLOAT_TEXT_PREFIX: &str = "_text_";
 
-/// The hidden column with a float's decimal text, which SQL can cast to a number.
+/// The name of the hidden column that holds the float `column` as decimal text, which SQL can cast to a number.
 #[must_use]
 pub fn float_text_column(column: &str) -> String {
     format!("{FLOAT_TEXT_PREFIX}{column}")
@@ -240,7 +241,8 @@ pub(super) fn float_of(column: &str) -> Option<&str> {
     column.strip_prefix(FLOAT_TEXT_PREFIX)
 }
 
-/// The table with the items or words of a view's column.
+/// The name of the terms table for a view's `column`. That table indexes the items of a list, or the words of a
+/// searchable text.
 #[must_use]
 pub fn terms_table(column: &str) -> String {
     format!("_{column}")

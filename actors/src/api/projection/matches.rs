@@ -69,7 +69,7 @@ impl Matches {
         }
     }
 
-    /// Records the keys that a scan found. `unsaved` are the changed rows of its table.
+    /// Records the keys that a scan found. `unsaved` are the rows of the scanned table that have uncommitted changes.
     pub(super) fn scanned<'a>(
         &mut self,
         scan: &Scan,

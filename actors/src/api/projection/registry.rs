@@ -60,8 +60,8 @@ impl ProjectionDefinition {
         self.handlers.keys().copied()
     }
 
-    /// Whether the projection stops before an unreadable event. See
-    /// [`in_time_order`](super::Subscriptions::in_time_order).
+    /// Whether the projection handles events in time order. If so, it stops before an event that only a newer binary
+    /// can read. See [`in_time_order`](super::Subscriptions::in_time_order).
     #[must_use]
     pub fn is_in_time_order(&self) -> bool {
         self.in_time_order
@@ -75,7 +75,7 @@ impl ProjectionDefinition {
         self.in_time_order || self.is_of_module
     }
 
-    /// Whether each row belongs to one aggregate. Otherwise the events of all shards are merged by their times.
+    /// Whether each row belongs to one aggregate. If not, the projector merges the events of all shards by event time.
     #[doc(hidden)]
     #[must_use]
     pub fn is_scoped(&self) -> bool {
@@ -124,7 +124,7 @@ impl ProjectionDefinition {
         self.scope.as_ref().is_some_and(|it| it.state.is_some())
     }
 
-    /// A fingerprint of the view's code. For Rust views, `None` until set.
+    /// A fingerprint of the view's code. For Rust views, `None` until the read side sets it with `with_code`.
     #[doc(hidden)]
     #[must_use]
     pub fn code(&self) -> Option<u64> {
@@ -165,7 +165,8 @@ impl ProjectionDefinition {
         self
     }
 
-    /// In a state view, merges each aggregate's events into its last one. The batch must then be stored atomically.
+    /// If rows are derived from states, merges each aggregate's events into its last one. The caller must then store
+    /// the changes of all `events` atomically.
     #[doc(hidden)]
     pub fn coalesce(&self, events: &mut Vec<DecodedEvent>) {
         if self.is_of_state() {
@@ -200,8 +201,8 @@ impl ProjectionDefinition {
         }
     }
 
-    /// Whether the view neither handles erasures of this aggregate type nor declares that it keeps their rows. Such
-    /// rows stay until a purge.
+    /// Whether the view neither handles erasures of this aggregate type, nor declares that it keeps the rows of erased
+    /// aggregates. If so, an erased aggregate's rows stay until a purge.
     #[doc(hidden)]
     #[must_use]
     pub fn ignores_erasures_of(&self, aggregate_type: &str) -> bool {

@@ -100,7 +100,7 @@ impl<T: Into<Value>> From<Option<T>> for Value {
 /// A row: values by column name.
 #[derive(Debug, Clone, Default)]
 pub struct Row {
-    /// Set for a loaded row, until a column is added or removed.
+    /// The values of a row that was read from a table. Cleared when a column is added or removed; `built` is used then.
     stored: Option<StoredRow>,
     /// The row's columns and values. Used only while `stored` is `None`.
     built: Vec<(Cow<'static, str>, Value)>,
@@ -228,7 +228,7 @@ impl Row {
         stored.chain(built).map(|(name, value)| (&**name, value))
     }
 
-    /// Copies shared values into `built`, and returns that.
+    /// Moves the values from `stored`, if it is set, into `built`. Returns `built`.
     fn own(&mut self) -> &mut Vec<(Cow<'static, str>, Value)> {
         if let Some(stored) = self.stored.take() {
             let values = stored.values();

@@ -14,9 +14,9 @@ use super::table::Table;
 use super::workspace::Workspace;
 use super::{Handled, HandlerError};
 
-/// The row limit of one [`Rows::delete_where`], whose deletions share a transaction.
+/// The most rows that one [`Rows::delete_where`] may delete. They are all deleted in one transaction.
 const MAX_DELETED_ROWS: usize = 10_000;
-/// The key limit of one [`Rows::get_many`].
+/// The most keys that one [`Rows::get_many`] accepts.
 pub(super) const MAX_KEYS: usize = 10_000;
 
 /// A handler's access to the projection's rows during one event.
@@ -35,7 +35,8 @@ impl<'a> Rows<'a> {
     /// Returns the row with this key, if there is one.
     ///
     /// # Errors
-    /// Propagate them with `?`: the row may have to be loaded first, and the handler then runs again.
+    /// Propagate every error with `?`. It may only mean that the row is not loaded yet; the projector then loads it
+    /// and runs the handler again.
     pub fn get(
         &mut self,
         table: &'static str,
@@ -48,7 +49,7 @@ impl<'a> Rows<'a> {
     /// together, so the handler is rerun only once, not once per row.
     ///
     /// # Errors
-    /// Propagate them with `?`, as for [`get`](Self::get). More than 10,000 keys are refused.
+    /// Propagate every error with `?`, as for [`get`](Self::get). More than 10,000 keys are refused.
     pub fn get_many(
         &mut self,
         table: &'static str,
@@ -73,7 +74,8 @@ impl<'a> Rows<'a> {
         self.cached(at, &key)
     }
 
-    /// Reads a row by a key in its stored form. A miss requests a load.
+    /// Reads a row from the cache. `key` must be in stored form. On a cache miss, requests the row and returns an
+    /// error.
     fn cached(&mut self, at: usize, key: &Key) -> Result<Option<Row>, HandlerError> {
         let known = self.workspace.look_up(at, key);
         let Some(values) = known.cloned().ok_or_else(HandlerError::missing)? else {
@@ -116,13 +118,13 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// Deletes every row that has this value in the column. One of the table's indexes must start with the
-    /// column.
+    /// Deletes every row that has this value in the column. The column must be the table's key, or the first column
+    /// of an index.
     ///
     /// # Errors
-    /// Propagate them with `?`, as for [`get`](Self::get). The event is refused if there is no such index,
-    /// if the value is null or does not fit the column, if more than 10,000 rows have it, and in a
-    /// [scoped](super::Subscriptions::per_aggregate) projection.
+    /// Propagate every error with `?`, as for [`get`](Self::get). The event is refused if there is no such index,
+    /// if the value is null or does not fit the column, if more than 10,000 rows match, or if the projection is
+    /// [scoped](super::Subscriptions::per_aggregate).
     pub fn delete_where(
         &mut self,
         table: &'static str,

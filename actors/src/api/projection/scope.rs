@@ -1,4 +1,5 @@
-//! Rows that belong to one aggregate: those with the keys `ID` and `ID/...`. An id has no slash.
+//! Scoped views, in which each row belongs to one aggregate. An aggregate owns the keys `ID` and `ID/...`, where `ID`
+//! is its id. Ids contain no slash, so each key has one owner.
 
 use super::error::ProjectionError;
 use super::event::Body;

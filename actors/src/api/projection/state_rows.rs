@@ -1,8 +1,9 @@
-//! State views: each aggregate's row derives from its state, which is kept in a private table.
+//! State views: each aggregate's row derives from its state, which the view folds itself and keeps in a private table.
 //!
-//! The actor's state is never used, because it may include events that the view has not reached. Invariant: the row
-//! and the dead letter depend only on the newest state, not on batching. So a state without a valid row has a dead
-//! letter and no row, and later events are still folded.
+//! The actor's state is never used, because it may include events that the view has not reached.
+//!
+//! Invariant: an aggregate's row and dead letter depend only on its newest state, not on how events were batched. So if
+//! a state gives no valid row, the aggregate has a dead letter and no row, but its later events are still folded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -25,7 +26,8 @@ use crate::format::record::{Record, RecordView};
 use crate::replay::fold::{LoadError, Replayed, guarded};
 use crate::replay::rules::{DynState, Rules};
 
-/// Starts with two underscores to avoid a clash with the index tables of columns, which are named `_COLUMN`.
+/// The name of a state view's private table. Its two underscores avoid a clash with the terms tables, which are named
+/// `_COLUMN`.
 pub(super) const STATE_TABLE: &str = "__state";
 
 const TIME_FORMS: &str = "the state's field must be an RFC 3339 time with `Z` or an offset (such as \
@@ -92,7 +94,7 @@ pub(crate) struct StateHandler {
     row: Option<Arc<dyn RowOfState>>,
     /// Whether JSON columns keep the state's key order instead of sorting.
     pub(crate) keeps_key_order: bool,
-    /// The view's previous code, which must produce the same state and row.
+    /// A handler with the view's previous code, and the reporter to notify if its state or row differs from this one's.
     pub(crate) cross_check: Option<Arc<(Self, DifferenceReporter)>>,
 }
 
@@ -134,7 +136,7 @@ fn last_sequence(record: &Record) -> u64 {
     (record.first_sequence + u64::from(record.event_count)).saturating_sub(1)
 }
 
-/// Combines all of an aggregate's events in the batch into one, at the place of the last.
+/// Merges each aggregate's events in the batch into its last event, and removes the earlier ones.
 pub(super) fn coalesce(events: &mut Vec<DecodedEvent>) {
     let mut records: HashMap<_, (usize, Vec<Record>)> = HashMap::new();
     for (at, event) in events.iter_mut().enumerate() {
@@ -261,7 +263,8 @@ impl StateEvent {
         }
     }
 
-    /// The state after the records, and its stored form. Skips already folded records, which a retry repeats.
+    /// Folds the records into the stored state, and returns the new state and its base64 snapshot. Skips records that
+    /// are already folded, because a retry delivers them again.
     fn fold(&self, stored: &Row) -> Result<(DynState, String), HandlerError> {
         let rules = &self.handler.rules;
         let mut folded = match stored.text("state") {
@@ -288,8 +291,8 @@ impl StateEvent {
             let result = rules.fold(&mut folded.state, records, u64::MAX);
             result.map_err(|error| match error {
                 LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
-                // Keep the error text as it is, without `mask_newer_build`. If it says that the event needs a newer
-                // binary, callers must be able to detect that.
+                // Build the error directly: `HandlerError::refused` would mask the phrase by which callers detect an
+                // event that needs a newer binary.
                 LoadError::Fold { .. } => Stop::Refused(error.to_string()).into(),
             })?;
         }
@@ -351,8 +354,8 @@ fn keyed(mut row: Row, table: &Table, id: &str) -> Result<Row, HandlerError> {
     Ok(row)
 }
 
-/// Converts a state field's JSON to a column value. Times are RFC 3339 or epoch milliseconds. Numbers bypass
-/// `serde_json`, which may round their last digit.
+/// Converts a state field's JSON to a column value. Times are RFC 3339 or epoch milliseconds. Numbers are parsed
+/// without `serde_json`, because it may round their last digit.
 fn value_of(table: &Table, column: &Column, field: &str, keeps_key_order: bool) -> Option<Value> {
     let text = || serde_json::from_str::<String>(field).ok();
     match (table.kind(&column.name), column.column_type) {

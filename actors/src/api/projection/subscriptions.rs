@@ -1,4 +1,5 @@
-//! What a projection in Rust subscribes to, and its typed handlers behind the type-erased interface.
+//! The subscriptions of a Rust projection, and adapters from its typed handlers to the type-erased `Handler` and `Body`
+//! traits.
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub struct Subscriptions {
     pub(super) state: Option<StateSource>,
 }
 
-/// Describes the aggregate state type of a view that stores each aggregate's state as a row.
+/// The state type from which a state view derives its rows.
 #[derive(Debug)]
 pub(super) struct StateSource {
     pub(super) identity: String,
@@ -54,8 +55,8 @@ impl Subscriptions {
         self.add_state::<A>(None)
     }
 
-    /// Like [`of_state`](Self::of_state), but `row` builds the optional row from the state and its last event. The
-    /// key is set automatically.
+    /// Like [`of_state`](Self::of_state), but the function `row` builds the row from the state and the metadata of the
+    /// last event, or returns `None` for no row. The key is set automatically.
     #[must_use]
     pub fn of_state_as<A: Aggregate>(self, row: RowFn<A>) -> Self {
         self.add_state::<A>(Some(Arc::new(TypedRow::<A>(row))))
@@ -71,8 +72,8 @@ impl Subscriptions {
         self
     }
 
-    /// Stores no rows: reading one folds its aggregate's events, and the view cannot be listed. It implies
-    /// [`per_aggregate`](Self::per_aggregate).
+    /// Makes the view store no rows. Each read computes its row from the aggregate's events, and the view cannot be
+    /// listed. It implies [`per_aggregate`](Self::per_aggregate).
     #[must_use]
     pub fn on_demand(mut self) -> Self {
         self.is_on_demand = true;
@@ -80,7 +81,7 @@ impl Subscriptions {
     }
 
     /// Keeps the view in the store of this name: the file `views-NAME.sqlite`, unless `[stores.NAME]` says otherwise.
-    /// A name is a letter, then up to 47 of `a-z`, `0-9` and `_`. Links and SQL reach only the views of one store.
+    /// A name is a letter, then up to 47 of `a-z`, `0-9` and `_`. Links and SQL queries cannot span stores.
     #[must_use]
     pub fn in_store(mut self, name: &'static str) -> Self {
         self.store = Some(name);
@@ -103,11 +104,12 @@ impl Subscriptions {
         self.add::<A>(Some(events.into()), handler)
     }
 
-    /// Calls `handler` when an aggregate of this type is erased, to delete its rows at once. Otherwise they stay
-    /// until the purge rebuilds the view.
+    /// Calls `handler` when an aggregate of this type is erased, so that it can delete the aggregate's rows at once.
+    /// Without a handler, the rows stay until the purge rebuilds the view.
     ///
-    /// The handler may have seen all, some or none of the aggregate's events: once erased, they are hidden even from a
-    /// rebuild. So it must not expect a row. `meta` describes the erasure, and has no principal.
+    /// The projection may have seen all, some or none of the aggregate's events, because erased events are hidden even
+    /// from a rebuild. So the handler must not expect a row to exist. Its `EventMeta` describes the erasure, and has no
+    /// principal.
     #[must_use]
     pub fn on_erased<A: Aggregate>(mut self, handler: ErasedFn) -> Self {
         self.on_erased.push((A::TYPE, handler));
@@ -157,7 +159,7 @@ impl<A: Aggregate> RowOfState for TypedRow<A> {
     }
 }
 
-/// One stored event after upcasting. Its parts are handled atomically.
+/// One stored event after upcasting. If an upcaster has split it, its parts are handled atomically.
 struct TypedBody<A: Aggregate> {
     upcast: Upcast<A::Event>,
     handler: HandlerFn<A>,
@@ -265,7 +267,7 @@ impl<A: Aggregate> Handler for Typed<A> {
     }
 }
 
-/// The handler for a type subscribed only for erasures.
+/// A handler that ignores all events. It is used for an aggregate type for which the projection has only `on_erased`.
 #[derive(Debug)]
 pub(super) struct NoEvents;
 

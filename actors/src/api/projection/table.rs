@@ -55,10 +55,10 @@ pub struct Table {
     pub indexes: Vec<Vec<Cow<'static, str>>>,
 }
 
-/// Names reserved by queries and responses.
+/// Names that no column may have, because queries and responses use them.
 const RESERVED: [&str; 6] = ["after", "cursor", "lag", "limit", "sort", "wait"];
 
-/// SQLite's limit of 2000, less the column with the row's checksum.
+/// SQLite's limit of 2000 columns, minus one for the row's checksum.
 const MAX_COLUMNS: usize = 1999;
 
 impl Table {
@@ -213,7 +213,7 @@ impl Table {
                 ColumnKind::List => "a list of strings",
                 ColumnKind::Json | ColumnKind::Plain => "JSON",
             };
-            // A handler's float arrives as its text.
+            // Handlers pass floats as `Value::Text`, so show the number itself in the message.
             let given = match (kind, &value) {
                 (ColumnKind::Float, Value::Text(text)) if text.parse::<f64>().is_ok() => {
                     text.to_string()

@@ -1,4 +1,4 @@
-//! Caches rows in memory, with their changes and the means to roll those back.
+//! An in-memory cache of a projection's rows, with their unsaved changes and an undo log to roll those back.
 //!
 //! Invariant: a `Change` includes the row's stored version only if an earlier read or write has cached that version.
 
@@ -55,7 +55,8 @@ pub struct Change<'a> {
     pub values: Option<&'a [Value]>,
     /// The stored version.
     pub stored: Stored<'a>,
-    /// The columns that differ from the stored version; all of them unless both versions are known.
+    /// The columns that differ from the stored version. All columns, if the row is new or deleted, or if its stored
+    /// version is unknown.
     pub columns: Columns,
     /// The position of the last event that changed the row.
     pub position: Position,
@@ -127,12 +128,13 @@ pub struct StoredForm {
     pub of: fn(Value) -> Value,
 }
 
-/// The cached rows, their differences from the store, and the means to roll back an event.
+/// A projection's cached rows, their unsaved changes, and the undo log that rolls back an event.
 #[derive(Debug)]
 pub struct Workspace {
     pub(super) tables: Arc<[Table]>,
     slots: Vec<HashMap<Key, Slot>>,
-    /// Dirty rows in order of first change. A commit iterates over them several times, without lookups.
+    /// The dirty rows, in order of first change. They are kept in a list so that a commit can iterate over them several
+    /// times without hash lookups.
     changed: Vec<Changed>,
     undo: Vec<Undo>,
     wanted: Vec<(usize, Key)>,
@@ -190,8 +192,7 @@ impl Workspace {
         }
     }
 
-    /// Normalises rows as the store does, and refuses events that write a key which the store could not look
-    /// up.
+    /// Makes the workspace normalise rows as the store does, and refuse events that write a key too long for the store.
     #[must_use]
     pub fn with_stored_form(mut self, form: StoredForm) -> Self {
         self.stored_form = Some(form);
@@ -345,7 +346,7 @@ impl Workspace {
         self.insert(rows);
     }
 
-    /// Changes a row, cached or not.
+    /// Writes a row, or deletes it if `values` is `None`. The row need not be cached.
     pub(super) fn change(&mut self, table: usize, key: Key, values: CachedRow) {
         let Some(rows) = self.slots.get_mut(table) else {
             return;
@@ -451,8 +452,8 @@ impl Workspace {
         self.changed.len()
     }
 
-    /// Marks the changes as stored. Once the newly cached rows exceed half of the capacity, also evicts rows that were
-    /// not used recently.
+    /// Marks the changes as stored. If more than `capacity / 2` rows have been cached since the last eviction, also
+    /// evicts the rows that have not been used since then.
     pub fn stored(&mut self) {
         self.matches.clear();
         self.earlier.clear();

@@ -36,8 +36,8 @@ pub(crate) trait Members {
 
     fn sequence_number(&self, participant: usize) -> u64;
 
-    /// Decides a command, folds its events and adds one result. An `Err` is a rejection or a failure, after
-    /// which no participant is used again.
+    /// Decides a command, folds its events, and appends its result to the transaction's reply. An `Err` is a rejection
+    /// or a failure; no participant is used after one.
     fn send(
         &mut self,
         participant: usize,
@@ -45,7 +45,7 @@ pub(crate) trait Members {
         command: AnyCommand,
     ) -> Result<(), Box<Answer>>;
 
-    /// Adds a result for a participant whose condition was met.
+    /// Appends a result to the transaction's reply, for an item that only has a precondition, which was met.
     fn observe(&mut self, participant: usize);
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Aborted {
 }
 
 impl Aborted {
-    /// An abort not caused by a single item.
+    /// An abort that no particular command or condition caused.
     pub(crate) fn whole(answer: Answer) -> Box<Self> {
         Box::new(Self { item: None, answer })
     }

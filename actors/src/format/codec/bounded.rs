@@ -1,7 +1,8 @@
 //! Decodes a domain's types from bincode with bounds on memory and stack.
 //!
-//! When a type omits a field, bincode misreads the following bytes, which a client may control, as a length or as
-//! deeper nesting. A failed allocation or a stack overflow would abort the process.
+//! bincode stores no field names. So if a type skips a field when serializing, decoding misreads the following bytes,
+//! which a client may control, as a huge length or as deep nesting. The resulting allocation failure or stack overflow
+//! would abort the process.
 
 use bincode::BorrowDecode as _;
 use bincode::de::read::{BorrowReader, Reader};
@@ -15,7 +16,7 @@ use super::{CONFIG, CodecError, MAX_ALLOCATED_BYTES, whole};
 /// Half the stack of a runtime worker.
 const MAX_STACK_BYTES: usize = 1 << 20;
 
-/// Like [`from_bytes`](super::from_bytes), but a value beyond the bounds is an error.
+/// Like [`from_bytes`](super::from_bytes), but also fails if decoding would use too much stack.
 pub(crate) fn from_bytes_bounded<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let reader = StackLimitedReader {
         rest: bytes,

@@ -1,7 +1,7 @@
-//! The stored form of a cron timer. Format 4.
+//! The stored form of a cron timer. Needs data format 4.
 //!
 //! One pending effect covers all occurrences. The effect types were published in earlier releases and cannot get new
-//! fields, so existing ones are reused. The schedule is stored in the `done` reply, which timers do not need. The
+//! fields, so existing fields are reused. The schedule is stored in the `done` reply, which timers do not need. The
 //! next due time is set by an `Update::Park` with a reserved reason. That time is stored rather than computed, so
 //! replicas agree even if their time zone databases differ.
 //!
@@ -65,7 +65,7 @@ impl Delivery {
                 .is_some_and(|it| it.fill != Fill::Nothing)
     }
 
-    /// The command's business time: for a cron timer, the occurrence's due time.
+    /// The command's `occurred_at` (its real-world time). For a cron timer, that is the current occurrence's due time.
     #[doc(hidden)]
     #[must_use]
     pub fn business_time_us(&self) -> Option<i64> {

@@ -1,10 +1,10 @@
-//! The stored form of a transaction that an effect, a timer or an inbox sends. Format 5.
+//! The stored form of a transaction that an effect, a timer or an inbox sends. Needs data format 5.
 //!
 //! It is stored as the command `transaction:NAME` to its *home*: the aggregate that stores its idempotency key. The
 //! home is chosen once, so retries find the key even if new code names other participants.
 //!
-//! The outcome is stored as a receipt of the home aggregate. Purging another participant does not redact that receipt.
-//! It therefore contains nothing from the request body, and for a rejection it contains only the code.
+//! The outcome is stored as a receipt of the home aggregate. Purging another participant does not redact that receipt,
+//! so it must hold no personal data: it has nothing from the request body, and only the code of a rejection.
 
 use super::{Action, JsonCommand, StoredEffect};
 use crate::api::names::StreamName;
@@ -12,11 +12,12 @@ use crate::format::idempotency::Fingerprint;
 
 const PREFIX: &str = "transaction:";
 
-/// The placeholder target type of transactions in command lists. It has no streams.
+/// A placeholder that stands for a transaction where a command would have its target's aggregate type. No stream has
+/// this type.
 pub const TRANSACTION_TYPE: &str = "_transaction";
 
-/// The rejection code for participants that no longer share a partition with the aggregate that stores the
-/// transaction's idempotency key.
+/// The rejection code for a transaction whose participants no longer share a partition with the aggregate that stores
+/// its idempotency key.
 pub const CROSS_PARTITION_CODE: &str = "cross-partition";
 
 /// The `NAME` of a `transaction:NAME` command.

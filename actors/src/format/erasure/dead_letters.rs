@@ -26,10 +26,12 @@ enum OutboxEvent {
     },
 }
 
-/// Raw values in a sorted map, so that unknown fields stay and every binary writes the same bytes.
+/// One dead letter's fields. They are raw values in a sorted map, so that unknown fields survive a rewrite and every
+/// binary writes the same bytes.
 type Letter = BTreeMap<String, Box<RawValue>>;
 
-/// Clears erased aggregates' dead letter reasons in an [`OUTBOX_TYPE`] record; `None` if nothing changes.
+/// In an [`OUTBOX_TYPE`] record, clears the reason of each dead letter whose aggregate is erased. Returns `None` if
+/// nothing changes.
 pub(super) fn redact(
     record: &Record,
     is_erased: &dyn Fn(&StreamName) -> bool,
@@ -54,7 +56,7 @@ pub(super) fn redact(
     rewrite(record, &view, &events, &section).map(Some)
 }
 
-/// Returns whether it has changed `json`.
+/// Clears the reasons of erased aggregates in `json`, an array of dead letters. Returns whether it changed any.
 fn redact_reasons(
     json: &mut String,
     is_erased: &dyn Fn(&StreamName) -> bool,

@@ -17,7 +17,7 @@ pub const PHASE_TYPE: &str = "_phase";
 /// How the name of every [`phase_stream`] begins.
 const PHASE_STREAM_PREFIX: &str = "_phase\0phase.";
 
-/// What a shard's leader accepts. A log without a phase record has the default.
+/// The phase of a shard, which determines what its leader accepts. A shard whose log has no phase record is `Serving`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// A standby whose log is still empty. Never stored.
@@ -26,12 +26,12 @@ pub enum Phase {
     Standby(Origin),
     /// The shard accepts commands.
     Serving {
-        /// Requests to seal the shard are ignored if their number is at most this one, because they were cancelled.
+        /// The highest number of a cancelled `Seal` request, or 0. `Seal` requests up to this number are ignored.
         seal: u64,
         /// Set if the cluster began as a standby.
         promotion: Option<Promotion>,
     },
-    /// The shard stores only changes of the membership, so that a standby can take over.
+    /// The shard accepts no commands and stores only membership changes, so that a standby can take over.
     Sealed {
         /// The number of the request that sealed the shard, from 1.
         seal: u64,
@@ -72,7 +72,7 @@ impl Phase {
         }
     }
 
-    /// The phase after a change; `None` if the change does not apply. No change applies twice.
+    /// The phase after a change; `None` if the change does not apply in this phase. Repeating a change has no effect.
     #[must_use]
     pub fn after(&self, change: &PhaseChange) -> Option<Self> {
         let promotion = self.promotion().cloned();
@@ -125,7 +125,8 @@ pub struct Promotion {
     pub origin: Origin,
     /// When the promotion began, in microseconds since the Unix epoch.
     pub time_us: i64,
-    /// Earlier clusters, oldest first, ending with the source. Empty if and only if the source was lost.
+    /// The sealed clusters that this one succeeds, oldest first; the last is the source. Empty if and only if the
+    /// source was lost rather than sealed.
     pub predecessors: Vec<Predecessor>,
     /// For each shard, the position of its last record of copying progress (a `Mark`).
     pub ends: Vec<u64>,

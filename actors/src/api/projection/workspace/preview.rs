@@ -1,6 +1,7 @@
-//! Runs records through a view in memory, from empty tables, to tell whether two versions of its code agree.
+//! Runs records through a view in memory, from empty tables, and computes a digest of the result. Comparing digests
+//! tells whether two versions of the view's code agree.
 //!
-//! Invariant: the digest is the same in every process and release, and however the records are batched.
+//! Invariant: the digest does not depend on the process, the release, or how the records are batched.
 
 use std::collections::HashMap;
 use std::num::Wrapping;
@@ -18,7 +19,8 @@ use crate::format::record::Record;
 /// The estimated size of a map entry, including its key.
 const ENTRY_BYTES: usize = 128;
 
-/// The rows that a view derives from some records, ignoring recorded retries and skips.
+/// The rows that a view derives from some records. Unlike the real view, it ignores operators' retries and skips of
+/// dead letters.
 #[derive(Debug)]
 pub struct Preview {
     definition: Arc<ProjectionDefinition>,
@@ -44,7 +46,7 @@ impl Preview {
         }
     }
 
-    /// Handles the next records, blocking. A refused event becomes a dead letter, as in a real view.
+    /// Applies the next records. Blocks the thread. A refused event becomes a dead letter, as in a real view.
     ///
     /// # Errors
     /// [`FailureKind::NotReady`] if the view's code cannot be run now. The preview must then be discarded.
@@ -87,8 +89,8 @@ impl Preview {
         self.digest.0
     }
 
-    /// Returns two digests of the states that a view stores for a Rust aggregate type. The second sorts each state's
-    /// bytes first, so it is stable even if the state has a `HashMap`.
+    /// Returns two digests of the states that a view stores for a Rust aggregate type. The first hashes each state's
+    /// bytes as they are. The second hashes them sorted, so that the iteration order of a `HashMap` does not affect it.
     #[must_use]
     pub fn state_digests(&self) -> [u64; 2] {
         let table = self
@@ -128,7 +130,8 @@ impl Preview {
         }
     }
 
-    /// Resolves cache misses. The first scan of a column builds an index for it.
+    /// Resolves cache misses. A preview has no store, so `keys` are cached as absent. Scans are answered from the
+    /// cache; the first scan of a column builds an index for it.
     fn load(&mut self, keys: Vec<(usize, Key)>) {
         let workspace = &mut self.workspace;
         workspace.insert(keys.into_iter().map(|(table, key)| Loaded {
@@ -147,8 +150,8 @@ impl Preview {
 
     /// Adds the changes to the digest and the size.
     fn commit(&mut self) {
-        // Whether the order of JSON keys counts in the digest. Modules with `api: 2` preserve that order, but a Rust
-        // `HashMap`'s order differs between runs.
+        // Whether the order of JSON keys counts in the digest. Modules with `api: 2`, which `has_zones` implies,
+        // preserve that order. A Rust source type may not: a `HashMap`'s order differs between runs.
         let has_key_order =
             self.definition.has_zones() && self.definition.compiled_sources().0.is_empty();
         for change in self.workspace.changes() {
@@ -181,7 +184,7 @@ fn row_hash(table: &Table, values: &[Value], has_key_order: bool) -> u64 {
     columns.fold(xxh3_64(table.name.as_bytes()), |seed, (column, value)| {
         let hash = |bytes: &[u8]| xxh3_64_with_seed(bytes, seed);
         match value {
-            // This byte never occurs in UTF-8.
+            // 0xff never occurs in UTF-8, so null hashes differently from any text.
             Value::Null => hash(&[0xff]),
             Value::Text(json) if !has_key_order && table.kind(&column.name) == ColumnKind::Json => {
                 hash(sorted(json).as_deref().unwrap_or(&**json).as_bytes())

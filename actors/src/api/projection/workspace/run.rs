@@ -1,11 +1,11 @@
 //! Runs projection handlers over the cached rows.
 //!
-//! Handlers are synchronous and see only memory. A cache miss aborts the handler; later events are then run to
-//! discover the other missing rows, and all of them again once those are loaded. This is sound because handlers are
-//! pure, and it turns single lookups into a few large batches.
+//! Handlers are synchronous and see only memory, so a cache miss aborts the handler. Later events are then run
+//! speculatively, to discover which rows they miss too. Once all missing rows are loaded, the events are run again.
+//! This is sound because handlers are pure, and it turns single lookups into a few large batches.
 //!
-//! Each applied event earns a fixed lookahead budget (`credit`), so the cost stays linear even if each row's key
-//! depends on the previous row.
+//! Each applied event adds a fixed amount to the budget for speculative runs (`credit`). So the total cost stays linear
+//! in the number of events, even if each row's key depends on the previous row.
 //!
 //! Invariant: the changes of an aborted or failed event are rolled back before the next event starts.
 
@@ -17,11 +17,11 @@ use crate::api::projection::state_rows::StateEvent;
 use crate::api::projection::{Handled, HandlerError, Stop};
 use crate::replay::fold::guarded;
 
-/// Caps the budget for running events speculatively to find the rows that they read. One lookahead may use half of it:
-/// 1,024 events.
+/// The maximum of `credit`, the number of events that may be run speculatively to find the rows that they read. One
+/// lookahead uses at most half of the current credit.
 pub(super) const MAX_CREDIT: usize = 2048;
 const CREDIT_PER_EVENT: usize = 8;
-/// Events in one call of a [`Batcher`].
+/// The most events that are passed to one call of a [`Batcher`].
 const MAX_BATCH_EVENTS: usize = 256;
 
 /// How a run over events ended.
@@ -52,7 +52,7 @@ pub enum Run {
 pub struct Slice {
     /// The number of events applied or skipped.
     pub applied: usize,
-    /// What blocks the next event; `None` at the end or the deadline.
+    /// Why the next event cannot be applied; `None` if the run finished the events or ran out of time.
     pub halt: Option<Halt>,
 }
 
@@ -154,8 +154,8 @@ impl Workspace {
         Slice::new(indexes.get(applied).copied().unwrap_or(end), halt)
     }
 
-    /// Runs later events speculatively to find rows to prefetch. Each sees earlier changes, which may determine its
-    /// keys.
+    /// Runs `events` speculatively to find rows to prefetch, and then rolls them back. Each event sees the changes of
+    /// the earlier ones, because the keys that it reads may depend on them.
     fn look_ahead(&mut self, events: &[DecodedEvent], skip: Skip<'_>, is_late: &dyn Fn() -> bool) {
         self.is_looking_ahead = true;
         let events = events.iter().take(self.credit / 2);
@@ -165,7 +165,7 @@ impl Workspace {
                 self.undo_to(before);
             }
             self.spend(1);
-            // Each event may ask for many rows, and all of them are loaded at once.
+            // All missing rows are loaded in one batch, and one event may ask for many, so limit their number.
             if is_late() || self.misses() >= MAX_KEYS {
                 break;
             }
@@ -205,7 +205,7 @@ impl Workspace {
         handled
     }
 
-    /// Runs a handler. A cache miss fails it, whatever it returns.
+    /// Runs a handler. If it has a cache miss, the result is an error, whatever the handler returned.
     fn attempt(
         &mut self,
         event: &DecodedEvent,
