@@ -38,7 +38,7 @@ const DEFAULT_LEASE: Duration = Duration::from_secs(30);
 const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
-/// The problems of every endpoint of the outbox.
+/// The error statuses that OpenAPI lists for every subscription and publication endpoint.
 pub(crate) const PROBLEMS: &[u16] = &[400, 404, 408, 409, 413, 415, 500, 503, 504, 507];
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -285,7 +285,7 @@ pub(crate) fn operations(app: &App) -> Result<&Operations, Problem> {
     outbox.ok_or_else(|| Problem::new(Code::NotFound, "this server runs without an outbox"))
 }
 
-/// Invalid UTF-8 decodes to an empty name, which matches nothing.
+/// Percent-decodes a path segment. Invalid UTF-8 gives an empty name, which matches nothing.
 fn decoded(segment: &str) -> Cow<'_, str> {
     decode(segment).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! The `Phalanx-Timeline` header, which guards against the reuse of sequence numbers and ETags after a restore.
 //!
-//! No header means timeline 0. A standby has its source's sequence numbers, so it reports the source's timeline, and
-//! still accepts that timeline after a planned switch.
+//! A missing header means timeline 0. A standby has the same sequence numbers as its source cluster, so it reports the
+//! source's timeline. Once promoted by a planned switch, it still accepts requests that name the source's timeline.
 
 pub(crate) mod inherited;
 pub(crate) mod mode;
@@ -72,8 +72,9 @@ fn require_accepted(role: &ClusterRole, timeline: u64, expected: u64) -> Result<
     }))
 }
 
-/// The 503 that replaces `position-unknown` on a standby, a sealed cluster, or a node unsure of its promotion. A 409
-/// would make the client drop a session that may still be valid.
+/// The 503 to return instead of 409 `position-unknown` on a standby, on a sealed cluster, or on a node that does not
+/// yet know whether its cluster was promoted. `None` in all other cases. The 409 would make the client discard session
+/// positions that may still be valid.
 pub(crate) fn undecided(role: &ClusterRole, timeline: u64) -> Option<Problem> {
     let may_be_promoted = timeline >= STANDBY_GAP && !role.is_confirmed;
     let detail = "this node does not know yet whether its cluster was promoted from a standby";

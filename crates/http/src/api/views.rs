@@ -84,7 +84,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .parameters(page_parameters())
             .parameters(report_parameters())
             .parameters(freshness_parameters())
-            // CSV is not declared as a media type: generated clients would type every response as page or string.
+            // CSV is not declared as a media type: generated clients would then give every response the union type
+            // `page | string`.
             .response(
                 tagged(200, "A page of rows, groups or edges; as `text/csv` if `Accept` prefers that.")
                     .header("Phalanx-Lag", "With CSV: `events=N, seconds=N, dead_letters=N, outdated=BOOLEAN`.")
@@ -292,8 +293,8 @@ fn set_parameter(parts: &mut request::Parts, name: &str, value: &str) -> Result<
     Ok(())
 }
 
-/// Refuses positions lost in a restore. A view's offsets are already beyond them, so the wait would succeed although
-/// the events are missing.
+/// Refuses `after` positions that were lost in a restore. The view's offsets are already beyond such positions, so
+/// waiting for them would succeed although their events are missing.
 async fn check_positions(app: &App, fresh: &Freshness) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + app.limits.answer_within();
     for position in &fresh.after {

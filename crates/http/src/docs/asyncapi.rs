@@ -49,7 +49,7 @@ pub(crate) fn document(publications: &PublicationRegistry) -> Value {
     })
 }
 
-/// The schema of a public event, given those of its `type` and `data`.
+/// The JSON Schema of a public event, built from the schemas of its `type` and `data` fields.
 pub(super) fn cloud_event(event_type: &Value, data: &Value) -> Value {
     let text = |description: &str| json!({"type": "string", "description": description});
     json!({

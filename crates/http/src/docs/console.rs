@@ -1,6 +1,6 @@
-//! Serves the console: its page, and the modules and the style sheet in `console/`, unmodified.
+//! Serves the console: its HTML page, and the JavaScript modules and the style sheet in `console/`, unmodified.
 //!
-//! These files need no token, so they say nothing of the domain or the cluster.
+//! These files are served without authentication, so they must reveal nothing about the domain or the cluster.
 
 use axum::extract::State;
 use http::header::{CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};

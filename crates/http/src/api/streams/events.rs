@@ -1,9 +1,11 @@
-//! `GET /v1/events`: an endless stream of the committed events of all shards, or of some.
+//! `GET /v1/events`: an endless stream of the committed events of all shards, or of selected ones.
 //!
-//! Each server-sent event is one CloudEvent, in order within a shard. Only a cursor is kept per
-//! reader; the journal is read when the client has taken the previous output. Invariant: an event's
-//! `id` records the reader's position in every shard that it reads, so resuming from it neither skips
-//! nor repeats events. No other shard is read or waited for.
+//! Each server-sent event is one CloudEvent, in order within a shard. The server buffers nothing ahead for a
+//! client: it keeps one cursor per shard, and reads the journal only once the client has taken the previous chunk.
+//! Unselected shards are never read or waited for.
+//!
+//! Invariant: an event's `id` records the client's position in every selected shard, so resuming from that id
+//! neither skips nor repeats events.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -44,7 +46,8 @@ use crate::routes::{NodeRole, Permission};
 const READ_BYTES: usize = 64 << 10;
 /// The target size of a chunk.
 const PIECE_BYTES: usize = 64 << 10;
-/// The error shown to restricted callers: the real one could name an aggregate that they may not read.
+/// Replaces a journal error for callers who may read only some aggregates. The real error could name an aggregate
+/// that they may not read.
 pub(crate) const UNREADABLE_JOURNAL: &str =
     "failed to read the journal; the node's log has the reason";
 const ENGINE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -138,8 +141,8 @@ async fn answer(
     Ok(sse::respond(&parts.method, reader))
 }
 
-/// Refuses an id that was issued by a cluster with more shards. A position without a checksum passes this check,
-/// because its unknown shard is probably a typo.
+/// Refuses an event id that has a position and checksum for a shard that does not exist here: another cluster issued
+/// it. An unknown shard without a checksum is probably a typo, so it passes here and is later reported as malformed.
 fn check_shards(list: &str, shards: u32) -> Result<(), Problem> {
     let mut places = event_id::elements(list).filter_map(Seen::parse);
     match places.find(|(shard, seen)| *shard >= shards && seen.checksum.is_some()) {
@@ -183,7 +186,8 @@ pub(crate) fn no_feed() -> Problem {
     Problem::new(Code::NotReady, "this node has no event feed")
 }
 
-/// The selected shards that have no reachable replica, after allowing time to find one that has just moved.
+/// The shards that satisfy `matters` and have no reachable replica. Waits up to `REPLICA_MOVE_TIMEOUT` before
+/// reporting any, because a replica may just have moved to another node.
 pub(crate) async fn unreadable(
     feed: &dyn Feed,
     matters: impl Fn(&ShardId) -> bool,
@@ -242,8 +246,8 @@ fn seen(
 ) -> Result<Vec<Seen>, IdError> {
     match from {
         "start" => Ok(event_id::by_shard(selection, |_| Seen::default())),
-        // Take the later of the two positions, because this node may have acknowledged commands that the event feed
-        // does not show yet.
+        // Use the last position that this node has acknowledged, if that is later than the feed's: the feed can
+        // briefly lag behind acknowledged commands.
         "now" => Ok(event_id::by_shard(selection, |shard| {
             let committed = feed.committed_position(shard);
             Seen::all(committed.max(app.router.released_position(shard)))
@@ -268,7 +272,8 @@ struct Reader {
     checkpoints: bool,
     /// The index of the cursor to read first. It rotates, so that a busy shard cannot starve the others.
     turn: usize,
-    /// Whether the initial id was sent. A client that disconnects before the first event resumes from it.
+    /// Whether the opening heartbeat was sent. It carries the start position as its id, so that a client that
+    /// disconnects before the first event can resume.
     has_sent_start_id: bool,
     ended: bool,
     /// The module engine was unavailable; the record is retried after a pause.
@@ -387,7 +392,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Sends one event, if it is wanted. `more` says that further parts of it follow.
+    /// Advances the client's position, and appends the event to `piece` unless its type is filtered out. An upcaster
+    /// can split one stored event into several parts; `more` is true if further parts follow this one.
     fn put(
         &mut self,
         shard: usize,
@@ -416,8 +422,8 @@ impl Reader {
         self.app.metrics.streamed.increment(1);
     }
 
-    /// Ends the stream at an unreadable record. The error includes an id that skips it; resuming from the last
-    /// id fails again.
+    /// Ends the stream at an unreadable record. Resuming from the last event's id would fail at the same record, so
+    /// the error includes an id that skips the record.
     fn fail_at(&mut self, shard: usize, record: &Record, out: &mut BytesMut, reason: &str) {
         let stream = &record.stream;
         let aggregate = format!("{}/{}", stream.aggregate_type(), stream.id());
@@ -464,7 +470,7 @@ impl Reader {
         sse::heartbeat(Some(&String::from_utf8_lossy(&id)), self.checkpoints)
     }
 
-    /// Ends the stream with the reason.
+    /// Ends the stream with an `error` event. Only a caller who may read all requested aggregates is shown `reason`.
     fn fail(&mut self, out: &mut BytesMut, reason: &str) {
         phalanx_base::error!(reason, "an event stream ended with an error");
         self.ended = true;

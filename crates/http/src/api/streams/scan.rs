@@ -1,7 +1,8 @@
 //! Reads the logs of the shards backwards, for the searches of past events and of sagas.
 //!
-//! There is no index by time, and an import or a change of leader can put a log out of time order. So a search skips
-//! nothing: it reads until its time is up, and returns a cursor with its position in every shard.
+//! There is no index by time, and an import or a change of leader can put a log out of time order. So a search cannot
+//! skip records by their time. Each request reads until its time budget is spent, and returns a cursor with the
+//! position reached in every shard.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -130,7 +131,7 @@ fn is_hidden(record: &Record) -> bool {
 #[derive(Debug, Serialize)]
 pub(crate) struct Progress {
     next_cursor: Option<String>,
-    /// How far back every shard has been read.
+    /// The time back to which every selected shard has been searched; `None` once the search is complete.
     searched_to: Option<Timestamp>,
 }
 
@@ -202,7 +203,7 @@ impl<'a> Scan<'a> {
         })
     }
 
-    /// Restricts the scan to [`NEAR_POSITIONS`] around `position`, in its shard only.
+    /// Restricts the scan to the shard of `position`, and to [`NEAR_POSITIONS`] positions on either side of it.
     pub(crate) fn keep_near(&mut self, position: Position) {
         for tail in &mut self.tails {
             if tail.shard == position.shard {
@@ -255,7 +256,7 @@ fn newest(tails: &mut [Tail]) -> Option<&mut Tail> {
     unfinished.max_by_key(|tail| tail.time_us())
 }
 
-/// The positions of a cursor in the selected shards.
+/// Parses a page cursor, and returns its position in each selected shard.
 fn read_cursor(text: &str, selection: &Selection) -> Result<Vec<Position>, Problem> {
     let malformed = || {
         Problem::query(

@@ -26,7 +26,7 @@ use crate::response::{Answered, rendered};
 use crate::routes::operation::{Tag, array, object, query, reference, string};
 use crate::routes::{NodeRole, Permission};
 
-/// Stored bytes after which a page ends.
+/// A page ends once its records total this many stored bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {

@@ -18,7 +18,7 @@ pub(crate) struct Selection {
     shard_count: u32,
 }
 
-/// The [`Selection`] in OpenAPI.
+/// The OpenAPI description of the query parameter `shards`.
 pub(super) fn parameter() -> Value {
     let description = "Only these shards: comma-separated numbers and ranges, such as `0,3` or \
         `0-3`. `/v1/types` has the number of shards, and an event's `position` begins with its shard.";
@@ -103,7 +103,7 @@ impl Selection {
     }
 }
 
-/// The first and the last shard of `3` or `0-3`.
+/// Parses a shard number (`3`) or an inclusive range (`0-3`) into its first and last shard.
 fn range(item: &str) -> Option<(usize, usize)> {
     let (first, last) = item.split_once('-').unwrap_or((item, item));
     let first: usize = first.trim().parse().ok()?;

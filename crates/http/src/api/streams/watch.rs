@@ -1,13 +1,12 @@
 //! `GET /v1/aggregates/{type}/{id}/watch`: an aggregate's current state and then its changes, as
 //! server-sent events.
 //!
-//! States are replayed from the journal, so they are committed, wake no actor and need no
-//! justification. Updates for a slow watcher are coalesced: the next message lists several events
-//! and the state after the last. Invariant: a message's `id` is the sequence number of the last
-//! event that the watcher knows of; each later event is named in exactly one message, in order.
+//! States are replayed from committed events in the journal. So, unlike a fresh read, a watch activates no actor and
+//! needs no `Phalanx-Justification` header. Updates for a slow watcher are coalesced: the next message lists several
+//! events and the state after the last of them. Invariant: a message's `id` is the sequence number of the last event
+//! that the watcher knows of; each later event is named in exactly one message, in order.
 //!
-//! Clients use that id as a number, so it carries a checksum (`8.483920`) only with
-//! `checkpoints=true`.
+//! Clients parse that id as a number, so a checksum is appended (`8.483920`) only if they pass `checkpoints=true`.
 
 mod hub;
 mod shown;
@@ -53,8 +52,8 @@ const MAX_EVENTS: usize = 256;
 /// The most stored event bytes per message.
 const MAX_BYTES: usize = 256 << 10;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
-/// How long after sending the initial state to poll once more. An event may have reached this node before the watch
-/// began, so that it triggers no notification, and still be missing from the state that the leader returned.
+/// The delay between sending the initial state and one extra poll for events. That poll finds an event that reached
+/// this node before the watch began, and so triggers no notification, but is missing from the leader's initial state.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for the leader to reach a client's `Last-Event-ID`.
 const ID_AHEAD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -167,8 +166,8 @@ async fn id_of(app: &App, view: &StateView, with_checksum: bool) -> String {
     number.to_string()
 }
 
-/// Returns the starting sequence number and the initial `state` message. A resuming client whose state is still valid
-/// gets no message.
+/// Returns the sequence number from which the watch starts, and the initial `state` message. There is no such message
+/// if the client resumes from the id `known` and can continue from the state that it already has.
 async fn begin(
     app: &App,
     stream: &StreamName,
@@ -192,8 +191,8 @@ async fn begin(
             // Resend the state, because the type's `present` function or the caller's roles may have changed.
             sequence = known;
         } else if may_see_past || missed(MAX_EVENTS).await?.next_sequence.is_none() {
-            // Resuming sends the state after each page of missed events, which exposes past states. So a client that
-            // has missed more than one page needs the `history:` permission.
+            // A resumed watch sends the state after each page of missed events. With several pages, that reveals
+            // past states, which needs the `history:` permission. A client without it gets the current state instead.
             return Ok(resumed);
         }
     }
@@ -222,8 +221,8 @@ async fn resume(
         {
             return Ok((known, None));
         }
-        // Check the state too. The history omits events that upcasters drop, but the state's sequence number counts
-        // them.
+        // The history has no event at or after `known`, but it omits events that upcasters drop. The state's
+        // sequence number counts those too, so check it as well.
         let current = state_at(app, stream, audience, u64::MAX)
             .await?
             .sequence_number;

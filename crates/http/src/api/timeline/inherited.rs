@@ -1,7 +1,8 @@
 //! Translates inherited positions: those issued by a predecessor cluster, before a planned switch to this one.
 //!
-//! Copied events have new positions, so an inherited position maps to the end of the copied events in every shard.
-//! Invariant: a position that may have been lost is left unchanged, for the caller to refuse.
+//! Events get new positions when they are copied to this cluster. So an inherited position is replaced by one position
+//! per shard: the end of the copied events there. Invariant: a position whose event may not have been copied is left
+//! unchanged, for the caller to refuse.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,8 @@ use crate::api::app::App;
 use crate::response::problem::Problem;
 
 /// For this long after a switch to a standby, every read with `after` also waits for all events copied from the old
-/// cluster. Clients keep only one position per shard, so their first write to the new cluster overwrites the position
-/// that covered their earlier writes.
+/// cluster, even if `after` has no inherited position. A client keeps only one position per shard, so its first write
+/// to the new cluster can overwrite the inherited position that covered its earlier writes.
 const OVERLAP_US: i64 = 60_000_000;
 
 /// Translates `after` into positions of this cluster's log.
@@ -51,8 +52,8 @@ pub(crate) fn for_fresh_read(
             Some(promotion) if is_inherited(promotion, after) => {
                 return Ok(Some(Position { shard, number: 0 }));
             }
-            // The switch may have moved the aggregate to another shard. Return the position unchanged, so that it is
-            // reported as lost instead of as belonging to the wrong shard.
+            // The position may be lost. Do not compare its shard with `shard`, because the switch may have moved the
+            // aggregate: the caller should report a lost position, not a position of the wrong shard.
             Some(_) if after.shard < app.router.shards() => return Ok(Some(after)),
             _ => {}
         }

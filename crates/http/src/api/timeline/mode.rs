@@ -1,7 +1,8 @@
 //! Refuses the requests that a standby or a sealed cluster does not serve.
 //!
 //! A node learns its cluster's mode with a delay. The shards therefore refuse commands and fresh reads themselves,
-//! and these checks merely fail such requests sooner. For views, histories and streams there is no other check.
+//! and the checks here merely fail such requests sooner. Requests for views, histories and streams are checked only
+//! here.
 
 use phalanx_actors::request::Failure;
 use phalanx_base::timeline::Mode;

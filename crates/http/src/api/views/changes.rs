@@ -201,12 +201,12 @@ fn follow(
     }
 }
 
-/// The changes of this node's rows, as messages.
+/// A subscription to the changes of a view stored on this node, which renders them as server-sent events.
 struct Source {
     subscription: ChangeSubscription,
     checksums: Checksums,
     /// Whether the client tried to resume from an id that does not match this cluster's log. If so, the next `reset`
-    /// message says so.
+    /// message has the reason `position-unknown`.
     id_was_unknown: bool,
 }
 
@@ -232,8 +232,9 @@ impl Source {
         };
         if id_was_unknown {
             followed = follow(app, parts, options, view, None)?;
-            // Check the view's own id too: rows in an external database may not match this cluster's log. A `reset`
-            // would then give the client another unknown id, causing an endless loop of resets.
+            // Also check the new subscription's id, which comes from the view's offsets. A view in an external database
+            // may not match this cluster's log. Each `reset` would then give the client another unknown id, causing an
+            // endless loop of resets.
             if let Ok(subscription) = &followed
                 && !id::is_known(app, &subscription.id(), &mut checksums, deadline).await?
             {

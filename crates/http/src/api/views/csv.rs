@@ -1,7 +1,7 @@
-//! `Accept: text/csv`: rows, groups or edges as in RFC 4180.
+//! `Accept: text/csv`: returns a view's rows, groups or edges as CSV (RFC 4180).
 //!
-//! The receiving node converts JSON pages one at a time, so any member can supply the rows, and a slow client holds
-//! no database connection. Invariant: an incomplete download ends in an error.
+//! The node that received the request fetches JSON pages and converts them one at a time. So any member can supply the
+//! rows, and a slow client holds no database connection. Invariant: an incomplete download ends in an error.
 
 mod form;
 
@@ -37,7 +37,7 @@ use crate::response::problem::Problem;
 /// Fetches one page as JSON.
 pub(crate) type Fetch = Box<dyn Fn(Parts) -> BoxFuture<'static, Answered> + Send + Sync>;
 
-/// Raw values keep every digit of their numbers.
+/// A JSON object whose values stay unparsed, so that numbers keep every digit.
 type Object<'a> = BTreeMap<&'a str, &'a RawValue>;
 
 #[derive(Deserialize)]
@@ -58,7 +58,8 @@ pub(crate) fn is_wanted(headers: &HeaderMap) -> bool {
     wanted_range(headers).is_some()
 }
 
-/// The preferred media range, if it is CSV. Among explicit types of equal quality, the first wins.
+/// The entry of `Accept` that asks for CSV, with its parameters; `None` unless the client prefers CSV to JSON. At equal
+/// quality, a named type beats `*/*`, and otherwise the first entry wins.
 fn wanted_range(headers: &HeaderMap) -> Option<&str> {
     let lines = headers
         .get_all(ACCEPT)
@@ -224,7 +225,8 @@ fn columns_of(row: &Object<'_>) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// The columns of a valid query whose result has no rows.
+/// Derives the CSV column names from the query and the view's definition, for a result that has no row to take them
+/// from. The query must be valid.
 fn declared_columns(app: &App, view: &str, pairs: &Pairs<'_>) -> Vec<String> {
     let kind = ReportKind::of(pairs);
     if kind == Some(ReportKind::Groups) {

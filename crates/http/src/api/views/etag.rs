@@ -30,8 +30,8 @@ pub(crate) fn apply(request: &HeaderMap, mut reply: Reply) -> Reply {
     reply
 }
 
-/// Locates the flat `lag` object. A text search is safe: no column is named `lag`, and quotes in
-/// strings are escaped.
+/// The byte range of the `lag` field in a JSON response. A text search is safe: no column is named `lag`, quotes in
+/// strings are escaped, and the field's value contains no nested object.
 pub(super) fn find_lag(body: &[u8]) -> Option<Range<usize>> {
     const LAG: &[u8] = b"\"lag\":{";
     let start = body.windows(LAG.len()).rposition(|window| window == LAG)?;

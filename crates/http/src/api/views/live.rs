@@ -43,7 +43,8 @@ use crate::routes::operation::{Response, Tag, header, string};
 use crate::routes::{NodeRole, Permission};
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// The idle time before a keepalive comment, by which clients tell a quiet node from a hung one.
+/// How long a stream may be idle before a keepalive comment is sent. Keepalives let clients tell a quiet node from a
+/// hung one.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -104,8 +105,8 @@ async fn open(
     Ok(sse::respond(&parts.method, reader))
 }
 
-/// Refuses the stream if this node's modules may be outdated, or if it depends on a member that may be too old for
-/// live queries. The client can then fall back to ordinary queries.
+/// Refuses the stream in two cases: a view is unknown here and this node's modules may be outdated; or a view is hosted
+/// elsewhere and some member may be too old for live queries. The client can then fall back to ordinary queries.
 async fn require_servable(app: &App, targets: &[&Target]) -> Result<(), Problem> {
     let (since, served) = (std::time::Instant::now(), app.served());
     let is_known = |target: &&Target| served.view_keys.contains_key(target.view.as_str());
@@ -165,7 +166,7 @@ impl Reader {
         }
     }
 
-    /// Begins the next message, if one is due.
+    /// Queues the chunks of the next message or heartbeat in `pieces`, if one is due.
     fn fill(&mut self) {
         if self.revision != self.app.router.revisions().number() {
             self.subscribe_all();

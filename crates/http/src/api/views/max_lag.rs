@@ -44,8 +44,9 @@ impl MaxLag {
         }
     }
 
-    /// A partitioned node reports no lag until it detects the partition. If the allowed lag is shorter than that
-    /// delay, this adds the leaders' committed positions to `after`, so that the query has to wait for them.
+    /// Guards against undetected lag: a node that is cut off from the cluster reports no lag until it notices, which
+    /// can take `isolation_delay`. If the allowed lag is shorter than that, this adds each leader's committed position
+    /// to the request's `after`, so that the query has to wait for those positions.
     pub(crate) async fn confirm(self, app: &App, parts: &mut Parts) -> Result<(), Problem> {
         if self.0 >= app.router.isolation_delay() {
             return Ok(());
@@ -67,7 +68,8 @@ impl MaxLag {
         set_parameter(parts, "after", &after.join(","))
     }
 
-    /// Checks the lag of a 200 or a `row-not-found`.
+    /// Fails with `view-behind` if the response reports too much lag, or dead letters. Only a 200 or a `row-not-found`
+    /// is checked.
     pub(crate) fn check(self, answered: &Answered, is_stale: bool) -> Result<(), Problem> {
         let lag = match answered {
             Ok(reply) if matches!(reply.status(), StatusCode::OK | StatusCode::NOT_FOUND) => {

@@ -1,8 +1,8 @@
 //! Chooses the node that serves a view query. It prefers a view that has caught up (`Coverage::Whole`), first
 //! locally, then at another member.
 //!
-//! Without such a member, the request is routed as usual. A view that is only partly built then refuses the query. A
-//! stale view answers it, but never reports a row as missing.
+//! If no node's view has caught up, the request is routed as usual. A view that is only partly built then refuses the
+//! query. A stale view answers it, but returns 503 instead of reporting a row as missing.
 
 use std::borrow::Cow;
 
@@ -60,7 +60,8 @@ pub(crate) fn is_stale(app: &App, view: &str) -> bool {
     views.is_ok_and(|views| views.coverage(view) == Some(Coverage::Stale))
 }
 
-/// Whether to look for a member whose view has caught up. That is pointless if the nodes share a database.
+/// Whether to look for a member whose view has caught up, because the local view is absent or has not. Always false if
+/// the nodes share a database, since they then all have the same rows.
 pub(crate) fn needs_member(app: &App, view: &str) -> bool {
     match app.views.of(view) {
         Ok(views) if views.is_shared() => false,
@@ -80,7 +81,8 @@ pub(crate) async fn ask_caught_up_member(app: &App, query: &Query) -> Option<Que
     asked.ok().map(|(_, answer)| answer)
 }
 
-/// Finds the source for a row or a page. `fallback` is the target if this node lacks the view's store.
+/// Decides whether a row or a page is read locally or by another member, and in the latter case fetches the answer.
+/// `fallback` says whom to ask if no member's view has caught up; it is `None` if this node has the view's store.
 ///
 /// # Errors
 /// 503 when this node has no read models and no member is reachable.

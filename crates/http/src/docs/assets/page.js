@@ -1,4 +1,5 @@
-// The path of http.public_url, unless this page was opened on the node itself and not through the proxy.
+// The prefix for this page's URLs: the path of `http.public_url`, or "" if the page was opened directly on the node
+// instead of through the proxy.
 const PREFIX = (location.pathname + "/").startsWith("{prefix}/") ? "{prefix}" : "";
 for (const link of document.querySelectorAll('a[href^="{prefix}/"]')) {
   link.setAttribute("href", PREFIX + link.getAttribute("href").slice("{prefix}".length));
@@ -26,8 +27,8 @@ function resolve(value) {
   return value || {};
 }
 
-// An example body with the schema's required fields, in declaration order. Timestamps are an hour apart,
-// so that an end follows its start.
+// An example body with the schema's required fields, in declaration order. Each timestamp is an hour after the
+// previous one, so that an end time is later than its start time.
 function example(schema, depth, clock = { ms: Date.now() }) {
   schema = resolve(schema);
   if (schema.examples && schema.examples.length) return schema.examples[0];

@@ -25,7 +25,8 @@ pub(crate) struct Hub(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     feed: Arc<dyn Feed>,
-    /// The watched aggregates of the shards that are followed.
+    /// By shard, the watched aggregates, each with a channel that holds its latest sequence number. A shard has an
+    /// entry while a task follows its events.
     shards: Mutex<HashMap<ShardId, HashMap<StreamName, watch::Sender<u64>>>>,
     stop_signal: watch::Receiver<bool>,
     tasks: Tasks,

@@ -14,11 +14,11 @@ use crate::api::app::App;
 use crate::api::positions::may_be_refolded;
 use crate::response::problem::Problem;
 
-/// The state that a client has.
+/// Tracks the aggregate state that was last sent to a client, so that it can be resent if a deployment changes it.
 pub(super) struct ClientState {
-    /// `None` if the client got the state on an earlier connection.
+    /// The hash of the state. `None` if the client got the state on an earlier connection.
     pub(super) hash: Option<u64>,
-    /// The newest revision known to produce this state.
+    /// The newest module revision known to produce the client's state.
     revision: u64,
     check_at: Instant,
     backoff: Backoff,
@@ -28,7 +28,7 @@ pub(super) fn hash_of(view: &StateView) -> u64 {
     xxhash_rust::xxh3::xxh3_64(view.state.get().as_bytes())
 }
 
-/// The module revision that activated the aggregate's code; 0 for Rust.
+/// The module revision that activated the current code of the aggregate's type; 0 for a type written in Rust.
 fn code_revision(app: &App, stream: &StreamName) -> u64 {
     let types = app.router.current_types();
     types.activated_by(stream.aggregate_type()).unwrap_or(0)
@@ -104,8 +104,8 @@ impl ClientState {
             message = Some(app.buffers.answer(state_message(&id, &view))?);
             self.hash = hash;
         }
-        // Stop rechecking once the shard's leader uses the new code. `marked` is the oldest module revision that it
-        // may use, or 0 if the modules were imported rather than deployed.
+        // Stop rechecking once no snapshot can be stale and the shard's leader uses the new code. `marked` is the
+        // oldest module revision that the leader may use, or 0 if the modules were imported rather than deployed.
         if is_verified && (marked >= revision || marked == 0) {
             self.revision = revision;
             self.backoff.reset();

@@ -58,7 +58,7 @@ pub(crate) async fn is_known(
     }
 }
 
-/// Whether the id came from a cluster with more shards.
+/// Whether the id has a checksum and names a shard that does not exist here, and so comes from another cluster.
 pub(crate) fn has_unknown_shard(id: &str, shards: u32) -> bool {
     let (checksum, positions) = split(id);
     checksum.is_some() && positions.iter().any(|position| position.shard >= shards)

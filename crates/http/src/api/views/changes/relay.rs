@@ -1,8 +1,8 @@
-//! Relays a change stream from another member.
+//! Relays a view's change stream from another member.
 //!
-//! It keeps one reader's cursor and requests the next page when the client has taken the previous
-//! one. Pages are opaque. Invariant: the cursor advances with each delivered page, so whichever
-//! member is asked next continues from there or sends a reset.
+//! For each client, the relay keeps the id to resume from, and requests the next page of changes once the client has
+//! taken the previous one. It passes pages on without parsing them. Invariant: the id advances with each delivered
+//! page, so whichever member is asked next continues from there or sends a reset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use crate::request::connection_state::ConnectionState;
 use crate::response::problem::Problem;
 
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time allowed for the response after the long poll.
+/// The time allowed, beyond `LONG_POLL_TIMEOUT`, for the member's response to arrive.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 
-/// Relays the member's stream or its error.
+/// Opens a change stream that is relayed from `destination`. If that member refuses, its error is passed on.
 pub(crate) async fn answer(
     app: &Arc<App>,
     connection: &ConnectionState,
@@ -51,8 +51,8 @@ pub(crate) async fn from_caught_up_member(
     Ok(answer.map(|answer| reader.respond(parts, answer)))
 }
 
-/// Builds the forwarded query. Moves the resume id to its header and drops the stream options, which
-/// an older member would mistake for filters.
+/// Builds the request for the first page. A resume id in the query string moves to the `Last-Event-ID` header. The
+/// other SSE options are dropped, because a member of an older release would mistake them for filters.
 fn first_query(app: &App, parts: &request::Parts, options: &Options<'_>) -> Result<Query, Problem> {
     let mut query = query_of(app, parts);
     let target = format!("{}?{}", parts.uri.path(), options.other_parameters());

@@ -1,7 +1,8 @@
 //! The CSV variants, and their protection against formula injection.
 //!
-//! A spreadsheet that splits at semicolons or tabs ignores quotes after a comma. So any such separator or line
-//! break may start a new cell, even within a quoted field.
+//! A spreadsheet that splits lines at semicolons or tabs does not treat a comma as a separator, and so does not
+//! recognize the opening quote that follows one. Any semicolon, tab or line break may therefore start a new cell, even
+//! within a quoted field.
 
 use std::fmt::Write as _;
 
@@ -59,7 +60,7 @@ impl Form {
         push_field(line, &text, follows_sign);
     }
 
-    /// Appends JSON as a field. It parses to the same value in every form.
+    /// Appends a JSON value as a field. Formulas are escaped in a way that leaves the parsed JSON value unchanged.
     pub(super) fn push_json(self, line: &mut String, json: &str) {
         if self == Self::Exact {
             return push_field(line, json, false);
@@ -99,7 +100,7 @@ impl Form {
     }
 }
 
-/// Spreadsheets may trim spaces, and drop NUL.
+/// Whether a spreadsheet may ignore this character at the start of a cell: it may trim whitespace, and drop NUL.
 fn is_blank(character: char) -> bool {
     character.is_whitespace() || character == '\0'
 }

@@ -11,7 +11,8 @@ use crate::response::problem::Problem;
 
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
-    /// The JSON before and after the `lag` field, which is filled in on sending. `None` for a missing row.
+    /// The JSON before and after the `lag` field, which is filled in when the result is sent. `None` if the query
+    /// is for one row, and that row does not exist.
     pub(super) around_lag: Option<(Bytes, Bytes)>,
     pub(super) hash: u128,
     pub(super) cursor: LiveCursor,
@@ -29,7 +30,7 @@ impl Answer {
         is_outdated: bool,
         buffers: &Arc<Buffers>,
     ) -> Result<Self, Problem> {
-        // A JSON column may have line breaks between its tokens, which would end the message.
+        // A JSON column may have line breaks between its tokens, which would cut the server-sent event short.
         body.retain(|byte| !matches!(byte, b'\n' | b'\r'));
         let body = buffers.answer(body.into())?;
         Ok(Self {

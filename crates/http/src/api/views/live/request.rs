@@ -1,4 +1,4 @@
-//! Reads the body of `POST /v1/live`, and authorizes each of its paths as a GET.
+//! Parses the body of `POST /v1/live`, and authorizes each query in it like a GET request for the query's path.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -173,8 +173,8 @@ impl Target {
         ))
     }
 
-    /// Returns the query with the caller's row filters, and the views that it reads, linked views
-    /// last.
+    /// Authorizes the query for `caller`. Returns the query with the caller's row filters applied, and the names of the
+    /// views that it reads: first its own view, then the linked ones.
     pub(super) fn authorize(
         &self,
         app: &App,
@@ -204,8 +204,8 @@ impl Target {
             .filter(|(name, _)| followed.contains(name.as_str()));
         let mut views = vec![self.view.clone()];
         views.extend(links.map(|(_, view)| view.clone()));
-        // Even without an access policy, limit the query's links to the views that are watched for changes. While a
-        // view is rebuilt, its old rows may still link to a view that is not among them.
+        // Even without an access policy, restrict the query's links to `views`, since only those are watched for
+        // changes. While a view is rebuilt, its old rows may still link to some other view.
         let grants = link_grants(&parts).cloned().unwrap_or_else(|| {
             let watched = views.iter().skip(1).map(|view| (view.clone(), None));
             LinkGrants::Only(watched.collect())

@@ -1,7 +1,7 @@
 //! Fetches a view's updates and query results, locally or from the member that writes its rows.
 //!
-//! Invariant: a query runs on the node that supplies the updates. Another node batches events differently, so its
-//! rows may have intermediate values that the updates never mention.
+//! Invariant: a query runs on the same node that supplies the view's updates. Any other node applies events in
+//! different batches, so its rows may show intermediate values that those updates never mention.
 
 use std::time::Duration;
 
@@ -20,9 +20,10 @@ use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// The target of a forwarded request. It is not a valid URI, so earlier releases refuse it.
+/// Takes the place of the URI in a live-query request to another member. It is not a valid URI, so releases without
+/// live queries refuse the request.
 pub(crate) const TARGET: &str = "<live>";
-/// The header with the JSON of a request or of its answer.
+/// The header that carries the JSON of a `MemberRequest`, or of the member's answer.
 const MESSAGE: &str = "phalanx-live";
 /// The long-poll timeout, which also bounds how stale the reported lag is.
 const POLL_WAIT: Duration = Duration::from_millis(500);
@@ -52,7 +53,8 @@ pub(super) fn is_local(app: &App, view: &str) -> bool {
     store.is_ok_and(|it| it.standing().state == StoreRole::Writing) && !needs_member(app, view)
 }
 
-/// Long-polls for updates. Like a GET, it prefers a caught-up member to lagging local rows.
+/// Long-polls for updates to `views`, and returns the update with the node that supplied it. As for a GET, if the local
+/// view has not caught up, a member whose view has caught up is preferred.
 pub(super) async fn poll(
     app: &App,
     views: &[String],

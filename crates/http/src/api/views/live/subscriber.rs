@@ -40,7 +40,7 @@ pub(super) struct Subscriber {
     max_lag: Option<MaxLag>,
     subscription: Result<Subscription, Box<Problem>>,
     sent: Sent,
-    /// The `lower` offsets of the last cursor sent to the client.
+    /// The lower bound of the last cursor sent to the client: the client's result reflects all events up to here.
     sent_offsets: Offsets,
     sent_health: Health,
     sent_following: bool,
@@ -145,8 +145,8 @@ impl Subscriber {
         vec![head.into(), before, tail.into()]
     }
 
-    /// Returns the cursor to report for an unchanged result. The cursor stops at the positions at which the caller's
-    /// permissions were read, because later events may give the caller access to more rows.
+    /// Returns the cursor to report for an unchanged result. It does not advance past the positions at which the
+    /// caller's claims were read, because later events may give the caller access to more rows.
     fn confirmed(&self, mut lower: Offsets, claims: Option<&ClaimWatch>) -> LiveCursor {
         for head in claims.into_iter().flat_map(ClaimWatch::heads) {
             lower.limit_to(*head);

@@ -1,8 +1,8 @@
-//! Keeps the results of a view's live queries current, shared by all streams of this node.
+//! Keeps the results of a view's live queries current. All streams of this node share these results.
 //!
-//! One task polls the view's updates and invalidates the affected queries. Each distinct query has a task that reruns
-//! it. Both end with their last subscription. Invariant: until invalidated, a result is valid at the latest update's
-//! offsets.
+//! One task polls the view's updates and invalidates the affected queries. Each distinct query has its own task, which
+//! reruns it. Each task ends when the last subscription that needs it is dropped. Invariant: until it is invalidated,
+//! a result is valid at the offsets of the latest update.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -33,7 +33,8 @@ const MAX_FORWARDED: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Topics {
     open: Mutex<HashMap<Vec<String>, Weak<OpenTopic>>>,
-    /// A separate memory budget, because results live as long as their streams.
+    /// The memory budget for live query results. It is separate from that for ordinary responses, because results are
+    /// kept for as long as their streams are open.
     buffers: Arc<Buffers>,
 }
 
@@ -260,8 +261,8 @@ impl State {
             Err(problem) => (Err(problem), Interest::default()),
         };
         query.outdated_at = query.due_at;
-        // `interest` describes which row changes affect the query. Changes during this run were checked against its
-        // old value, so some may have been missed.
+        // The query's `interest` describes which row changes affect it. Changes that arrived during this run were
+        // matched against the previous interest, so if the interest has changed, some may have been missed.
         let may_have_missed = interest != query.interest && !query.interest.is_broad();
         if may_have_missed
             || answer
@@ -366,7 +367,8 @@ impl Subscription {
         }
     }
 
-    /// Returns the current result. If it is older than `floor`, the next update wakes the stream.
+    /// Returns the current result. If it does not yet reflect the offsets `floor`, also arranges for the view's next
+    /// update to wake the stream.
     pub(super) fn snapshot(&self, floor: &Offsets) -> Result<Snapshot, Box<Problem>> {
         let state = &mut *self.open.topic.state.lock();
         let (Some(polled), Some(query)) = (&state.polled, state.queries.get(&self.key)) else {

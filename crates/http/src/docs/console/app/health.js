@@ -1,4 +1,4 @@
-// The cluster's overall health, with reasons. A check that could not run is also a reason.
+// Computes the cluster's overall health, and the reasons for it. A check that could not run is listed as a reason too.
 
 import { count, duration } from "../lib/format.js";
 import { idleMode, monitor } from "./monitor.js";
@@ -13,7 +13,7 @@ const MAX_VIEW_LAG_S = 10;
 const MAX_DELIVERY_LAG_S = 60;
 const MAX_SOURCE_LAG_MESSAGES = 10_000;
 const MAX_REPLICA_LAG_ENTRIES = 10_000;
-/** Doctor findings to skip, because this file detects them sooner. */
+/** The doctor's findings that are skipped, because the checks in this file detect the same problems sooner. */
 const CHECKED_HERE = ["member-down", "quorum-lost", "disk-full", "sink-failing", "call-failing", "source-failing", "source-stopped"];
 
 /** @param {Member | undefined} member */

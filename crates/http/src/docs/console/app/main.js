@@ -157,7 +157,7 @@ function frame() {
       h("footer", {},
         h("span", { title: roles.join(", ") }, principal && [h("strong", {}, principal), " on "], `node ${session.node}`),
         h("span", {}, `Times in ${zone(new Date())}`),
-        // With authentication, omit the docs link, which could not send the token.
+        // With authentication on, omit the link to the API reference: a plain link cannot send the token.
         session.needsToken ? leave : h("a", { href: "docs" }, "API reference"))),
     main, toasts);
 }

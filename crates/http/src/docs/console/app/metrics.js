@@ -3,7 +3,10 @@
 /** @import { Activity, NodeActivity } from "../lib/types.js" */
 /** @typedef {Activity & {time: number}} Reading */
 
-/** Interpolates within a bucket, as Prometheus does. @param {[NodeActivity, NodeActivity][]} pairs @param {number} share */
+/**
+ * Estimates a latency quantile from the histogram buckets, interpolating within a bucket as Prometheus does.
+ * @param {[NodeActivity, NodeActivity][]} pairs @param {number} share
+ */
 function quantile(pairs, share) {
   const upTo = (/** @type {number} */ bound) => added(pairs, (node) => node.latency.findLast(({ seconds }) => seconds <= bound)?.requests ?? 0);
   const rank = added(pairs, (node) => node.requests) * share;

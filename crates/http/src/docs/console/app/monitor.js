@@ -1,4 +1,5 @@
-// Polls the node while the console is open, so that health and charts survive navigation.
+// Polls the node for as long as the console is open, so that the health status and the charts' data are kept when the
+// user moves to another page.
 
 import { ApiError, describe, send } from "../lib/api.js";
 import { WINDOW_MS } from "../lib/chart.js";
@@ -38,7 +39,7 @@ export const monitor = Object.assign(new EventTarget(), {
   errors: new Map(),
   /** @type {{time: number, commands: number | null, rejections: number | null, latency: number | null, lag: number | null}[]} */
   samples: [],
-  /** The members that the last sample lacks. @type {number[]} */
+  /** The ids of the members that are missing from the last sample. @type {number[]} */
   missing: [],
   /** @type {number | null} */
   eventsPerSecond: null,
@@ -48,7 +49,7 @@ export const monitor = Object.assign(new EventTarget(), {
   moves: [],
 });
 
-/** Why the whole cluster refuses commands, if it does. */
+/** "standby" or "sealed" if the whole cluster refuses commands for that reason; otherwise undefined. */
 export function idleMode() {
   const checks = monitor.status.readiness?.checks ?? [];
   return /** @type {const} */ (["standby", "sealed"]).find((mode) => checks.some(({ check, ok }) => check === mode && !ok));
@@ -61,7 +62,8 @@ async function read(target) {
 
 /** @returns {Promise<Reading>} */
 async function readActivity() {
-  // Use the request time: a hung member delays the response, but the others are sampled immediately.
+  // Stamp the sample with the time of the request, not of the response. A hung member delays the response, but the
+  // other members are sampled immediately.
   const time = Date.now();
   return { time, .../** @type {Activity} */ (parse(await read("/v1/cluster/activity"))) };
 }
@@ -131,7 +133,8 @@ export function startMonitor(signal) {
       ]),
     ]);
     recordMoves(leaders);
-    // A user action triggers extra polls, too close together to compute a rate.
+    // Skip a sample taken within a second of the last one, which is too soon to compute a rate. User actions trigger
+    // such extra polls.
     if (!before || !now || now.time - before.time >= 1000) {
       recordSample(before, now);
       before = now;

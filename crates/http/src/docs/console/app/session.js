@@ -1,4 +1,5 @@
-// Who the user is, what they may do, and what this node offers. The node enforces; this only decides what to show.
+// Who the user is, what they may do, and what this node offers. The node enforces permissions; the console uses them
+// only to decide what to show.
 
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -27,7 +28,10 @@ export const session = {
   api: { paths: {}, components: { schemas: {} } },
 };
 
-/** Tells when to refetch the OpenAPI document, which is too large to poll. */
+/**
+ * The types and `changedViews` as of the last fetch of the OpenAPI document. That document is too large to poll, so it
+ * is refetched only when this value changes.
+ */
 let fingerprint = "";
 /** Views whose columns no longer match the OpenAPI document. Polling `/v1/types` misses such changes. @type {Map<string, string>} */
 const changedViews = new Map();
@@ -38,7 +42,10 @@ export async function load() {
   await refresh();
 }
 
-/** Records the columns that a view returned. @param {string} view @param {string[]} columns */
+/**
+ * Records a view in `changedViews` if the columns that it returned differ from the OpenAPI document's.
+ * @param {string} view @param {string[]} columns
+ */
 export function recordColumns(view, columns) {
   const described = Object.keys(session.api.components.schemas[`${view}.Row`]?.properties ?? {});
   const found = columns.toSorted().join();
@@ -47,7 +54,7 @@ export function recordColumns(view, columns) {
 
 /** Reloads the types and OpenAPI document if a deployment may have changed them. Returns whether they changed. */
 export async function refresh() {
-  // A node without the role `gateway` describes no types.
+  // A node without the role `gateway` refuses `/v1/types`; treat that as an empty list.
   /** @type {{types: AggregateType[], transactions?: Variant[]}} */
   const { types, transactions = [] } = await call("/v1/types").catch((error) => (error.problem?.role ? { types: [] } : Promise.reject(error)));
   const current = stringify([types, [...changedViews]]);
@@ -60,7 +67,11 @@ export async function refresh() {
   return differs;
 }
 
-/** The user's permissions of one kind, split at `/`. Conditions are left to the node. @param {string} kind */
+/**
+ * The user's permissions of one kind, each split into its `/`-separated parts. A condition after `?` is dropped,
+ * because only the node checks conditions.
+ * @param {string} kind
+ */
 function granted(kind) {
   const { permissions, unbound = [] } = session.caller;
   const usable = permissions.filter((grant) => !unbound.some(({ permission }) => permission === grant));
@@ -94,14 +105,15 @@ function covers(part, value) {
 }
 
 /**
- * Whether a permission is granted, as in `may("read", type, id)`. Null means at least one value, and "*" every value.
+ * Whether a permission is granted, as in `may("read", type, id)`. In `wanted`, null asks whether it is granted for at
+ * least one value, and "*" whether it is granted for every value.
  * @param {string} kind @param {(string | null)[]} wanted
  */
 export function may(kind, ...wanted) {
   return granted(kind).some((parts) => wanted.every((value, index) => covers(parts[index] ?? "*", value)));
 }
 
-/** A permission for a single id does not allow listing. @param {string} type */
+/** Whether the user may list a type's aggregates. A permission for a single id is not enough. @param {string} type */
 export function mayList(type) {
   return granted("history").some(([name = "", id = ""]) => covers(name, type) && (id.endsWith("*") || id.includes("{claim:")));
 }
@@ -132,7 +144,10 @@ export function viewNames() {
   return names.filter((name) => may("operate") || may("view", name));
 }
 
-/** An aggregate's display name. The ids of internal aggregates mean nothing to users. @param {string} name `type/id` */
+/**
+ * An aggregate's display name. Hidden aggregates get a description instead, because their ids mean nothing to users.
+ * @param {string} name `type/id`
+ */
 export function nameOf(name) {
   const [type, id = ""] = name.split("/");
   if (type === "_call") return `call ${id.replace(/\.[^.]*$/, "")}`;

@@ -34,7 +34,8 @@ function outcomeOf({ state, rejection }) {
 /** @param {Link[]} links @param {CloudEvent} chosen */
 function diagram(links, chosen) {
   const lanes = [...new Set(links.map((link) => link.aggregate))];
-  // Each box has a row of its own, so on a phone the columns can overlap. Their names then take two rows.
+  // Each box has a row of its own, so on a phone the columns can overlap. The column headings then alternate between
+  // two heights, so that they do not collide.
   const [spacing, stagger] = PHONE.matches ? [130, 32] : [lanes.length > 4 ? 210 : 250, 0];
   const top = 54 + stagger;
   const [width, height] = [(lanes.length - 1) * spacing + BOX + 4, top + links.length * ROW];

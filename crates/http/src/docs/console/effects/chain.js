@@ -1,8 +1,8 @@
 // Finds the steps of a saga: its events, and the commands that stored no event.
 //
-// There is no index by correlation id. So this follows causation ids, reads forward in each aggregate found, and
-// fetches the commands that those events sent. A transaction's other events are nearby in the log, with the same
-// timestamp.
+// There is no index by correlation id. So this follows causation ids, reads the later events of each aggregate that it
+// finds, and fetches the commands that those events sent. It finds a transaction's other events by searching nearby log
+// positions for the same timestamp.
 
 import { may, maySearch, typeNamed } from "../app/session.js";
 import { call, path } from "../lib/api.js";
@@ -65,7 +65,7 @@ class Chain {
   }
 
   async readEvents() {
-    // A Set's iterator also visits what is added meanwhile.
+    // The loop also visits the ids that it adds to `wanted`, because a Set's iterator sees later insertions.
     for (const eventId of this.wanted) {
       const [type = "", id = "", sequence] = eventId.split("/");
       if (this.events.has(eventId) || this.asked.has(eventId) || !typeNamed(type)) continue;
@@ -86,7 +86,7 @@ class Chain {
     }
   }
 
-  /** Adds the other events of the chain's transactions, and returns their links. */
+  /** Adds the events that were stored in the same transaction as a known event, and returns the links for them. */
   async readTransactions() {
     const known = new Map(this.events);
     // Events do not record whether they belong to a transaction, so search for other events with the same timestamp.
@@ -113,7 +113,11 @@ class Chain {
     this.participants.set(time, [...new Set(together.map(aggregateOf))]);
   }
 
-  /** Fetches the saga steps. Each response lists all steps that an event caused, except timers. @param {Link[]} links */
+  /**
+   * Fetches the saga steps for the events in `links`. One response lists all direct and indirect steps of an event,
+   * except timers, so the events that those steps stored need no request of their own.
+   * @param {Link[]} links
+   */
   async readSteps(links) {
     const covered = new Set();
     for (const { id, aggregate, event } of links) {
@@ -153,7 +157,7 @@ function eventOf(step) {
   return step.target_sequence_number ? `${step.target}/${step.target_sequence_number}` : "";
 }
 
-/** Like `eventOf`, for the step's reply. @param {SagaStep} step */
+/** The id of the event that the reply to a step stored in the step's sender, or "". @param {SagaStep} step */
 function replyOf(step) {
   return step.reply_sequence_number ? `${step.source}/${step.reply_sequence_number}` : "";
 }

@@ -17,7 +17,7 @@ import { cancelButton, readSchedules, scheduleTable, targetOf } from "./schedule
 /** @import { Effect, Effects, Page, Schedule } from "../lib/types.js" */
 
 const PAGE_SIZE = 50;
-/** How many schedules are fetched to describe a page of effects. */
+/** The most schedules that are fetched to look up the commands of the schedule timers on a page of effects. */
 const MAX_SCHEDULES = 200;
 const SCHEDULE = "_schedule/";
 

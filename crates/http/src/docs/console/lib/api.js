@@ -4,7 +4,7 @@ import { isObject, parse, stringify } from "./json.js";
 
 /** @import { JsonObject } from "./types.js" */
 
-// Relative to this module, so it keeps any path prefix.
+// The server's base URL. It is derived from this module's URL, so that it includes any path prefix.
 const BASE = new URL("../..", import.meta.url).href.slice(0, -1);
 const TOKEN_KEY = `phalanx token ${BASE}`;
 const TIMEOUT_MS = 30_000;
@@ -22,7 +22,10 @@ export class ApiError extends Error {
 /** Fires `unauthenticated` when the node refuses the token. */
 export const authentication = new EventTarget();
 
-/** Aborted while signed out, so that one user's requests do not continue without a token or with the next user's. */
+/**
+ * Aborts all requests at sign-out, and stays aborted until the next sign-in. This keeps one user's requests from
+ * continuing without a token, or with the next user's token.
+ */
 let requests = new AbortController();
 let token = "";
 try {

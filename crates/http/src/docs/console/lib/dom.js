@@ -36,8 +36,8 @@ export function replace(parent, ...children) {
 }
 
 /**
- * Makes an element's content equal to `children` in place, so that focus, selection and scroll positions
- * survive a refresh. Only `onclick` handlers are updated, so do not use this for forms.
+ * Makes an element's content equal to `children` in place, so that focus, selection and scroll positions survive a
+ * refresh. Of the event handlers, only `onclick` is copied to the reused elements, so do not use this for forms.
  * @param {Element} parent @param {Children} children
  */
 export function patch(parent, ...children) {

@@ -47,7 +47,8 @@ export function confirm({ title, text, verb, refusal = "Cancel" }) {
 export function action(label, work, { ask, className, name } = {}) {
   const button = h("button", { type: "button", class: className, "aria-label": name, title: name }, label);
   button.onclick = async ({ currentTarget, detail }) => {
-    // The second click of a double click may hit whatever has moved here since the first.
+    // Ignore the second click of a double click: the page may have changed since the first, so that it hits another
+    // button.
     if (!(currentTarget instanceof Element) || detail > 1 || currentTarget.hasAttribute("aria-busy")) return;
     if (ask && !(await confirm(ask))) return;
     currentTarget.setAttribute("aria-busy", "true");

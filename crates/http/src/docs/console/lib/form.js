@@ -66,7 +66,7 @@ function control(schema, root, required) {
     return { element, read: () => (element.value ? parse(element.value) : undefined) };
   }
   if (type === "integer" || type === "number") {
-    // Not type=number, which rounds large integers.
+    // Use a text input with a pattern, because `type="number"` rounds large integers.
     const pattern = type === "integer" ? String.raw`\s*[+\-]?\d+\s*` : String.raw`\s*[+\-]?(\d+\.?\d*|\.\d+)([eE][+\-]?\d+)?\s*`;
     const element = h("input", { required, pattern, title: type === "integer" ? "A whole number" : "A number", autocomplete: "off" });
     const convert = type === "integer" ? BigInt : Number;
@@ -84,7 +84,8 @@ function control(schema, root, required) {
 }
 
 /**
- * The fields of a command or an event. `read` throws an error that names the field if one holds invalid JSON.
+ * Builds the input fields for a command or an event. The returned `read` collects their values. If a field holds
+ * invalid JSON, it throws an error that names the field.
  * @param {Schema} root @returns {{element: HTMLElement, read: () => Json}}
  */
 export function schemaFields(root) {
@@ -95,7 +96,7 @@ export function schemaFields(root) {
     return { element: field("Fields, as JSON", whole.element), read: () => whole.read() ?? {} };
   }
   const required = schema.required ?? [];
-  // `required` is in the order of declaration.
+  // Start with the names in `required`, because that list keeps the order in which the fields were declared.
   const inputs = [...new Set([...required, ...Object.keys(schema.properties ?? {})])].map((name) => {
     const property = schema.properties?.[name] ?? {};
     const { element, read } = control(resolve(property, root), root, required.includes(name));

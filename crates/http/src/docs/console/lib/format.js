@@ -50,7 +50,10 @@ export function zone(date) {
   return minutes ? `UTC${minutes < 0 ? "-" : "+"}${hours}:${rest}` : "UTC";
 }
 
-/** Local time with its date and zone, for a time that somebody may have given in another zone. @param {string} time RFC 3339 */
+/**
+ * Local time with its date and UTC offset. Use it for times that someone may have entered in another time zone.
+ * @param {string} time RFC 3339
+ */
 export function zoned(time) {
   const date = new Date(time);
   return `${date.toLocaleString("sv")} ${zone(date)}`;

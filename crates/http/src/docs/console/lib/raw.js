@@ -12,7 +12,7 @@ export function rawButton(subject, value) {
     const [all, close] = [h("button", {}, "Select all"), h("button", { class: "primary", autofocus: true }, "Close")];
     const dialog = h("dialog", { class: "wide", "aria-label": title },
       h("div", { class: "stack" }, h("h2", {}, title), text, h("div", { class: "actions" }, all, close)));
-    // The clipboard's API is missing on plain HTTP.
+    // Offer "Select all" instead of a copy button, because the Clipboard API is unavailable on plain HTTP.
     all.addEventListener("click", () => getSelection()?.selectAllChildren(text));
     close.addEventListener("click", () => dialog.close());
     dialog.addEventListener("close", () => dialog.remove());

@@ -27,7 +27,8 @@ export async function follow(target, { signal, position = { id: "" }, onMessage,
         for (const message of messages) {
           const [id, data] = [field(message, "id"), field(message, "data")];
           if (id) position.id = id;
-          // The stream ends after an error message. Ignore it, since reconnecting returns the same error as a response.
+          // Ignore `error` messages. The stream ends after one, and the reconnect then gets the same error as an HTTP
+          // response.
           if (data && field(message, "event") !== "error") onMessage(/** @type {T} */ (parse(data)));
         }
       }

@@ -10,7 +10,7 @@ import { leaves, pair, stringify } from "./json.js";
 const MAX_INLINE_FIELDS = 8;
 /** Long id segments are elided in the middle, because ids often differ only at the end. */
 const [MAX_ID_PART, ID_HEAD, ID_TAIL] = [24, 6, 6];
-/** Text without spaces that has a UUID or a digest in it. */
+/** Matches text that has no spaces and contains a UUID or a hex digest. */
 const GENERATED_ID = /^(?=[!-~]{32,300}$).*[\da-f-]{32}/i;
 
 /** @param {string} part @returns {[head: string, middle: string, tail: string]} */
@@ -25,7 +25,11 @@ export function abbreviate(text) {
   return text.replace(/[^/! ]+/g, (part) => (GENERATED_ID.test(part) ? splitPart(part).with(1, "…").join("") : part));
 }
 
-/** An id that looks abbreviated in a table, and wraps only between its parts. Copying yields the full id. @param {string} id */
+/**
+ * Renders an id. Inside a table, CSS hides the middle of its long parts, but copying still yields the full id. Lines
+ * wrap only between parts.
+ * @param {string} id
+ */
 export function identifier(id) {
   const parts = [...id.matchAll(/([^/!]*)([/!]|$)/g)].filter(([text]) => text).map(([, part = "", separator], index) => {
     const [head, middle, tail] = splitPart(part);

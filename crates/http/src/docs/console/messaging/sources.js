@@ -56,7 +56,7 @@ function parkedCard(target, parked) {
       try {
         await post(target + path`/parked/${id}/${verb}`);
       } catch (error) {
-        // A message that fails again must not keep the later ones parked.
+        // Continue after a 409, which means that this message failed again, so that the later ones are still attempted.
         if (!(error instanceof ApiError) || error.status !== 409) throw error;
         failures.push(error.message);
       }

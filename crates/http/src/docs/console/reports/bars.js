@@ -1,4 +1,5 @@
-// Bar charts of groups: one bar below the other, or columns along a time axis. Widths are percentages, so they fit any screen.
+// Bar charts for the result of a group query: horizontal bars, or columns along a time axis. Widths are percentages, so
+// that the charts fit any screen.
 
 import { h, svg } from "../lib/dom.js";
 import { abbreviate } from "../lib/values.js";
@@ -17,7 +18,7 @@ const MAX_BARS = 20;
 /** The style sheet has this many colours. */
 const MAX_SERIES = 6;
 const [HEIGHT, MARGIN] = [220, 20];
-/** The part of its bucket that a column fills. */
+/** The fraction of a time bucket's width that its columns fill. */
 const FILL = 0.8;
 
 /** @param {number} fraction */
@@ -45,7 +46,10 @@ export function bars(all) {
   return { element: [h("div", { class: "bars" }, lines)], drawn: shown.length };
 }
 
-/** A bucket without rows leaves a gap. @param {Column[]} all @param {number} bucketMs @returns {Drawing} */
+/**
+ * Draws columns along a time axis. A time bucket without rows leaves a gap.
+ * @param {Column[]} all @param {number} bucketMs @returns {Drawing}
+ */
 export function columns(all, bucketMs) {
   const names = [...new Set(all.map(({ series }) => series))].slice(0, MAX_SERIES);
   const shown = all.filter(({ series }) => names.includes(series)).toSorted((a, b) => a.timeMs - b.timeMs);

@@ -57,7 +57,8 @@ function choicesOf(view) {
   const itemsOf = (/** @type {string} */ name) => parameters.find((one) => one.name === name)?.schema?.items?.enum ?? [];
   const [keys, measures] = [itemsOf("group[by]"), itemsOf("group[select]")];
   return {
-    // Offer time columns only by bucket, such as by day. Offer only numeric measures, since a chart must show them.
+    // Offer time columns only with a bucket, such as by day. Offer `min` and `max` only for numeric columns (those that
+    // have a `sum`), because a chart can show only numbers.
     keys: keys.filter((key) => !keys.includes(`${key}:day`)),
     measures: measures.filter((measure) => measures.includes(measure.replace(/^(min|max):/, "sum:"))),
   };
@@ -99,7 +100,11 @@ function keyValue(group, key) {
   return group.by?.[key.split(":")[0] ?? ""] ?? null;
 }
 
-/** Labels time buckets in the query's zone. The UTC offset tells apart an hour that repeats when clocks go back. @param {Group} group @param {string} key */
+/**
+ * A group's value for `key`, shortened for display. A time bucket is shown in the query's time zone. Hours and minutes
+ * keep their UTC offset, which distinguishes the hour that repeats when clocks go back.
+ * @param {Group} group @param {string} key
+ */
 function shortValue(group, key) {
   const [value, bucket] = [keyValue(group, key), bucketOf(key)];
   if (!bucket || typeof value !== "string") return value;

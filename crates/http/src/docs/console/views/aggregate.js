@@ -45,7 +45,10 @@ function commandsTab(page) {
   return h("div", { class: "columns even" }, commandCard(page), may("read", type.name, id) && stateCard(page));
 }
 
-/** Without `operate`, the node lists only the user's schedules. @param {AggregatePage} page */
+/**
+ * The aggregate's scheduled commands. A user without the `operate` permission sees only those that they scheduled.
+ * @param {AggregatePage} page
+ */
 function schedulesCard({ type, id, signal }) {
   return card("Scheduled commands", null, live(signal, async () => {
     const { schedules, next_cursor: next } = await readSchedules(path`aggregate_type=${type.name}&aggregate_id=${id}`);

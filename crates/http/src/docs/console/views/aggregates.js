@@ -50,7 +50,7 @@ export function aggregatesView(page) {
     remember({ prefix: input.value.trim(), cursor });
     results.refresh();
   });
-  // Opens the first match, which is the id itself if that exists.
+  // Opens the first aggregate whose id starts with the entered text. An exact match, if there is one, sorts first.
   const open = async () => {
     const prefix = input.value.trim();
     if (!PREFIX.test(prefix)) return;

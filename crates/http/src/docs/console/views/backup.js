@@ -17,7 +17,7 @@ import { badge, card, empty, heading, notice, stats, table } from "../lib/widget
  */
 
 const MAX_ERRORS = 3;
-/** Matches the doctor's and the alerts' threshold. */
+/** A standby that has not reported for this long is shown as silent. The doctor and the alerts use the same limit. */
 const MAX_SILENCE_S = 300;
 
 /** @param {Progress} progress */
@@ -31,7 +31,7 @@ function lagOf({ state, lag_seconds: seconds }) {
   return seconds === null ? "unknown" : duration(seconds);
 }
 
-/** Renders this cluster's standby status, and its own standbys. */
+/** Renders this cluster's progress if it is a standby, and the standbys that follow this cluster. */
 async function drawStandby() {
   /** @type {Switch} */
   const status = await call("/v1/standby");

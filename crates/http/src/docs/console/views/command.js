@@ -15,12 +15,12 @@ import { card, failure, field, form, notice, select } from "../lib/widgets.js";
 /** @typedef {{sequence_number: number, events: {type: string, data?: Json}[]}} Reply */
 /** @typedef {{stored: string | null, lines: Child}} Summary `stored` is appended to "Stored"; null without events. */
 
-/** The same command within this time of its reply counts as the same submission. */
+/** An identical request sent within this time after the reply reuses the idempotency key, so it is not stored twice. */
 const REPEAT_MS = 1000;
 
 /**
- * Idempotency keys of submissions that may be repeated, by request. A key whose outcome is unknown is kept, even across
- * navigation.
+ * The idempotency keys of submissions that may be repeated, indexed by URL and body. While a submission's outcome is
+ * unknown, its key is kept, even if the user moves to another page.
  * @type {Map<string, string>}
  */
 const keys = new Map();

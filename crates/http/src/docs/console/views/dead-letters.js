@@ -20,7 +20,7 @@ export function deadLetters(owner, letters, total, attemptAll) {
       const { resolved, reason } = await post(owner + path`/dead-letters/${letter.id}/${verb}`);
       if (resolved === false) throw new Error(`${name} failed again: ${reason}`);
       if (resolved) return `The dead letter of ${name} is resolved.`;
-      // A subscription delivers in the background.
+      // A subscription's response has no `resolved`, because it retries the delivery in the background.
       return verb === "skip" ? `Delivery of ${name} continues without this event.` : `Delivery of ${name} is being retried.`;
     };
     const text = `Event ${letter.sequence_number} of ${name} will be skipped, and the later events will be processed.`;

@@ -1,4 +1,4 @@
-// Erases an aggregate, and shows purge progress for it and for the cluster.
+// Erases an aggregate, and shows the progress of purges: for one aggregate, and for the whole cluster.
 
 import { may } from "../app/session.js";
 import { ApiError, call, post } from "../lib/api.js";

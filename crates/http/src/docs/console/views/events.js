@@ -20,7 +20,10 @@ const MAX_SHOWN = 100;
 const REDRAW_MS = 400;
 const MAX_SHARDS_WITH_BACKLOG = 64;
 
-/** Positions just before each shard's end, so that a quiet cluster shows recent events. Non-operators get "now". */
+/**
+ * Where the live tail starts: shortly before each shard's end, so that even a quiet cluster shows recent events.
+ * Returns "now" if those ends cannot be read, as without the `operate` permission, or if there are too many shards.
+ */
 async function recentPositions() {
   /** @type {Projections | null} */
   const status = may("operate") ? await call("/v1/projections").catch(() => null) : null;
@@ -132,7 +135,8 @@ function tailCard({ query, signal }) {
     });
   };
 
-  // Freeze hovered or focused rows, or a click could open the wrong aggregate.
+  // Do not redraw while a row's link or button is in use: the rows would shift, and a click could open the wrong
+  // aggregate.
   const isInUse = () => rows.querySelector("a:hover, a:focus, button:hover") !== null;
   const timer = setInterval(() => isDirty && !document.hidden && !isInUse() && draw(), REDRAW_MS);
   signal.addEventListener("abort", () => {

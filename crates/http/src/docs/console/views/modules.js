@@ -1,4 +1,5 @@
-// The deployed modules: what each defines, its check against history, its logs, its versions and their sources.
+// The deployed modules. For each: what it defines, the result of replaying stored events with it, its logs, and its
+// versions with their source code.
 
 import { href } from "../app/router.js";
 import { may, mayOpen, typeNamed, viewNames } from "../app/session.js";
@@ -66,7 +67,7 @@ async function list() {
     `${one.version} of ${one.versions.length}`, ...contents(one), deployment(one)]));
 }
 
-/** The source with line numbers, which the node's errors cite. @param {string} source */
+/** Renders source code with line numbers, because the node's error messages refer to lines. @param {string} source */
 function listing(source) {
   const text = source.replace(SOURCE_MAP, "$1… (the source map is not shown)").replace(/\r\n?/g, "\n").trimEnd();
   const lines = text.split("\n");
@@ -108,7 +109,11 @@ function uniqueCard({ aggregate_type: type, takes_values: takesValues, unfinishe
     hasMore && notice("warn", "There are more findings. They will appear as you fix these."));
 }
 
-/** All entries are read each time, so that a purge also empties the page. @param {string} name */
+/**
+ * Renders a module's latest log entries. Each refresh replaces them all instead of appending, so that entries removed
+ * by a purge also disappear from the page.
+ * @param {string} name
+ */
 async function logs(name) {
   /** @type {{entries: LogEntry[], truncated: boolean, missing: {reason: string}[]}} */
   const { entries, truncated, missing } = await call(path`/v1/modules/${name}/logs?limit=${LOG_ENTRIES}`);
@@ -170,7 +175,7 @@ function activation(name, version) {
 /** @param {string} name @param {Page} page */
 function details(name, { query, signal }) {
   const target = path`/v1/modules/${name}`;
-  // Cached: a version is immutable, and may be megabytes.
+  // Cache the displayed source code, because a version never changes and may be several megabytes.
   let shown = { version: "", source: "" };
   return live(signal, async () => {
     /** @type {Module} */

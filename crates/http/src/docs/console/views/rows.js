@@ -20,7 +20,12 @@ const REFRESH_MS = 5000;
 const OPERATORS = [["", "="], ["[ne]", "≠"], ["[gt]", ">"], ["[gte]", "≥"], ["[lt]", "<"], ["[lte]", "≤"], ["[in]", "one of"], ["[is]", "is"],
   ["[prefix]", "begins with"], ["[has]", "has"], ["[lacks]", "lacks"], ["[search]", "has the words"], ["[match]", "matches"]];
 
-/** Maps id columns to aggregate types, guessing from the names: `account_id`, `account`, or else `id`. @param {string} view @param {string[]} columns */
+/**
+ * Guesses which columns hold aggregate ids, and maps each to its aggregate type. For a type `account`, that is the
+ * column `account_id`, or `account` if the type feeds the view. Failing those, it is `id` if this type alone feeds the
+ * view.
+ * @param {string} view @param {string[]} columns
+ */
 function linkedColumns(view, columns) {
   const sources = session.types.filter((type) => type.views.includes(view));
   const linked = new Map(columns.flatMap((column) => {

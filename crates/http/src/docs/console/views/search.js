@@ -1,4 +1,4 @@
-// The form and the pages of a search through the logs. The URL holds the query in the API's syntax.
+// The form and the paged results for a search of past events or sagas. The URL holds the query in the API's syntax.
 
 import { current, go, href } from "../app/router.js";
 import { call, path } from "../lib/api.js";
@@ -45,7 +45,8 @@ export function searchCard({ query, signal }, { title, route, member, filters, d
   /** @param {T[]} results @param {Found} last */
   async function search(results, last) {
     const [mine, goal, unreadable] = [++run, results.length + PAGE_SIZE, last.unreadable ?? []];
-    // Stop at `since`. Logs are only roughly in time order, so the user may search further.
+    // Stop once the search has gone back past `since`. The logs are only roughly in time order, so more matches may
+    // exist, and the user can choose to search further back.
     const isPast = () => Date.parse(last.searched_to ?? "") < Date.parse(asked.since ?? "");
     /** @type {unknown} */
     let error = null;

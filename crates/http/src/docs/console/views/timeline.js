@@ -50,7 +50,7 @@ class States {
       const both = await call(`${this.target}/diff?from=${from}&to=${sequence}`);
       this.known.set(from, both.from.state).set(sequence, both.to.state);
     } catch (error) {
-      // The events are worth showing even if they cannot be folded.
+      // Record the error instead of throwing it, so that the events are shown even if their states cannot be computed.
       this.error = error;
     }
   }
@@ -78,10 +78,10 @@ function entry({ type, id }, event, states, isChosen, choose) {
 export function timelineTab(page) {
   const { type, id, target, query, signal } = page;
   const states = new States(target);
-  /** The chosen event; 0 follows the newest. */
+  /** The sequence number of the selected event; 0 means always the newest one. */
   let chosen = Math.max(0, Math.trunc(Number(query.get("at"))) || 0);
   let last = 0;
-  /** The sequence number at which the listed page ends. */
+  /** The highest sequence number on the displayed page of events. */
   let top = 0;
   /** @type {CloudEvent[]} */
   let events = [];
@@ -103,7 +103,7 @@ export function timelineTab(page) {
       return empty("This aggregate does not exist yet", send);
     }
     const at = Math.min(chosen || last, last);
-    // The page stays put while the chosen event is on it.
+    // Load another page of events only if the selected event is not on the current one.
     if (at > top || at <= top - PAGE_SIZE) {
       const end = last - Math.floor((last - at) / PAGE_SIZE) * PAGE_SIZE;
       events = await call(`${target}/events?order=desc&from_sequence=${end}&limit=${PAGE_SIZE}`);
