@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::routes::operation::{Response, header};
 
-/// The schema of `*`, or of a list of entity tags.
+/// The JSON Schema of an `If-Match` or `If-None-Match` header: `*`, or a list of entity tags.
 fn entity_tags() -> Value {
     let tag = "(W/)?\"[!#-~]*\"";
     json!({"type": "string", "pattern": format!("^(\\*|{tag}( *, *{tag})*)$")})

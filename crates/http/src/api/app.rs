@@ -121,7 +121,7 @@ pub struct App {
     definitions: Vec<Arc<ProjectionDefinition>>,
     /// Whether this node also serves the views of modules.
     pub describes_views: bool,
-    /// Cached for the newest module revision that a request has seen.
+    /// The cached lookup tables of the newest module revision that a request has seen.
     served: RwLock<Option<Arc<Served>>>,
     documents: Mutex<Option<(u64, Documents)>>,
     pub(crate) feed: Option<Arc<dyn Feed>>,
@@ -136,7 +136,8 @@ pub struct App {
     pub(crate) tickets: Tickets,
     pub(crate) claims: ClaimLookups,
     pub(crate) after_write: Arc<AfterWrite>,
-    /// Separate from `denial_log`, so that unauthenticated requests cannot crowd out other denials.
+    /// Throttles the logging of unauthenticated requests. It is separate from `denial_log`, so that they cannot
+    /// crowd out other denials.
     pub(crate) unauthenticated_log: LogThrottle,
     pub(crate) denial_log: LogThrottle,
     pub(crate) inbox_refusals: Refusals,
@@ -303,7 +304,7 @@ impl Served {
     }
 }
 
-/// Documents that are the same until the next deployment.
+/// The rendered type list and OpenAPI document, which do not change until the next deployment.
 #[derive(Debug, Clone)]
 pub(crate) struct Documents {
     types: Bytes,

@@ -75,7 +75,7 @@ pub(crate) async fn read_up_to(
             } else {
                 hold(data.len())?;
                 if all.is_empty() {
-                    // Allocate once: doubling could use twice the budgeted memory.
+                    // Allocate the announced length at once. Growing by doubling could use twice the budgeted memory.
                     all.reserve(announced.unwrap_or(0));
                 }
                 all.extend_from_slice(&std::mem::take(&mut first));
@@ -93,10 +93,10 @@ pub(crate) async fn read_up_to(
         .unwrap_or_else(|_| Err(too_late()))
 }
 
-/// Drains an unused body so that the connection can be reused; returns whether it reached the end. A body may
-/// arrive after its head, so an early response would otherwise close the connection.
+/// Drains an unused body so that the connection can be reused, and returns whether it reached the end. The
+/// body may arrive later than the headers, and responding before it has been read would close the connection.
 ///
-/// Gives up on a large or slow body, and on one that awaits `100 Continue`.
+/// Gives up on a large or slow body, and on one whose client is waiting for `100 Continue`.
 pub(crate) async fn discard(
     headers: &HeaderMap,
     body: &mut (impl Body<Data = Bytes> + Unpin),
@@ -164,8 +164,8 @@ fn read_failed(error: &(dyn Error + 'static)) -> Problem {
     )
 }
 
-/// Whether the connection guard timed the body out. Its timeout is twice this module's, but may fire first if
-/// the process was paused for longer than both.
+/// Whether `error` is the body timeout of the connection guard (`server/guard.rs`). That timeout is twice as
+/// long as the one in `read_up_to`, but may fire first if the process was paused for longer than both.
 fn is_late(error: &(dyn Error + 'static)) -> bool {
     let guard = error.downcast_ref::<io::Error>();
     guard.is_some_and(|error| error.kind() == io::ErrorKind::TimedOut)

@@ -36,7 +36,7 @@ use crate::routes::operation::{Response, Tag, at_least, query, string};
 use crate::routes::{NodeRole, Permission};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Stored bytes that one page covers.
+/// The approximate size of the stored records that are read for one page.
 const PAGE_BYTES: usize = 256 << 10;
 const MEDIA_TYPE: &str = "application/x-ndjson";
 
@@ -96,7 +96,7 @@ pub struct Exporter<'a> {
     types: &'a TypeRegistry,
     /// The types to export; empty for all.
     wanted: Vec<&'a str>,
-    /// The base of `dataschema`.
+    /// The base URL of each event's `dataschema` attribute.
     url: &'a str,
 }
 
@@ -189,7 +189,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
         if let Some(ids) = &mut ids {
             records.retain(|record| ids.allows(&record.stream));
         }
-        // A module may have been deployed during the read.
+        // Get the types again, because a module may have been deployed during the read.
         newer_types = app.router.current_types();
         exporter.types = &newer_types;
         for record in records.iter().filter(|r| r.first_position <= until) {
@@ -212,7 +212,7 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
     } else {
         (shard + 1 < shards).then(|| format!("{}:0", shard + 1))
     };
-    // The counts cover all aggregates, so a restricted caller does not see them.
+    // The `Phalanx-Omitted` counts cover all aggregates, so hide them from a caller who may read only some ids.
     let shows_omitted = ids.is_none();
     if next.is_none() && shows_omitted {
         let counts = effects::client(&app).counts().await;

@@ -66,7 +66,7 @@ impl FromRequestParts<Arc<App>> for TypePath {
     }
 }
 
-/// The same as [`Segments`], for other extractors.
+/// The path parameters, still percent-encoded, as in [`Segments`]. For use inside other extractors.
 pub(super) fn parameters<const N: usize>(parts: &Parts) -> Result<[&str; N], Problem> {
     let rules = parts.extensions.get::<Rules>();
     let rules = rules.ok_or_else(|| {

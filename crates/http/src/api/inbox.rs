@@ -129,7 +129,7 @@ pub(crate) fn answer_handshake(app: &App, rules: &Rules, parts: &Parts, reply: &
     if let Some(origin) = parts.headers.get("webhook-request-origin")
         && is_known(app, &percent_decode_str(name).decode_utf8_lossy())
     {
-        // The specification names no status; 200 is the safest for senders that check one.
+        // The webhook specification prescribes no status code. 200 is the safest for senders that check it.
         *reply.status_mut() = StatusCode::OK;
         let headers = reply.headers_mut();
         headers.insert("webhook-allowed-origin", origin.clone());
@@ -206,7 +206,8 @@ async fn receive(
     reply(inbox, events, &commands, outcomes)
 }
 
-/// The problem for an unknown inbox: 503 if it is configured, because senders may give up on a 404.
+/// The problem for an inbox that no code defines. It is 404, or 503 if the settings name the inbox: its module
+/// may not be deployed yet, and senders may stop retrying after a 404.
 fn missing(app: &App, name: &str) -> Problem {
     if app.inboxes.get(name).is_some() {
         let detail = "this inbox is configured, but no module defines it; deploy the module";

@@ -1,14 +1,15 @@
-//! Checks that a client's position belongs to this log.
+//! Checks that a position sent by a client belongs to this cluster's log.
 //!
-//! The log must have reached the position. An SSE id also carries a checksum of the record there. Two logs that
-//! hold the same record agree up to it, so the checksum tells apart other clusters, wiped directories and
-//! branches after a restore. Every replica computes the same checksum, and nothing extra is stored.
+//! The log must have reached the position. An SSE event id also carries a checksum of the record at that
+//! position. Two logs that hold the same record are identical up to it. The checksum therefore detects an id
+//! from another cluster, from before a data directory was wiped, or from history that a restore discarded.
+//! Every replica computes the same checksum, and nothing extra is stored.
 //!
-//! Plain positions have no checksum, but a restore leaves a gap over the positions that it lost
-//! (`phalanx_base::timeline`).
+//! A plain position has no checksum. But a restore covers the positions that it lost with gap records
+//! (`phalanx_base::timeline`), so those positions are recognised too.
 //!
-//! Invariant: `position-unknown` is decided by the shard's leader or by a committed record, never
-//! because this node lags.
+//! Invariant: `position-unknown` is based on the answer of the shard's leader or on a committed record. It is
+//! never returned because this node lags.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -32,7 +33,7 @@ use crate::response::problem::Problem;
 
 /// How long to wait for a record to reach this node before sending its SSE id without a checksum.
 pub(crate) const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Stored bytes that one lookup reads ahead.
+/// How many bytes of stored records a checksum lookup reads at a time.
 const READ_BYTES: usize = 16 << 10;
 /// The most events that a lookup scans to reach a position; beyond that it seeks.
 const MAX_SCAN_EVENTS: u64 = 256;
@@ -83,8 +84,8 @@ impl fmt::Display for Checksum {
     }
 }
 
-/// Checks that the shard has reached a position, and has not lost it. Asks the leader only if this node
-/// has not reached it.
+/// Checks that the shard has reached `position`, and that no restore has lost it. Asks the shard's leader only
+/// if this node has not reached the position.
 ///
 /// # Errors
 /// 409 `position-unknown`; 503 when the leader is unreachable.
@@ -134,7 +135,8 @@ async fn refuse_gap(
         return Ok(());
     }
     let found = Box::pin(Checksums::new(app).find(position, deadline)).await?;
-    // A reader that has skipped a gap resumes from the gap's last position.
+    // Accept the last position of a gap, because a reader that has skipped the gap resumes from there. But a
+    // left-out gap ends at a position that once held an event, so accept that one only from a resuming reader.
     let is_passed = position.number == *found.positions.end();
     if !found.is_gap || (is_passed && (is_of_reader || !found.is_left_out)) {
         return Ok(());
@@ -233,7 +235,7 @@ impl Checksums {
         }
     }
 
-    /// The checksum of the record that holds a committed position above 0.
+    /// The checksum of the record that contains `position`, which must be committed and above 0.
     ///
     /// # Errors
     /// 503 `not-ready` when the record cannot be read here by the deadline.
@@ -288,7 +290,8 @@ impl Checksums {
 }
 
 impl ReadAhead {
-    /// Drops the records before a position, and returns the one that holds it.
+    /// Drops the records that end before position `number`. Returns the record that contains that position, if it
+    /// has been prefetched.
     fn skip_to(&mut self, number: u64) -> Option<Found> {
         let passed = (self.records).partition_point(|found| *found.positions.end() < number);
         self.records.drain(..passed);

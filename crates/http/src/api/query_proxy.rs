@@ -50,11 +50,13 @@ pub(crate) const RELAYED_RESPONSE_HEADERS: [&str; 5] = [
     "preference-applied",
 ];
 
-/// Separates a target from its JSON row filter. URIs cannot contain spaces, so no client can send a filter,
-/// and a member of an earlier release refuses the request instead of answering it unfiltered.
+/// Separates the target (path and query) of a forwarded request from the JSON row filter that follows it. A URI
+/// cannot contain a space, so no client can send a filter. For the same reason, a member on a release without
+/// row filters refuses the request instead of answering it unfiltered.
 pub(crate) const FILTER_SEPARATOR: char = ' ';
 
-/// The response size limit; generous, since pages end soon after 4 MiB.
+/// The size limit of a response to another member or to the in-process client. It leaves ample room, since a
+/// page of rows ends soon after it exceeds 4 MiB.
 pub(crate) const MAX_ANSWER: usize = 32 << 20;
 
 /// Marks a request that another member forwarded, with its time budget.
@@ -67,7 +69,7 @@ pub(crate) struct Forwarded {
 }
 
 impl Forwarded {
-    /// The budget of a request that has not waited yet.
+    /// The time budget of a request that has not waited yet and must be answered by `deadline`.
     pub(crate) fn until(deadline: Instant) -> Self {
         let waited = Duration::ZERO;
         Self { waited, deadline }
@@ -125,7 +127,8 @@ pub(crate) fn forward_target(
     })
 }
 
-/// Returns `Some(Any)` if this node lacks the view's store, so that queries must be forwarded.
+/// Returns `Some(QueryTarget::Any)` if this node lacks the view's store, so that queries must be forwarded to
+/// another member. Returns `None` otherwise.
 pub(crate) fn fallback_target(app: &App, view: &str) -> Option<QueryTarget> {
     let lacks_all = !app.roles.contains(&Role::Query) && !app.views.has_stores();
     (lacks_all || app.views.is_elsewhere(view)).then_some(QueryTarget::Any)
@@ -163,7 +166,8 @@ fn take_node(parts: &mut request::Parts) -> Result<Option<u64>, Box<Problem>> {
         } else {
             format!("{path}?{query}")
         };
-        // Keep the other URI parts: over HTTP/2 the authority is checked. The shortened target is always valid.
+        // Replace only the path and query. Over HTTP/2 the URI also holds the authority, which the host check
+        // needs. Removing a parameter cannot make the URI invalid.
         let mut uri = parts.uri.clone().into_parts();
         uri.path_and_query = PathAndQuery::try_from(target).ok();
         if let Ok(uri) = Uri::from_parts(uri) {
@@ -194,7 +198,8 @@ pub(crate) fn row_filter(parts: &request::Parts) -> Option<&Arc<RowFilter>> {
     parts.extensions.get()
 }
 
-/// The linked rows that the caller may see, set by this node or the forwarding member. `None` means unrestricted.
+/// Which rows the caller may see when a query follows links to other views. Set by this node or by the
+/// forwarding member. `None` means unrestricted.
 pub(crate) fn link_grants(parts: &request::Parts) -> Option<&LinkGrants> {
     parts.extensions.get()
 }
@@ -208,7 +213,8 @@ pub(crate) fn with_row_filter(target: &str, parts: &request::Parts) -> String {
     format!("{target}{FILTER_SEPARATOR}{filter}")
 }
 
-/// The inverse of [`with_row_filter`]. An unparsable filter stays in the target, making it an invalid URI.
+/// The inverse of [`with_row_filter`]. An unparsable filter stays in the target, which makes the URI invalid,
+/// so the request fails instead of running unfiltered.
 fn split_row_filter(target: &str) -> (&str, Option<RowFilter>) {
     if let Some((uri, filter)) = target.split_once(FILTER_SEPARATOR)
         && let Ok(filter) = serde_json::from_str::<RowFilter>(filter)

@@ -1,8 +1,7 @@
-//! Rejects requests that this node cannot serve because it lacks a role or was removed from its
-//! cluster.
+//! Rejects requests that this node cannot serve because it lacks a role or was removed from its cluster.
 //!
-//! Every node serves health, metrics, and node and cluster administration. A node that only keeps
-//! views also serves them and the events they are built from.
+//! Every node serves health, metrics, and node and cluster administration. A node with only the `query` role
+//! also serves views, and the events that they are built from.
 
 use phalanx_base::settings::values::roles::Role;
 use phalanx_cluster::routing::removed;
@@ -12,10 +11,11 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::NodeRole;
 
-/// Refuses a request if this node lacks the route's role, or if it was removed and the route needs events.
+/// Refuses a request if this node lacks the role that the route needs. A node that was removed from its cluster
+/// also refuses the routes for events and views.
 ///
 /// # Errors
-/// 503 `not-ready`, with the role if one is missing.
+/// 503 `not-ready`. If a role is missing, the problem names it in `role`.
 pub(crate) fn check(app: &App, needed: NodeRole) -> Result<(), Box<Problem>> {
     let has = |role: Role| app.roles.contains(&role);
     let serves = match needed {

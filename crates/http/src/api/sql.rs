@@ -1,7 +1,7 @@
 //! Runs the SQL of the in-process client: locally, or at a member whose views have caught up.
 //!
-//! Invariant: no HTTP request reaches this module. Statements are sent only between members. Their request path is
-//! not a valid URI, so earlier releases reject them.
+//! Invariant: no HTTP request reaches this module. Statements are sent only between members, with a request
+//! path (`TARGET`) that is not a valid URI, so that a member on a release without SQL rejects them.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// The target of a forwarded statement.
+/// The pseudo request path under which a statement is forwarded to another member.
 pub(crate) const TARGET: &str = "<sql>";
 /// The header that holds the [`SqlRequest`].
 const REQUEST_HEADER: &str = "phalanx-sql";
@@ -99,9 +99,9 @@ pub(crate) async fn run(
     Ok(serde_json::from_slice(&answer.body).map_err(internal)?)
 }
 
-/// Returns the views that a statement may read, which must all be in one store. A view matches if its name appears
-/// exactly or as a prefix, as in a private table's name. A prefix may match by accident, so an exact match is
-/// preferred when choosing the store.
+/// Returns the views that a statement may read, which must all be in one store. A view matches if a word of
+/// the statement is its name, or begins with its name and `_`, as the names of its private tables do. Such a
+/// prefix may match by accident, so an exact match is preferred when choosing the store.
 fn views_of(app: &App, query: &SqlQuery) -> Result<Vec<&'static str>, ViewError> {
     let mut views: Vec<&str> = app.served().view_keys.keys().copied().collect();
     views.retain(|view| query.mentions(view));
@@ -137,7 +137,7 @@ async fn run_here(
     for position in &after {
         require_not_lost(app, *position, deadline).await?;
     }
-    // End the wait before the deadline, so that the error is `view-behind`, not a timeout.
+    // Stop waiting for the view shortly before the deadline, so that the error is `view-behind`, not a timeout.
     let fresh = Freshness {
         after,
         wait: Forwarded::until(deadline).remaining_wait(fresh.wait),
@@ -179,7 +179,8 @@ pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<Q
     };
     Some(QueryResponse {
         status: status.as_u16(),
-        // The forwarding member reads this header only if its request had `WHOLE` too.
+        // `WHOLE` says whether the views had caught up. That was checked only if the request had the header too,
+        // and only then does the forwarding member read it.
         headers: vec![(WHOLE.to_owned(), wants_whole.to_string().into_bytes())],
         body,
     })

@@ -37,7 +37,7 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// The interval of keepalive comments.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
-/// The reconnection delay for clients.
+/// The SSE line that sets the client's reconnection delay, in milliseconds.
 const RETRY: &[u8] = b"retry: 1000\n\n";
 
 /// Why a stream woke up.
@@ -49,13 +49,14 @@ pub(crate) enum Wakeup {
     Stopping,
 }
 
-/// A stream's slot under `http.max_event_streams`, with its heartbeat timer and end signal.
+/// One of the `http.max_event_streams` slots, held by an open stream together with its heartbeat timer and
+/// end signal.
 #[derive(Debug)]
 pub(crate) struct StreamSlot {
     beat: Interval,
     end: EndSignal,
     router: Router,
-    /// Whether the node was partitioned at the last heartbeat. The stream then ends, so that its client
+    /// Whether a heartbeat found this node cut off from its cluster. The stream then ends, so that its client
     /// reconnects to a ready node.
     is_cut_off: bool,
     answering: Answering,
@@ -170,8 +171,8 @@ pub(crate) fn heartbeat(id: Option<&str>, checkpoint: bool) -> Bytes {
     out.freeze()
 }
 
-/// Appends a line of a message. The value must have no line break: ids and names have none, nor has
-/// compact JSON.
+/// Appends one line of an SSE message. `value` must not contain a line break. Ids, names and compact JSON
+/// never do.
 pub(crate) fn put_line(out: &mut BytesMut, name: &[u8], value: &str) {
     out.put_slice(name);
     out.put_slice(value.as_bytes());

@@ -41,9 +41,9 @@ use crate::response::{Answered, rendered};
 use crate::routes::operation::{self, Tag};
 use crate::routes::{NodeRole, Permission};
 
-/// The time limit of a request; shorter than the CLI's and the console's timeouts.
+/// The time limit of a doctor request. It is shorter than the timeouts of the CLI and the console.
 const MAX_DURATION: Duration = Duration::from_secs(10);
-/// The most aggregates that a finding names.
+/// The maximum number of aggregates that one finding lists.
 const MAX_NAMED: usize = 20;
 
 type Members = BTreeMap<NodeId, MemberReport>;

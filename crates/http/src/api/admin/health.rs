@@ -145,8 +145,8 @@ pub fn readiness_checks(router: &Router, manager: &ClusterManager) -> Checks {
     checks
 }
 
-/// Whether `?verbose` is set. Unknown parameters are ignored, or a probe that adds one would take a healthy
-/// node out of service.
+/// Whether `?verbose` is set. Unknown parameters are ignored: rejecting them would take a healthy node out
+/// of service if its probe sent an extra parameter.
 fn verbose(uri: &Uri) -> bool {
     let pairs = uri.query().unwrap_or_default().split('&');
     let mut values = pairs.filter_map(|pair| match pair.split_once('=') {

@@ -37,7 +37,7 @@ const JAVASCRIPT: &str = "text/javascript";
 const BYTES: &str = "application/octet-stream";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The parameters of a deployment.
+/// The name and description of each query parameter of a deployment.
 const OPTIONS: [(&str, &str); 4] = [
     (
         "dry_run",
@@ -264,7 +264,8 @@ async fn show(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -
     rendered(&module)
 }
 
-/// Covers only this module's types, because the status reveals aggregate ids.
+/// Returns the unique-value status of the aggregate types that `module` defines. Other types are left out,
+/// because a status reveals aggregate ids.
 async fn unique_status(
     app: &App,
     installed: &Installed,
@@ -438,7 +439,8 @@ pub(super) fn unknown() -> Problem {
     )
 }
 
-/// A body that is declared to be JavaScript.
+/// A request body that holds a module's source. Its `Content-Type` must be JavaScript or
+/// `application/octet-stream`.
 struct SourceBody(Bytes);
 
 impl<S: Sync> axum::extract::FromRequest<S> for SourceBody {

@@ -153,7 +153,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     ]
 }
 
-/// The `node` parameter. Admission removes it before the handler runs.
+/// Describes the `node` query parameter. Request admission removes the parameter before the handler runs.
 fn node() -> Value {
     let description = "The member whose read models to use. By default this node or, if it has none, a \
         member with read models.";
@@ -340,7 +340,7 @@ impl<T> OfNode<T> {
 impl From<OperationError> for Box<Problem> {
     fn from(error: OperationError) -> Self {
         let code = match error {
-            // A projection has the name of its view.
+            // A projection and its view have the same name, so an unknown projection is reported as an unknown view.
             OperationError::Unknown => Code::UnknownView,
             OperationError::NoLetter => Code::NotFound,
             OperationError::Rebuilding => Code::RebuildRunning,

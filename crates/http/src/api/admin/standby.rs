@@ -164,7 +164,8 @@ fn refusal(error: SwitchError, is_change: bool) -> Problem {
     }
 }
 
-/// Marks a failed change as outcome unknown, because its completed steps are not undone.
+/// Marks `problem` as "outcome unknown" if the request changes state (`is_change`), because the steps that
+/// completed before the failure are not undone.
 fn interrupted(problem: Problem, is_change: bool) -> Problem {
     match is_change {
         true => problem.outcome_unknown(),

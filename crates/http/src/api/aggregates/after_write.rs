@@ -1,7 +1,8 @@
-//! Tells whether a read with `after=` comes soon enough after the aggregate's last write.
+//! Checks whether a read with `after=` arrives within `http.after_write_window_s` of the aggregate's last
+//! write.
 //!
-//! A state does not carry the time of its last event, so that is read from the history. A small cache avoids
-//! the read for clients that have just written through this node, or that poll.
+//! A state does not carry the time of its last event, so that time is looked up in the aggregate's history.
+//! A small cache avoids the lookup for clients that have just written through this node, or that poll.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::metrics::late_reads;
 /// The threshold for the late-read metric if `http.after_write_window_s` is unset.
 const DEFAULT_WINDOW: Duration = Duration::from_secs(60);
 const SLOTS: u64 = 8192;
-/// The limit on concurrent lookups made only for the metrics. Further reads go uncounted.
+/// The maximum number of concurrent write-time lookups that serve only the late-read metric. At the limit,
+/// a read that would need another lookup is not counted in the metric.
 const MAX_BACKGROUND_LOOKUPS: usize = 16;
 
 type Slot = Mutex<Option<(Position, Timestamp)>>;
@@ -45,15 +47,15 @@ impl AfterWrite {
         self.window
     }
 
-    /// Caches the write time of a command that was just accepted. Not for dry runs.
+    /// Caches the write time of a command that was just accepted. Must not be called for a dry run.
     pub(crate) fn record_write(&self, router: &Router, accepted: &Accepted) {
         if !accepted.replayed && !accepted.events.is_empty() {
             self.remember(accepted.position, router.now());
         }
     }
 
-    /// Whether a state read with `after=` is allowed, because the aggregate was written within
-    /// `http.after_write_window_s`. Always true if that is unset.
+    /// Whether a state read with `after=` is allowed. It is if the aggregate was written within the last
+    /// `http.after_write_window_s` seconds, or if that setting is unset.
     pub(crate) async fn admits(
         self: &Arc<Self>,
         router: &Router,
@@ -119,8 +121,7 @@ impl AfterWrite {
     }
 
     fn slot(&self, position: Position) -> Option<&Slot> {
-        // Consecutive positions of a shard use consecutive cache slots. The first slot is a hash of the shard's
-        // number.
+        // Consecutive positions of a shard use consecutive cache slots, starting at a hash of the shard number.
         let start = u64::from(position.shard).wrapping_mul(0x9e37_79b9);
         let index = start.wrapping_add(position.number) % SLOTS;
         self.slots.get(usize::try_from(index).ok()?)

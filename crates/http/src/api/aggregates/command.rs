@@ -1,7 +1,7 @@
 //! `POST /v1/aggregates/{type}/{id}/commands/{command}`.
 //!
-//! Validates, in order, the type, id, command, query, headers and size. The command model
-//! interprets the fields.
+//! Validates, in order, the aggregate type, the id, the command name, the query, the headers and the body's
+//! size. The fields of the body are decoded later, by the aggregate runtime.
 
 use std::error::Error;
 use std::time::Duration;
@@ -158,7 +158,7 @@ pub(crate) struct Command {
     pub(crate) stream: StreamName,
     /// The command, with the first `If-Match` sequence number as its precondition.
     pub(crate) envelope: CommandEnvelope,
-    /// The other sequence numbers in `If-Match`.
+    /// The sequence numbers in `If-Match` after the first, which is in `envelope`.
     pub(crate) others: Vec<u64>,
 }
 
@@ -224,7 +224,8 @@ impl Command {
         Ok(answer)
     }
 
-    /// [`Self::route`] for commands that share a deadline. The outer error is a timeout.
+    /// Like [`Self::route`], but with a deadline that several commands can share. The outer `Err` means that
+    /// the deadline has passed.
     pub(crate) async fn route_by(
         &self,
         app: &App,
@@ -235,7 +236,7 @@ impl Command {
         if within.is_zero() {
             return Err(Box::new(timed_out(false, limit)));
         }
-        // Leave the router time to return its own, more specific error.
+        // Wait slightly past the deadline, so that the router can return its own, more specific error.
         let end = deadline + (limit - app.limits.answer_within());
         let answer = tokio::time::timeout_at(end, self.route(app, within)).await;
         answer.map_err(|_| Box::new(timed_out(true, limit)))
@@ -361,8 +362,8 @@ pub(crate) async fn answer(
     })
 }
 
-/// Renders the reply's `state` member. The command is already stored, so a failed read yields `state_error`
-/// instead of a problem.
+/// Renders the `state` field of a command's JSON reply. The command is already stored, so a failed read
+/// must not fail the request. It yields a `state_error` field instead.
 async fn state_member(
     app: &App,
     parts: &request::Parts,
@@ -417,8 +418,8 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     let headers = reply.headers_mut();
     headers.reserve(6);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    // A dry run gets no ETag, because its sequence number was never stored. An idempotent replay does describe stored
-    // events.
+    // A dry run gets no ETag, because its sequence number was never stored. The exception is a dry run that
+    // gets the stored reply for its idempotency key, since that reply describes stored events.
     if !dry_run || accepted.replayed {
         app.after_write.record_write(&app.router, accepted);
         headers.insert(ETAG, rendered.etag);
@@ -440,7 +441,8 @@ fn render_accepted(app: &App, accepted: &Accepted, prefer: Option<Return>, dry_r
     reply
 }
 
-/// The value of `Preference-Applied`, if any. A stored reply keeps the form that the first request asked for.
+/// The value of `Preference-Applied`, or `None` unless `results` have the form that `prefer` asks for. They
+/// may not: a retry gets the stored reply, in the form that the first request asked for.
 pub(super) fn applied_preference(
     prefer: Option<Return>,
     results: &[Accepted],

@@ -1,8 +1,8 @@
-//! Two states of an aggregate and the JSON Patch between them: `GET .../diff` for two points in its
-//! history, `POST .../what-if` for hypothetical events.
+//! Compares two states of an aggregate as a JSON Patch: `GET .../diff` for two points in its history, and
+//! `POST .../what-if` for its actual state and the state with hypothetical events inserted.
 //!
-//! Neither needs a justification, because both replay from the journal and never touch the actor.
-//! Nothing is stored. Invariant: applying the returned patch to the first state gives the second.
+//! Neither needs a `Phalanx-Justification` header, because both replay from the journal and never use the
+//! actor. Nothing is stored. Invariant: applying the returned patch to the first state gives the second.
 
 use axum::Extension;
 use axum::extract::State;
@@ -212,7 +212,8 @@ async fn diff(
             .collect(),
     };
     let mut reply = rendered(&after, &answer)?;
-    // A list below the limit is complete even if it ends before `to`, because upcasters dropped the remaining events.
+    // Link to a next page only if the list of events is full. A shorter list is complete even if it ends before
+    // `to`, because upcasters dropped the remaining events.
     if answer.events.len() >= MAX_EVENTS_BETWEEN && named < to {
         let (path, next) = (app.public_url.aggregate_path(&stream), named + 1);
         let link = format!("<{path}/events?from_sequence={next}>; rel=\"next\"");
@@ -223,10 +224,10 @@ async fn diff(
     Ok(reply)
 }
 
-/// Whether `If-None-Match` names the sequence number that is the response's ETag.
+/// Whether `If-None-Match` lists `etag`, the sequence number that the response has as its ETag.
 ///
 /// # Errors
-/// 412 when `If-Match` does not name it.
+/// 412 if `If-Match` is present and does not list `etag`.
 fn is_unmodified(headers: &ReadHeaders<'_>, etag: u64) -> Result<bool, Problem> {
     let (if_match, if_none_match) = (headers.if_match.as_ref(), headers.if_none_match.as_ref());
     if if_match.is_some_and(|tags| !tags.matches(etag, false)) {

@@ -232,7 +232,7 @@ async fn erase(
     })
 }
 
-/// Refuses to schedule the erasure of an unused id, or of a type that never allows one.
+/// Refuses to schedule an erasure if the aggregate does not exist, or if its type never allows erasure.
 async fn refuse_impossible(app: &App, command: &Command) -> Result<(), Problem> {
     let dry_run = CommandEnvelope::erase(CommandRequest {
         dry_run: true,
@@ -306,7 +306,8 @@ pub(crate) fn scheduled_reply(
     }
 }
 
-/// Fails if the aggregate is erased, for routes that would not otherwise notice. It loads no actor.
+/// Fails if the aggregate is erased. It is for routes whose own reads do not detect an erasure, and it does
+/// not activate the aggregate.
 ///
 /// # Errors
 /// 410 `aggregate-erased`; 503 when the shard's leader is unreachable.

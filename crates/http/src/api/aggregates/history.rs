@@ -118,7 +118,8 @@ async fn read(
     let page = router
         .history(stream, from, limit, max_bytes, within)
         .await?;
-    // An empty page is valid past the end, or if upcasters dropped all events. Only a missing aggregate is a 404.
+    // An empty page is valid if `from` is past the last event, or if upcasters dropped all of the page's events.
+    // Only a missing aggregate is a 404.
     let first = At::Sequence(1);
     let exists = !page.events.is_empty()
         || page.next_sequence.is_some()
@@ -158,7 +159,7 @@ async fn read_back(
     }
 }
 
-/// Renders a CloudEvents batch. Only metadata needs escaping, not names or ids.
+/// Renders a CloudEvents batch. Only metadata values are JSON-escaped; names and ids never need escaping.
 fn batch(url: &str, stream: &StreamName, events: &[RecordedEvent], descends: bool) -> BytesMut {
     let data: usize = events.iter().map(|event| event.data.get().len()).sum();
     let mut out = BytesMut::with_capacity(data + 512 * (events.len() + 1));
@@ -214,7 +215,7 @@ pub(crate) fn put_event(
     if let Some(time) = event.occurred_at {
         out.put_slice(format!(",\"occurredat\":\"{time}\"").as_bytes());
     }
-    // Only the principal's name is stored, not its kind.
+    // `authtype` is "unknown", because only the principal's name is stored, not its kind.
     let kind = if event.principal.is_empty() {
         ""
     } else {

@@ -100,10 +100,11 @@ async fn answer(
     rendered(&json!({"aggregates": aggregates, "next_cursor": next_cursor}))
 }
 
-/// The matches within `ids`, in order. Stops once it has at least `search.limit`.
+/// Runs `search` over the ids in `ids`, and returns the aggregates found, ordered by id. Stops once it has
+/// found at least `search.limit`.
 async fn find(app: &App, search: &Search, ids: &Scope) -> Result<Vec<Found>, Failure> {
     let mut found = Vec::new();
-    // The parts of a scope are disjoint and ascending, so their results are in order.
+    // The scope's ids and prefixes are disjoint and sorted, so their concatenated results are sorted too.
     for parts in ids.matches().chunks(CONCURRENT_SEARCHES) {
         let mut searches = Vec::new();
         for part in parts {
@@ -133,7 +134,8 @@ async fn find_in(app: &App, search: &Search, ids: &Match) -> Result<Vec<Found>, 
             return Ok(Vec::from_iter(last.map(|last| (stream, last))));
         }
     };
-    // Two prefixes overlap only if one starts with the other.
+    // An id can match both prefixes only if one prefix starts with the other. Then the longer one, which also
+    // sorts last, is the prefix to search.
     let prefix = granted.max(asked);
     let has_ids = prefix.starts_with(granted.min(asked)) && can_begin_id(prefix);
     let is_passed = after > prefix && !after.starts_with(prefix);

@@ -1,7 +1,9 @@
-//! The `Phalanx-Route` header, from which a client learns which of its URLs leads a shard.
+//! The `Phalanx-Route` header, which tells a client which node answered and which node leads the shard. From
+//! that, the client learns which of its URLs reaches the leader.
 //!
-//! It is only a hint, since any node forwards. It holds no address. A node's name includes the timeline, because a
-//! restored cluster may have the node ids of its source. A node without peers sends none.
+//! The header is only a hint, since any node forwards requests. It names nodes, and holds no addresses. A
+//! node's name includes the timeline, because a restored cluster may have the same node ids as its source.
+//! A node without peers does not send the header.
 
 use bytes::{BufMut, BytesMut};
 use http::{HeaderName, HeaderValue};

@@ -1,7 +1,7 @@
 //! `GET /v1/aggregates/{type}/{id}`: the current state from memory, or a past state.
 //!
-//! A fresh read needs a justification; a historical read does not, because it never touches the
-//! actor.
+//! A fresh read needs `after=` or a `Phalanx-Justification` header. A read of a past state needs neither,
+//! because it never uses the actor.
 
 use axum::Extension;
 use axum::extract::State;
@@ -169,8 +169,9 @@ pub(crate) async fn answer(
     let (view, node) = view.unwrap_or_else(|_| Err(Box::new(timed_out(false, limit))))?;
     let names_it =
         |tags: &Tags| !matches!(tags, Tags::Star) && tags.matches(view.sequence_number, true);
-    // The ETag holds only the sequence number, because `If-Match` needs that form. It does not change with the caller
-    // or with a deployment, so never answer 304 if either could have changed the returned state.
+    // The ETag is only the sequence number, because `If-Match` needs that form. But the returned state can also
+    // vary by caller (through `present`) or change with a deployment. In those cases a matching ETag does not
+    // prove that the client has this state, so do not answer 304.
     if headers.if_none_match.as_ref().is_some_and(names_it)
         && (is_presented || Box::pin(may_be_refolded(app, &view)).await)
     {

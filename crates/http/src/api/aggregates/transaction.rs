@@ -1,6 +1,7 @@
 //! `POST /v1/transactions` and `POST /v1/transactions/{transaction}`: commands to several aggregates, all or nothing.
 //!
-//! A named transaction has one permission, which covers whatever it sends. In a client's list each item needs its own.
+//! A named transaction needs one permission, which covers all the commands that it sends. If the client
+//! sends a list of commands instead, it needs a permission for each item.
 
 use std::error::Error;
 use std::time::Duration;
@@ -151,7 +152,8 @@ impl Options {
     }
 }
 
-/// Refuses conditional headers: they name no aggregate, so they would be silently ineffective.
+/// Refuses `If-Match` and `If-None-Match`. On a transaction they do not say which aggregate they apply to,
+/// so they would otherwise be silently ignored.
 fn refuse_conditions(headers: &HeaderMap) -> Result<(), Problem> {
     let mut names = ["If-Match", "If-None-Match"].into_iter();
     match names.find(|name| headers.contains_key(*name)) {
@@ -185,7 +187,7 @@ pub(crate) async fn answer_named(
     body: &mut (impl Body<Data = Bytes, Error: Error + 'static> + Unpin),
 ) -> Answered {
     let body = body::read(app, &parts.headers, body, &mut connection.borrow_timer()).await?;
-    // A transaction may run longer than the HTTP/2 idle timeout.
+    // Suspend the HTTP/2 idle timeout, because a transaction may run for longer than that.
     let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
     check_media_type(&parts.headers)?;
     let find = |name: &str| match app.router.compiled_types().transaction(name) {
@@ -204,7 +206,8 @@ pub(crate) async fn answer_named(
     run(app, parts, name, body, options).await
 }
 
-/// Marks a refusal as dependent on this node's modules, unless the transaction is compiled in.
+/// Marks `problem` as possibly caused by outdated modules on this node, unless the transaction `name` is
+/// compiled into the binary.
 fn mark_module_dependent(app: &App, name: &str, problem: Problem) -> Box<Problem> {
     Box::new(match app.router.compiled_types().transaction(name) {
         Some(_) => problem,
@@ -251,7 +254,8 @@ fn authorize_item(app: &App, parts: &request::Parts, item: &ListItem) -> Result<
     access::require_body(app, parts, &item.stream, name, &item.body)
 }
 
-/// Adds the item's `index` to a problem, and rebases its `pointer`.
+/// Adds the list item's `index` to a problem. If the problem has a JSON `pointer` into the item's body, makes
+/// it relative to the whole request body.
 fn with_item_index(problem: Problem, index: usize) -> Problem {
     let pointer = problem.member("pointer").and_then(Value::as_str);
     let pointer = pointer.map(|pointer| format!("/commands/{index}/body{pointer}"));
@@ -361,7 +365,8 @@ fn named_refusal(answer: TransactionAnswer) -> Problem {
         .with("aggregate_id", id)
 }
 
-/// Removes the event data that the caller may not see; true if there was any. `name` is empty for a command list.
+/// Removes the event data that the caller may not see, and returns whether it removed any. `name` is the
+/// transaction's name, or empty for a list of commands.
 fn withhold_data(app: &App, parts: &request::Parts, name: &str, results: &mut [Accepted]) -> bool {
     let sender = match name {
         "" => Sender::Client,
@@ -383,7 +388,7 @@ async fn settle(app: &App, results: &[Accepted], deadline: Instant) -> Vec<Settl
     join_all(waits).await
 }
 
-/// `settlements` has one entry per result.
+/// Renders the reply to an accepted transaction. `settlements`, if given, has one entry per result.
 fn render_results(
     position: Position,
     results: &[Accepted],

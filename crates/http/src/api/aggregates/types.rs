@@ -60,7 +60,7 @@ async fn one(State(app): AppState, TypePath(name): TypePath, _: NoQuery) -> Answ
     Ok(json_reply(description.unwrap_or_default().to_string()))
 }
 
-/// Answers with the JSON Schema of one event: what `dataschema` in a history points to.
+/// Answers with the JSON Schema of one event. The `dataschema` attribute of a CloudEvent points to this route.
 async fn event_schema(
     State(app): AppState,
     TypePath(name): TypePath,

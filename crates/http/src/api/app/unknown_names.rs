@@ -27,7 +27,8 @@ pub(crate) async fn unless_behind(
     problem: impl Into<Box<Problem>>,
 ) -> Box<Problem> {
     let problem: Box<Problem> = problem.into();
-    // A standby may not have copied the deployment yet.
+    // A standby may not have copied the deployment that defines the type yet. So report that the cluster is
+    // not serving, rather than that the type is unknown.
     if problem.code() == Code::UnknownAggregateType
         && let Err(refusal) = mode::require_serving(app)
     {

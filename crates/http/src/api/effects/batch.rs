@@ -43,7 +43,7 @@ use crate::routes::operation::{Tag, object, reference};
 use crate::routes::{NodeRole, Permission};
 
 const MAX_COMMANDS: usize = 1000;
-/// The most aggregates that one batch serves concurrently.
+/// The maximum number of aggregates whose commands one batch runs concurrently.
 pub(crate) const CONCURRENT_AGGREGATES: usize = 128;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -168,8 +168,9 @@ async fn answer(
     Ok(reply)
 }
 
-/// Requests the lookup of any claims about the caller that are needed to authorize this batch item. It does not reject
-/// a forbidden item; that happens later, without failing the whole batch.
+/// Fails if authorizing this batch item needs a claim about the caller that has not been looked up yet.
+/// `claims::decide` then looks the claim up and repeats the check. A forbidden item passes here; it is
+/// refused later, without failing the whole batch.
 fn require_decided(app: &App, parts: &request::Parts, item: &Item<'_>) -> Result<(), Box<Problem>> {
     let (kind, id) = (&*item.aggregate_type, &*item.aggregate_id);
     let body = item.body.map_or("{}", RawValue::get).as_bytes();
@@ -306,8 +307,8 @@ impl Run<'_> {
         let principal = origin.and_then(|origin| origin.principal.clone());
         let own = CommandHeaders::read(&item.headers()?, principal)?;
         if self.is_lasting && !own.condition.others.is_empty() {
-            // Several entity tags would be tried one after another, but the first mismatch would already be stored as
-            // the idempotency key's permanent outcome.
+            // Several entity tags are tried one after another. With a lasting key, the first mismatch would be stored
+            // as the permanent outcome, so the other tags could never succeed.
             let detail = "`if_match` must be a single entity tag when `keys` is `lasting`";
             return Err(Problem::header("If-Match", detail).into());
         }

@@ -137,7 +137,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 struct Page<'a> {
     effects: Vec<Shown<'a>>,
     next_cursor: Option<String>,
-    /// Cluster-wide; absent when listing one aggregate.
+    /// The cluster-wide counts of effects; absent when listing one aggregate.
     #[serde(skip_serializing_if = "Option::is_none")]
     totals: Option<serde_json::Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -150,7 +150,7 @@ struct Shown<'a> {
     state: &'static str,
     source: String,
     sequence_number: u64,
-    /// For a transaction, the aggregate that stores the outcome.
+    /// The aggregate that the effect is sent to. For a transaction, it is the aggregate that stores the outcome.
     target: String,
     /// The name of the command or call, or `transaction:NAME`.
     command: &'a str,

@@ -30,7 +30,7 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
-/// The most sagas that one request traces concurrently.
+/// The maximum number of sagas whose steps one request follows concurrently.
 const CONCURRENT_SAGAS: usize = 8;
 /// The status if the requested event started no saga, although later events may have.
 const NO_SAGA: &str = "none";
@@ -142,7 +142,7 @@ struct Shown<'a> {
     state: StepState,
     source: String,
     sequence_number: u64,
-    /// For a transaction, the aggregate that stores the outcome.
+    /// The aggregate that the step is sent to. For a transaction, it is the aggregate that stores the outcome.
     target: String,
     /// The name of the command or call, or `transaction:NAME`.
     command: &'a str,

@@ -81,7 +81,7 @@ pub(crate) fn when(at: Option<&str>, delay: Option<&str>) -> Result<Option<When>
             let detail =
                 "`at` must be an RFC 3339 time before the year 2200, such as 2030-01-01T08:30:00Z";
             let at = at.ok_or_else(|| Problem::query("at", detail))?;
-            // Rounded up: a command is never sent early.
+            // Round up to whole microseconds, so that a command is never sent early.
             let rest = i64::from(at.subsec_nanosecond() % 1000 > 0);
             Ok(Some(When::At(at.as_microsecond() + rest)))
         }
@@ -110,7 +110,8 @@ pub(crate) async fn create(
     let (kind, name) = (target.aggregate_type(), &request.command);
     let is_erasure = name == ERASE_COMMAND;
     if let Err(failure) = types.check_command(kind, name, &request.body, is_erasure) {
-        // Accept a retry of a command that was scheduled under a looser schema.
+        // The body does not fit the current schema. Accept it anyway if this is a retry of a command that was
+        // already scheduled under an earlier, looser schema.
         let parses = types.check_command(kind, name, &request.body, true).is_ok();
         if !(parses && Box::pin(key::has_schedule(app, &target, &request)).await?) {
             return Err(Box::new(match types.activated_by(kind) {
@@ -272,9 +273,9 @@ fn not_found() -> Problem {
     )
 }
 
-/// Loads a schedule if the caller may see and cancel it. The caller needs the command's permission. Since a
-/// schedule holds the reply, the caller must also be its creator or an operator. For an erased target, only
-/// scheduled erasures are visible.
+/// Loads a schedule if the caller may see and cancel it. The caller needs the permission to send the
+/// scheduled command. Since a schedule holds the command's reply, the caller must also be its creator or an
+/// operator. If the target aggregate is erased, the schedule is visible only if its command is an erasure.
 async fn permitted(
     app: &App,
     parts: &request::Parts,
@@ -289,7 +290,8 @@ async fn permitted(
     let caller = access::caller(parts).map(|caller| caller.principal());
     let is_own = scheduled.principal.is_none() || scheduled.principal.as_deref() == caller;
     if access::may(app, parts, Need::Operate) {
-        // This 403 may name the target, which operators can list anyway.
+        // A 403 from this check may name the target aggregate. That reveals nothing, because operators can list
+        // all schedules anyway.
         access::claims::decide(app, parts, |parts| {
             access::require_body(app, parts, target, command, body)
         })

@@ -1,4 +1,4 @@
-//! Counts the state that is not in any event, and that an export therefore drops.
+//! Counts what an export loses because it is not in any exported event, such as claims and pending timers.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,9 +23,9 @@ pub struct Omitted {
     pub commands: i64,
     /// Erased aggregates, whose ids become usable again after an import.
     pub erasures: i64,
-    /// Whether a page came from a release that does not count erasures.
+    /// Whether `erasures` may be too low, because a page came from a release that does not count them.
     pub may_lack_erasures: bool,
-    /// Idempotency keys of inbox commands, without which a redelivery applies twice.
+    /// The idempotency keys of inbox commands. Without its key, a redelivered event would be applied twice.
     pub inbox_keys: i64,
 }
 
@@ -48,7 +48,8 @@ impl Omitted {
         })
     }
 
-    /// Counts an erased stream at its first record, since the tombstone may lie beyond the export's end.
+    /// Takes a record of an erased stream, and counts the erasure if this is the stream's first record. Counting
+    /// tombstones instead would miss those that lie beyond the export's end.
     pub(super) fn count_erased(&mut self, record: &Record) {
         let is_hidden_type = record.stream.aggregate_type().starts_with('_');
         self.erasures += i64::from(record.first_sequence == 1 && !is_hidden_type);
@@ -57,7 +58,8 @@ impl Omitted {
     /// Updates `inbox_keys` and `claims` from a record.
     pub(super) fn count(&mut self, record: &Record) {
         self.inbox_keys += i64::from(has_inbox_key(record));
-        // A claim's events alternate between taking and releasing it, so it is held after an odd number.
+        // A claim's events alternate between taking and releasing it, so odd sequence numbers take it. Only a
+        // record with an odd number of events changes whether it is held.
         if record.stream.aggregate_type() == Claim::TYPE
             && record.event_count % 2 == 1
             && !is_signature(record)
@@ -76,8 +78,8 @@ fn has_inbox_key(record: &Record) -> bool {
         && RecordView::open(&record.bytes).is_ok_and(|it| it.head.key.starts_with("inbox "))
 }
 
-/// Whether an inbox created this claim, either to record a used signature or to record which aggregate stores a
-/// transaction's idempotency key. Such claims are never released.
+/// Whether an inbox created this claim, either to record a used webhook signature or to record which aggregate
+/// stores a transaction's idempotency key. Such claims are never released.
 fn is_signature(claim: &Record) -> bool {
     let events = RecordView::open(&claim.bytes).and_then(|it| fold::decode_events::<Claim>(&it));
     events.is_ok_and(|events| {
@@ -121,7 +123,7 @@ pub struct OmittedCounter {
 }
 
 impl OmittedCounter {
-    /// Must be called for every record, in each shard's order.
+    /// Counts a record. Must be called for every record, in log order within each shard.
     pub fn observe(&mut self, record: &Record) -> Result<(), CodecError> {
         self.counted.count(record);
         for change in effects::changes(record)? {
@@ -145,7 +147,7 @@ impl OmittedCounter {
         Ok(())
     }
 
-    /// Must also be called for each record of an erased stream.
+    /// Counts erasures. Must be called for each record of an erased stream, in addition to `observe`.
     pub fn observe_erased(&mut self, record: &Record) {
         self.counted.count_erased(record);
     }

@@ -35,7 +35,7 @@ pub(super) enum Form {
     Binary,
     /// The body is a list, with the event at this index.
     Batch(usize),
-    /// A provider's own JSON, not a CloudEvent. Its only attribute is the id.
+    /// A webhook provider's own JSON, not a CloudEvent. Only the `id` attribute is set.
     Plain,
 }
 
@@ -43,7 +43,8 @@ pub(super) enum Form {
 pub(super) struct Event {
     pub(super) form: Form,
     pub(super) attributes: Attributes,
-    /// The event's data as JSON. An error is reported only if the inbox handles the event's type.
+    /// The event's data as JSON, or why it is invalid. That error is reported only if the inbox handles the
+    /// event's type.
     pub(super) data: Result<Bytes, Box<Problem>>,
 }
 
@@ -121,7 +122,7 @@ fn header_values(headers: &HeaderMap) -> Result<BTreeMap<String, String>, Box<Pr
             continue;
         };
         let not_text = |_| Form::Binary.invalid(name, "must be percent-encoded UTF-8");
-        // Node.js and Python write headers in Latin-1.
+        // Fall back to Latin-1 if the value is not UTF-8, because Node.js and Python write headers in Latin-1.
         let latin_1 = |_| value.as_bytes().iter().copied().map(char::from).collect();
         let text: String = str::from_utf8(value.as_bytes()).map_or_else(latin_1, str::to_owned);
         let unquoted = idempotency::unquote(&text);

@@ -1,5 +1,5 @@
-//! Finds the aggregate that stores an inbox transaction's idempotency key, called its home. Every retry uses the same
-//! one.
+//! Finds the home of an inbox transaction: the aggregate that stores its idempotency key. Every retry of the
+//! transaction uses the same home.
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Precondition};

@@ -17,8 +17,8 @@ use crate::response::problem::Problem;
 /// The most commands that one request may produce.
 pub(super) const MAX_COMMANDS: usize = 10_000;
 
-/// Headers whose names contain one of these are hidden from mappings. Substrings, because proxies and
-/// providers invent names.
+/// Headers whose names contain one of these words are hidden from inbox mappings. Substrings are matched, not
+/// whole names, because proxies and webhook providers use their own names for credential headers.
 const CREDENTIALS: [&str; 10] = [
     "authorization",
     "cookie",
@@ -49,7 +49,8 @@ impl Mapper<'_> {
                 continue;
             }
             if index > 0 && self.inbox.is_of_module() {
-                // Short calls into the module engine block the worker thread, and a batch makes many.
+                // Yield between events. Each call into the module engine briefly blocks the Tokio worker thread, and a
+                // batch makes many such calls.
                 tokio::task::yield_now().await;
             }
             let commands = self.inbox.commands(&event.attributes, &event.data.clone()?);
@@ -103,8 +104,8 @@ impl Mapper<'_> {
         for command in commands {
             if let Err(error) = self.inbox.check_target(self.types, &command) {
                 let problem = self.unmapped(event, error);
-                // Both errors may be temporary: a deployment may add the missing type, and this node may not have
-                // loaded the module with the command yet.
+                // Either failure may be temporary. If the target type is known, this node may not have loaded the
+                // module version with the command yet. If it is unknown, a deployment may still add it.
                 return Err(Box::new(
                     match self.types.get(command.target.aggregate_type()) {
                         Some(_) => problem.not_applied().by_local_modules(),
@@ -164,7 +165,8 @@ fn add_broker_headers(headers: &mut Headers, message: &SourceMessage) {
     }
 }
 
-/// The values of a repeated header are joined with commas.
+/// Returns the headers without those that may hold credentials. The values of a repeated header are joined
+/// with commas.
 fn without_credentials(headers: &HeaderMap) -> Headers {
     let names = headers.keys().map(|name| name.as_str());
     let visible = names.filter(|name| !CREDENTIALS.iter().any(|word| name.contains(word)));

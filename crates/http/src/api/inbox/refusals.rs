@@ -1,7 +1,7 @@
 //! Logs, counts and remembers refused inbox requests, because their senders may not retry.
 //!
-//! Invariant: no sender-controlled text is kept or logged, so the numbers of inboxes and problem codes bound
-//! the memory and the log.
+//! Invariant: no sender-controlled text is kept or logged. Memory use and log volume are therefore bounded
+//! by the number of inboxes times the number of problem codes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,8 +19,8 @@ use crate::response::code::Code;
 
 /// The label for any inbox that is in neither the code nor the settings.
 const UNKNOWN: &str = "(unknown)";
-/// How long refusals of requests with a signature or token are remembered. Invalid ones count too, since the
-/// node's secret may be wrong.
+/// How long a refusal is remembered if the request had a signature or a token. This applies even if those
+/// were invalid, since the fault may be a wrong secret on this node.
 const RETENTION: Duration = Duration::from_secs(15 * 60);
 const ANONYMOUS_RETENTION: Duration = Duration::from_secs(60);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ impl Refusals {
             .collect()
     }
 
-    /// Counts a refusal. Returns the total if a log line is due.
+    /// Counts a refusal. If it is time to log again, returns the count so far for this inbox and code.
     fn add(
         &self,
         inbox: &str,

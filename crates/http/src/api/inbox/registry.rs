@@ -1,4 +1,5 @@
-//! The inbox settings. A section may exist before the module with its inbox is deployed.
+//! The `[inboxes.NAME]` sections of the settings. A section may exist before the module that defines its inbox
+//! is deployed.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +45,9 @@ pub(super) struct Section {
 pub struct Inboxes(BTreeMap<String, Section>);
 
 impl Inboxes {
-    /// Loads each inbox's secrets. If the inbox is not compiled in, a section with secrets must also set `signature`.
-    /// Otherwise a misspelt name would pass for a module's inbox, and leave the intended inbox unprotected.
+    /// Loads each inbox's secrets. If the inbox is not compiled in, a section with secrets must also set
+    /// `signature`. Otherwise a misspelt section name would be taken for the inbox of a module that is not
+    /// deployed yet, and the intended inbox would stay unprotected.
     pub fn new(
         program: &InboxRegistry,
         settings: &BTreeMap<String, InboxSettings>,
@@ -90,7 +92,7 @@ impl Inboxes {
         self.0.get(name)
     }
 
-    /// Adds the rejections that the inbox's settings declare retryable to each command.
+    /// Extends each command's list of retryable rejection codes with those from the settings of inbox `name`.
     pub(super) fn add_retryable(&self, name: &str, commands: &mut Mapped) {
         if let Some(section) = self.get(name) {
             for (_, command) in commands {

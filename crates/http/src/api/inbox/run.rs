@@ -1,7 +1,8 @@
 //! Runs an inbox request's commands under idempotency keys that never expire.
 //!
-//! The commands of one aggregate run in order, and stop at the first that gets no outcome. Different
-//! aggregates run concurrently, unless the request has a transaction. The sender's retry completes a failed request.
+//! The commands of one aggregate run in order, and stop at the first that gets no final outcome. Different
+//! aggregates run concurrently, unless the request has a transaction. If a request fails partway, the sender's
+//! retry runs the remaining commands.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -127,8 +128,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Like [`Self::all`], but skips the commands if these signed bytes already produced the same command types
-    /// under another event id.
+    /// Like [`Self::all`], but guards against replay attacks. If the `signed` bytes have already produced the same
+    /// kinds of commands under another event id, runs nothing, and reports each command as a conflict.
     pub(super) async fn signed_webhook(
         &self,
         signed: &[u8],
@@ -157,7 +158,7 @@ impl<'a> Run<'a> {
         events: &[Event],
         commands: &[(usize, InboxCommand)],
     ) -> Result<Vec<CommandResult>, Box<Problem>> {
-        // A transaction may touch any other target, so it forces serial execution.
+        // A transaction may touch the target of any other command, so if there is one, run all commands serially.
         let is_concurrent = commands
             .iter()
             .all(|(_, it)| it.command.transaction().is_none());
@@ -184,7 +185,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Runs commands one after another, and stops at the first that gets no outcome.
+    /// Runs commands one after another, and stops at the first that fails without a final outcome. A stored
+    /// rejection is an outcome, and does not stop the rest.
     pub(super) async fn in_order(&self, steps: Vec<Step<'_>>) -> Vec<Finished> {
         let mut finished = Vec::with_capacity(steps.len());
         // After a conflict, skip the event's remaining commands. A deployment may have changed the mapping, so that
@@ -233,7 +235,8 @@ impl<'a> Run<'a> {
                     None => "accepted",
                 };
             }
-            // This `source` and `id` were handled before; report a conflict.
+            // An event with this `source` and `id` was handled before, with other data or for another principal.
+            // `result` already reports a conflict.
             Ok(Answer::KeyReused) => {}
             Ok(Answer::Rejected { code, .. }) if sent.retryable.contains(&code) => {
                 inbox_commands(self.inbox.name, "retryable").increment(1);
@@ -242,7 +245,8 @@ impl<'a> Run<'a> {
                 return Err(Box::new(problem.with("rejection", code)));
             }
             Ok(other) => return Err(Box::new(refusal(other))),
-            // Erasure is final, and an error would only make the sender retry.
+            // Report an erased target as a rejection. Erasure is permanent, so an error would only make the sender
+            // retry in vain.
             Err(problem) if problem.code() == Code::AggregateErased => {
                 result.outcome = "rejected";
                 result.rejection = Some(ERASED_CODE.to_owned());
@@ -254,8 +258,8 @@ impl<'a> Run<'a> {
         Ok(result)
     }
 
-    /// Submits the command. A stored rejection comes wrapped in `Accepted`, and a retryable one as
-    /// [`Answer::Rejected`].
+    /// Submits the command. A final rejection is stored as a receipt, and so is returned inside
+    /// `Answer::Accepted`. A retryable rejection is not stored, and is returned as [`Answer::Rejected`].
     async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
         let mut envelope = CommandEnvelope::new(request).lasting(None, None);
@@ -277,7 +281,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Counts outcomes and logs unapplied commands, because senders seldom read a 200's body.
+    /// Counts the command's outcome in the metrics, and logs a warning if the command was not applied. The reply
+    /// says so too, but senders seldom read the body of a 200.
     fn report(&self, event: &Event, sent: &InboxCommand, result: &CommandResult) {
         let is_repeat = result.replayed && result.position.is_some();
         let outcome = if is_repeat {
@@ -348,7 +353,7 @@ fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> 
         None => format!("the failed command is `{name}` for {target}"),
     });
     Box::new(match problem.code() {
-        // The original pointer refers to the command's body, not to the event.
+        // Point at the event's data. The original `pointer` refers to the command's body, which the sender never saw.
         Code::MalformedBody => problem.with("pointer", event.form.data_pointer()),
         // The shard's leader runs older code. Answer 503, because senders give up on a 404.
         Code::UnknownCommand | Code::UnknownAggregateType | Code::UnknownTransaction => {

@@ -36,7 +36,7 @@ pub fn connect_sources(app: &Arc<App>) {
     }
 }
 
-/// The reference is weak because the app owns the sources.
+/// Gives the sources access to the app's inboxes. The reference is weak because the app owns the sources.
 #[derive(Debug)]
 struct AppInboxes(Weak<App>);
 
@@ -124,8 +124,8 @@ async fn map_all(
                 source_message::mapping_failure(&problem),
             ),
         };
-        // If a message cannot be mapped for now, it is unknown which aggregates it affects. End the batch there, so
-        // that no later message overtakes it.
+        // If mapping failed with a temporary error, the aggregates that the message affects are unknown. End the
+        // batch at that message, so that no later message overtakes it.
         let is_unavailable = matches!(outcome, MessageOutcome::Unavailable(_));
         commands += mapped.commands.len();
         all.push(mapped);
@@ -134,7 +134,7 @@ async fn map_all(
             break;
         }
         if mapper.inbox.is_of_module() {
-            // Calls into the module engine block the worker thread.
+            // Yield between messages, because calls into the module engine block the Tokio worker thread.
             tokio::task::yield_now().await;
         }
     }
@@ -146,7 +146,7 @@ fn has_transaction(message: &MappedMessage) -> bool {
     commands.any(|(_, it)| it.command.transaction().is_some())
 }
 
-/// The commands for one aggregate, as the index of a message and the indexes of commands in that message.
+/// The commands for one aggregate. Maps the index of a message to the indexes of commands within that message.
 type Queue = BTreeMap<usize, Vec<usize>>;
 
 #[derive(Default)]

@@ -1,4 +1,5 @@
-//! Maps a broker's message as if it were a request to the inbox, and decides which errors park it.
+//! Maps a broker's message to commands as if it were an HTTP request to the inbox, and decides which errors
+//! cause the message to be parked.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -52,8 +53,8 @@ pub(super) async fn map(
     })
 }
 
-/// Converts a message's headers, and drops those that HTTP does not allow. Kafka's `ce_` headers hold raw text, so they
-/// are escaped here. NATS already uses the form of HTTP.
+/// Converts a message's headers to HTTP headers, and drops those that HTTP does not allow. Kafka's `ce_` headers
+/// hold raw text, so they are renamed to `ce-` and percent-encoded. NATS headers are already in that form.
 fn http_headers(headers: &[(String, Bytes)], is_plain: bool) -> HeaderMap {
     let mut converted = HeaderMap::new();
     for (name, value) in headers {
@@ -114,7 +115,8 @@ pub(super) fn command_failure(problem: &Problem) -> MessageOutcome {
     }
 }
 
-/// The reason leaves out the problem's detail, because that may quote personal data which no purge could find.
+/// Builds an `Invalid` outcome. Its `reason` may be stored, so it leaves out the problem's detail, which may
+/// quote personal data that a purge could not find there.
 fn invalid(problem: &Problem, summary: &str) -> MessageOutcome {
     MessageOutcome::Invalid {
         reason: format!("{}: {summary}", problem.code().describe().name),

@@ -22,7 +22,7 @@ pub(crate) fn is_polyfill_parameter(name: &str) -> bool {
     POLYFILL_PARAMETERS.contains(&name)
 }
 
-/// The [`Options`] in OpenAPI.
+/// The OpenAPI parameters that describe [`Options`].
 pub(crate) fn resume_parameters() -> [Value; 3] {
     let last = "The last `id` received. The stream resumes after it, whatever `after` says.";
     let fallback = "`Last-Event-ID` for clients that cannot set headers. The header wins.";
@@ -105,13 +105,13 @@ impl<'a> Options<'a> {
         })
     }
 
-    /// The query without these options. Polyfill parameters remain, since a view's column may have the
-    /// same name.
+    /// The query string without the parameters in `Options`. Parameters that `EventSource` polyfills add are kept,
+    /// since a view may have a column of the same name.
     pub(crate) fn other_parameters(&self) -> String {
         self.others.join("&")
     }
 
-    /// The query without these options and without what polyfills add.
+    /// The query string without the parameters in `Options` and those that `EventSource` polyfills add.
     pub(crate) fn route_parameters(&self) -> String {
         let mut pairs = self.others.clone();
         pairs.retain(|pair| !is_polyfill_parameter(name_of(pair)));

@@ -1,13 +1,13 @@
 //! The server-sent event ids of `GET /v1/events`. An id holds the client's position in each shard that it reads, so
 //! that the client can resume from there.
 //!
-//! An id lists `shard:number.checksum`, or `shard:number.parts` within an event that an upcaster
-//! split. An older node mistakes a checksum for a huge part count, and so still resumes after the
-//! event.
+//! An id has one `shard:number.checksum` per shard. If an upcaster split the event at that position and the
+//! client has seen only some of the parts, the entry is `shard:number.parts` instead. A node on a release
+//! without checksums reads a checksum as a huge part count, and so still resumes after the event.
 //!
-//! An id for all shards omits shards at position 0. An id for a subset starts with `only` and names
-//! each shard, as in `only,0:17.483920,3:0`. It cannot resume other shards, and releases up to 0.2.0
-//! refuse it as malformed. Ids of disjoint subsets can be joined with a comma.
+//! The id of a stream of all shards omits the shards at position 0. The id of a stream of some shards starts
+//! with `only` and names each of them, as in `only,0:17.483920,3:0`. Such an id cannot resume other shards, and
+//! releases up to 0.2.0 refuse it as malformed. Ids of disjoint sets of shards can be joined with a comma.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ pub(super) enum IdError {
 /// A reader's position in one shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// The last position seen, at least in part.
+    /// The position of the last event that the reader has seen, in whole or in part.
     pub(super) number: u64,
     /// If an upcaster split the event and delivery is incomplete, the number of parts seen; otherwise
     /// 0.
@@ -104,7 +104,8 @@ pub(super) fn elements(id: &str) -> impl Iterator<Item = &str> {
     id.split(',').map(|it| it.trim_matches([' ', '+']))
 }
 
-/// Parses an id or a list of positions, indexed by shard. Positions of unselected shards are ignored.
+/// Parses an id or a list of positions, and returns the positions indexed by shard. Positions in unselected
+/// shards are ignored.
 pub(super) fn read(id: &str, selection: &Selection) -> Result<Vec<Seen>, IdError> {
     let (marks, places): (Vec<&str>, Vec<&str>) = elements(id).partition(|it| *it == PARTIAL);
     let mut named = BTreeSet::new();
@@ -125,7 +126,7 @@ pub(super) fn read(id: &str, selection: &Selection) -> Result<Vec<Seen>, IdError
     Ok(by_shard(selection, place))
 }
 
-/// The position in each selected shard, indexed by shard. The others are 0.
+/// Returns one position per shard: `place(shard)` for a selected shard, and 0 for the others.
 pub(super) fn by_shard(selection: &Selection, place: impl Fn(ShardId) -> Seen) -> Vec<Seen> {
     let seen = |shard| {
         if selection.contains(shard) {
@@ -137,7 +138,7 @@ pub(super) fn by_shard(selection: &Selection, place: impl Fn(ShardId) -> Seen) -
     (0..selection.shard_count()).map(seen).collect()
 }
 
-/// Appends the id of a reader. `seen` is indexed by shard.
+/// Appends the SSE event id for a reader's positions. `seen` is indexed by shard.
 pub(super) fn put(selection: &Selection, seen: &[Seen], out: &mut BytesMut) {
     let (start, is_partial) = (out.len(), selection.is_partial());
     if is_partial {
@@ -163,7 +164,7 @@ pub(super) fn put(selection: &Selection, seen: &[Seen], out: &mut BytesMut) {
         }
     }
     if out.len() == start {
-        // An empty id would count as absent.
+        // All shards are at position 0. Write `0:0`, because an empty id is treated as no id at all.
         out.put_slice(b"0:0");
     }
 }

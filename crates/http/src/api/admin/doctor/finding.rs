@@ -49,7 +49,7 @@ impl Finding {
     }
 }
 
-/// A code with its remedy.
+/// A kind of finding: its code and its remedy.
 pub(super) struct Kind(&'static str, &'static str);
 
 impl Kind {

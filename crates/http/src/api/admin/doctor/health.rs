@@ -20,7 +20,8 @@ use crate::api::inbox::refusals::Refused;
 /// The internal path that members query. No route serves it to clients.
 pub(super) const MEMBER_PATH: &str = "/members/health";
 const MAX_DURATION: Duration = Duration::from_secs(5);
-/// Views are not rebuilt while free disk space is below this multiple of the reserve.
+/// The disk counts as nearly full when its free space is below this multiple of the journal's disk reserve.
+/// Views are not rebuilt below that threshold.
 const MIN_FREE_RESERVES: u64 = 3;
 const MIN_CERTIFICATE_LIFE: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// Shorter outages of a sink or endpoint are ignored as likely restarts.
@@ -111,8 +112,8 @@ fn of_disk(doctor: &Doctor) -> Option<Finding> {
         .then(|| finding::DISK_NEARLY_FULL.found(detail))
 }
 
-/// Finds expiring certificates and failing calls in Prometheus text, the metrics recorder's only
-/// output.
+/// Finds expiring certificates and failing calls in this node's metrics. It parses the Prometheus text
+/// format, because the metrics recorder has no other output.
 fn of_gauges(text: &str, now: Timestamp) -> Vec<Finding> {
     let check = |line: &str| {
         let (series, value) = line.rsplit_once(' ')?;

@@ -24,7 +24,7 @@ use crate::api::app::App;
 
 /// The internal path that members query. No route serves it to clients.
 const MEMBER_PATH: &str = "/members/doctor";
-/// The lag tolerated on top of two backup intervals.
+/// How far the backup may lag, in addition to two backup intervals, before it is reported as failing.
 const MAX_BACKUP_LAG_S: f64 = 60.0;
 
 /// A configuration hash, compared between members and never shown to clients.
@@ -75,13 +75,13 @@ impl fmt::Debug for Doctor {
     }
 }
 
-/// Sent between nodes as JSON.
+/// The result of one member's checks of itself. It is sent between nodes as JSON.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MemberReport {
     pub(super) findings: Vec<Finding>,
     pub(super) auth: Digest,
     pub(super) policy: Option<Digest>,
-    /// The stores that the member has open.
+    /// The names of the view stores that the member has open.
     #[serde(default)]
     pub(super) stores: Vec<String>,
 }
@@ -93,7 +93,8 @@ pub(super) async fn ask(app: &App, node: NodeId) -> Option<MemberReport> {
     activity::ask(app, node, MEMBER_PATH, time_limit(app)).await
 }
 
-/// Answers another member; `None` if `target` is something else.
+/// Runs this node's doctor or health checks at another member's request. Returns `None` if `target` is the
+/// path of neither.
 pub(crate) async fn answer_member(app: &App, target: &str) -> Option<QueryResponse> {
     let body = match target {
         MEMBER_PATH => serde_json::to_vec(&Box::pin(examine(app)).await?),

@@ -9,7 +9,7 @@ use super::finding::{self, Finding, unchecked};
 use super::{is_drill, is_serving};
 use crate::api::app::App;
 
-/// The console and the alert rules use the same limit.
+/// A source that lags by more messages is reported. The console and the alert rules use the same limit.
 const MAX_LAG_MESSAGES: u64 = 10_000;
 
 /// Finds the sources that cannot make progress.

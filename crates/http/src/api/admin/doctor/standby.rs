@@ -8,7 +8,7 @@ use super::finding::{self, Finding, unchecked};
 use super::{Doctor, has_backup, is_serving};
 use crate::api::app::App;
 
-/// Matches the bundled Prometheus alerts.
+/// A standby that lags by more than this is reported. The bundled Prometheus alerts use the same limit.
 const MAX_LAG_S: f64 = 300.0;
 const MAX_SILENCE_S: f64 = 300.0;
 

@@ -101,7 +101,8 @@ pub(crate) async fn listing(app: &App) -> Value {
     })
 }
 
-/// `None` for a view without a projection, such as one that is computed on demand.
+/// Asks another member for the status of the projection `name`. Returns `None` for a view without a
+/// projection, such as one that is computed on demand.
 async fn ask_member(app: &App, name: &str) -> Result<Option<Value>, Box<Problem>> {
     let since = Instant::now();
     let query = Query {

@@ -1,8 +1,9 @@
 //! Chooses a schedule's id, and reserves its idempotency key at the target aggregate.
 //!
-//! Keys are per aggregate, so only the target can detect a conflict with an unscheduled command. The
-//! reservation is a rejection that holds the schedule's id, stored permanently under the key. An unscheduled
-//! command then finds the key taken, and a retry finds the same id.
+//! Idempotency keys are per aggregate, so only the target can detect that a scheduled and an unscheduled
+//! command use the same key. To reserve the key, the target permanently stores a rejection under it, with
+//! the schedule's id as the detail. An unscheduled command then finds the key taken, and a retry of the
+//! scheduled command finds the same id.
 
 use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_actors::format::{idempotency, schedule_id};
@@ -34,8 +35,8 @@ pub(super) async fn schedule_id(
         None => uuid::Uuid::new_v4().simple().to_string(),
     };
     if target.partition().is_some() {
-        // Partitioned ids need data format 3. Check that here, because the schedule's own id has no partition and so
-        // would not trigger the check at its shard's leader.
+        // A target id with a partition needs data format 3. Check that here: the schedule's own id has no
+        // partition, so the leader of the schedule's shard would not check it.
         app.router.require_format(3, "this request").await?;
     }
     let is_format_3 = app.router.accepts_format_3().await;
