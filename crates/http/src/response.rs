@@ -56,7 +56,8 @@ impl Body for Content {
     }
 }
 
-/// The problem travels as an extension. The admission layer renders it, with the request's path and trace.
+/// Returns a response without a body, with the problem attached as an extension. The admission layer renders the
+/// body later, because it knows the request's path and trace id.
 impl IntoResponse for Box<Problem> {
     fn into_response(self) -> axum::response::Response {
         (self.code().describe().status, axum::Extension(self)).into_response()

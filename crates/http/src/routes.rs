@@ -1,8 +1,8 @@
-//! How an endpoint is declared.
+//! The builder with which endpoints are declared.
 //!
-//! Each feature lists its [`Endpoint`]s beside their handlers. The router, admission, `Allow`, the metric labels and
-//! the OpenAPI document are all derived from those lists. A declaration does not compile without its permission, node
-//! role and description.
+//! Each feature lists its [`Endpoint`]s beside their handlers. The router, the admission checks, the `Allow` header,
+//! the metric labels and the OpenAPI document are all derived from those lists. A declaration does not compile without
+//! its permission, node role and description.
 
 pub(super) mod operation;
 mod rules;
@@ -60,7 +60,8 @@ impl<S> NeedsAccess<S> {
 }
 
 impl<S> NeedsDescription<S> {
-    /// Names the operation. Generated clients take their function's name from `id`, so it never changes.
+    /// Sets the OpenAPI operation's id, tag and summary. Never change an `id`: generated clients name their functions
+    /// after it.
     pub(crate) fn describe(self, id: &'static str, tag: Tag, summary: &'static str) -> Endpoint<S> {
         let Self(declared, permission, role) = self;
         let mut rules = Rules::new(declared.template, permission, role);
@@ -133,14 +134,14 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// Repeats the OpenAPI operation for each `{type}`, `{transaction}` or `{view}`, with specific schemas and `suffix`
-    /// in its id.
+    /// Repeats the OpenAPI operation for each value of `{type}`, `{transaction}` or `{view}` in the path, with that
+    /// value's schemas. The copies for a type or a view have operation ids that end in `suffix`.
     pub(crate) fn specialized_as(mut self, suffix: &'static str) -> Self {
         self.operation.specialized_as = Some(suffix);
         self
     }
 
-    /// The endpoint changes nothing although its method is not safe.
+    /// Declares that the endpoint changes nothing, although its method (such as `POST`) is not a safe HTTP method.
     pub(crate) fn read_only(mut self) -> Self {
         self.rules.is_read_only = true;
         self
@@ -152,7 +153,7 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// A node that forwards the request waits this long, instead of the request timeout.
+    /// Sets how long a node that forwards this request waits for the response. The default is the request timeout.
     pub(crate) fn forward_timeout(mut self, timeout: Duration) -> Self {
         self.rules.forward_timeout = Some(timeout);
         self

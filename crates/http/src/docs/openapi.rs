@@ -1,8 +1,8 @@
 //! Generates the OpenAPI 3.1 document from the declared endpoints, the aggregate types, the transactions and the views.
 //!
-//! Every endpoint appears under its path template. A `specialized_as` endpoint appears again for each type, command,
-//! transaction or view, with its placeholders (`slot`) filled in. All members list the same routes, because each
-//! forwards the requests that it cannot serve.
+//! Every endpoint appears under its path template. An endpoint that sets `specialized_as` also appears once for each
+//! type, command, transaction or view, with its placeholders (see `slot`) filled in. All nodes list the same routes,
+//! because a node forwards the requests that it cannot serve.
 
 mod operations;
 mod resources;
@@ -36,7 +36,7 @@ pub(crate) fn document(
         .iter()
         .map(|it| Rendered(it, renderer.render(it)))
         .collect();
-    // The fixed schemas come first, so that they keep their names.
+    // Add the built-in schemas first, so that on a name clash the application's schema gets the suffix.
     let mut schemas = Components::default();
     schemas::add(&mut schemas);
     resources::add(&mut schemas);
@@ -73,7 +73,8 @@ pub(crate) fn document(
     let tags = tags
         .iter()
         .map(|Tag(name, description)| json!({"name": name, "description": description}));
-    // `.` is relative to the document, so it works behind a proxy that strips an unconfigured prefix.
+    // Without a configured prefix, use `.`: a URL relative to this document also works behind a proxy that
+    // strips a path prefix.
     let server = match public_url.path() {
         "" => ".",
         prefix => prefix,
@@ -252,7 +253,8 @@ fn add_view(
     }
 }
 
-/// Fills in placeholders from `slots`. An array is spliced into its parent array, and null removes the field.
+/// Replaces the placeholders in `value` with their entries in `slots`. An array that lands inside an array is
+/// flattened into it, and an object field that ends up null is removed.
 fn filled(value: Value, slots: &Value) -> Value {
     match value {
         Value::Object(members) => {

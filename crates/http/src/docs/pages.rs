@@ -117,7 +117,7 @@ fn as_json(prefix: &str, code: Code) -> Value {
     })
 }
 
-/// HTML unless only JSON is asked for: people follow these links.
+/// Whether `Accept` names JSON and not HTML. HTML is the default, because people open problem links in a browser.
 fn wants_json(headers: &HeaderMap) -> bool {
     let mut json = false;
     for value in headers.get_all(ACCEPT) {

@@ -17,7 +17,8 @@ use crate::routes::operation::{COMPONENTS, reference};
 
 /// The named schemas of a document.
 ///
-/// Invariant: names differ in more than case and punctuation, which generators drop from class names.
+/// Invariant: no two names differ only in case or punctuation, because client generators would give them the same
+/// class name.
 #[derive(Debug, Default)]
 pub(crate) struct Components {
     schemas: Map<String, Value>,
@@ -65,7 +66,8 @@ impl Components {
         self.schemas
     }
 
-    /// Component names match `[a-zA-Z0-9._-]+`.
+    /// Reserves and returns a unique component name based on `wanted`. Characters outside `[a-zA-Z0-9._-]` become
+    /// `_`, and a name that is taken gets a numeric suffix.
     fn reserve(&mut self, wanted: &str) -> String {
         let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         let base = wanted.replace(|c| !allowed(c), "_");
@@ -79,7 +81,7 @@ impl Components {
     }
 }
 
-/// A name without case and punctuation.
+/// Lowercases `name` and removes its punctuation, to detect names that would clash in a generated client.
 pub(crate) fn folded(name: &str) -> String {
     let kept = name.chars().filter(char::is_ascii_alphanumeric);
     kept.map(|c| c.to_ascii_lowercase()).collect()
@@ -103,7 +105,8 @@ struct Import<'a> {
     names: BTreeMap<String, String>,
     /// Objects still waiting for `link_children`.
     objects: VecDeque<(String, Value)>,
-    /// The stack of non-object components in `link_children`, for detecting cycles that contain no object.
+    /// The non-object components that `link_children` is currently visiting. A reference to one of them is a cycle
+    /// that contains no object.
     open: Vec<String>,
 }
 

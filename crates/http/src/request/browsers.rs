@@ -1,12 +1,12 @@
 //! Protection against cross-site request forgery and DNS rebinding, and CORS for trusted origins.
 //!
 //! Browsers send `Origin` with every request that can change something, and `Sec-Fetch-Site` to HTTPS and
-//! loopback URLs. Pages cannot forge them. A request with neither is not from a page, and passes.
+//! loopback URLs. Pages cannot forge these headers. A request with neither is not from a page, and is allowed.
 //!
-//! After DNS rebinding, a hostile page is same-origin, so `Origin` equal to `Host` proves nothing. But such
-//! a page needs a DNS name and plain HTTP, since no certificate here has its name. So a plain HTTP page is
-//! trusted only under an IP address, `localhost` or a configured name. A hostile page's reads look like any
-//! client's; only `http.allowed_hosts` stops them.
+//! In DNS rebinding, an attacker points their own DNS name at this node. Their page is then same-origin, so `Origin`
+//! equal to `Host` proves nothing. The attack works only over plain HTTP, because the node has no certificate for
+//! the attacker's name. So a plain HTTP page may write only if its host is an IP address, `localhost` or a configured
+//! name. Reads by such a page cannot be told from any other client's, so only `http.allowed_hosts` stops them.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -53,8 +53,8 @@ pub(crate) struct BrowserPolicy {
 
 impl From<&HttpSettings> for BrowserPolicy {
     fn from(settings: &HttpSettings) -> Self {
-        // Settings built in code may have an invalid host. Keep it: it matches nothing, whereas an empty
-        // list would admit every name.
+        // Settings built in code may have an invalid host. Keep it in the list, where it matches nothing. Dropping
+        // it could leave the list empty, which allows every host name.
         let host = |text: &String| parse_host(text).unwrap_or_else(|_| text.clone());
         let origins = settings.allowed_origins.iter();
         let public_url = PublicUrl::parse(&settings.public_url).unwrap_or_default();
@@ -67,8 +67,8 @@ impl From<&HttpSettings> for BrowserPolicy {
 }
 
 impl BrowserPolicy {
-    /// Refuses unknown host names, and unsafe methods from untrusted pages. Requests that another
-    /// member forwards carry none of these headers; that member has checked them.
+    /// Refuses unknown host names, and unsafe methods from untrusted pages. A request forwarded by another node
+    /// passes: that node has checked it, and does not forward `Host`, `Origin` or `Sec-Fetch-Site`.
     ///
     /// # Errors
     /// 421 `misdirected-request`, 403 `forbidden`.
@@ -110,9 +110,9 @@ impl BrowserPolicy {
         if self.allowed_origins.contains(&origin) || self.public_origin.as_ref() == Some(&origin) {
             return None;
         }
-        // Browsers always send `Sec-Fetch-Site` over HTTPS. So a request without it may be plain HTTP, even if its
-        // origin is HTTPS. Such a request can match its origin only with an explicit port, because the two schemes
-        // have different default ports.
+        // Browsers always send `Sec-Fetch-Site` over HTTPS, so a request without it may have come over plain HTTP
+        // even if `Origin` says `https`. That matters only if `Origin` has an explicit port. Without one, the
+        // schemes' default ports differ, so a plain HTTP request cannot go to the page's own host and port.
         let is_proxied = parts
             .headers
             .get(X_FORWARDED_PROTO)
@@ -130,7 +130,8 @@ impl BrowserPolicy {
         (may_be_plain && !self.is_known(&origin.host)).then_some(UNKNOWN_NAME)
     }
 
-    /// A request without a host (HTTP/1.0, or forwarded by a member) passes.
+    /// Whether the request's host is a configured name, an IP address or `localhost`. Also true if the request has no
+    /// host (HTTP/1.0, or forwarded by another node).
     fn has_known_host(&self, parts: &request::Parts) -> bool {
         authority(parts).is_none_or(|authority| self.is_known(split_port(authority).0))
     }
@@ -165,7 +166,7 @@ impl BrowserPolicy {
 /// The CORS headers of one response.
 #[derive(Debug)]
 pub(crate) enum Cors {
-    /// The request has no origin, or one that is not listed.
+    /// The request has no `Origin`, or one that is not in `http.allowed_origins`.
     NotAllowed,
     /// The page may read the response.
     Allowed { origin: HeaderValue },
@@ -206,7 +207,8 @@ fn parse_origin(value: &HeaderValue) -> Option<WebOrigin> {
     WebOrigin::parse(value.to_str().ok()?).ok()
 }
 
-/// `:authority`, or the authority of an absolute target, wins over `Host` (RFC 9112, section 3.2.2).
+/// The host and port that the request is addressed to. `:authority`, or the authority of an absolute target, takes
+/// precedence over `Host` (RFC 9112, section 3.2.2).
 fn authority(parts: &request::Parts) -> Option<&str> {
     match parts.uri.authority() {
         Some(authority) => Some(authority.as_str()),

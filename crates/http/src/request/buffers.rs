@@ -1,10 +1,8 @@
-//! Limits the memory that clients can occupy outside the command model: partly received bodies and
-//! unread responses.
+//! Limits the memory held by partly received request bodies and by responses that clients have not read yet.
 //!
-//! The command model's permits cover a request from its complete body to its response. Before and
-//! after that, the client controls how long the bytes stay, so they are counted here. Invariant:
-//! the total never exceeds the limit, except for a lone buffer, so that an oversized body can still
-//! be served.
+//! Admission permits cover a request only from its complete body to its response. Before and after that, the client
+//! controls how long the bytes stay in memory, so they are counted here. Invariant: a reservation cannot grow past the
+//! limit unless it is the only one. That exception lets a body larger than the limit still be served.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +22,7 @@ pub(crate) struct Buffers {
     held: AtomicUsize,
 }
 
-/// Bytes that are counted until this is dropped.
+/// A share of the `Buffers` budget, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     buffers: Arc<Buffers>,

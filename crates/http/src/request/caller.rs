@@ -7,8 +7,7 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use http::request::Parts;
 
-/// Who sends a request: an axum extractor for the handlers of
-/// `NodeBuilder::routes`.
+/// The sender of a request, as an axum extractor for the handlers passed to `NodeBuilder::routes`.
 ///
 /// In public routes it has neither a principal nor roles.
 #[derive(Clone)]
@@ -24,12 +23,13 @@ enum Identity {
     Anonymous,
 }
 
-/// The request extension with the value of `http.principal_header`.
+/// A request extension that holds the principal from the header named in `http.principal_header`.
 #[derive(Debug, Clone)]
 pub(crate) struct NamedByProxy(pub(crate) String);
 
 impl Caller {
-    /// The name in the caller's token. Without `[auth]`, the value of `http.principal_header`, if any.
+    /// The name in the caller's token. Without `[auth]`, the value of the header named in `http.principal_header`,
+    /// if the request has one.
     #[must_use]
     pub fn principal(&self) -> Option<&str> {
         match &self.identity {
@@ -39,7 +39,7 @@ impl Caller {
         }
     }
 
-    /// The caller's roles that the policy defines; none without `[auth]`.
+    /// The caller's roles, limited to those that the policy file defines. Empty without `[auth]`.
     #[must_use]
     pub fn roles(&self) -> &[String] {
         &self.roles

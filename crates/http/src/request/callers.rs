@@ -48,7 +48,8 @@ impl From<&HttpSettings> for Callers {
 }
 
 impl Callers {
-    /// Requires tokens. Disables the proxy's header, which would override them.
+    /// Makes callers authenticate with tokens. Disables the proxy's principal header, so that it cannot override
+    /// a token.
     pub fn authenticate_with(&mut self, authenticator: Arc<Authenticator>) {
         self.authenticator = Some(authenticator);
         self.header = None;

@@ -62,7 +62,8 @@ impl Tags {
         }
     }
 
-    /// Whether the tags name this sequence number; 0 stands for an aggregate that does not exist.
+    /// Whether any tag matches `sequence_number`, which is 0 for an aggregate that does not exist. Weak tags count
+    /// only if `weakly` is set.
     pub(crate) fn matches(&self, sequence_number: u64, weakly: bool) -> bool {
         match self {
             Self::Star => sequence_number > 0,
@@ -135,13 +136,13 @@ fn canonical_number(text: &[u8]) -> Option<u64> {
 pub(crate) struct CommandCondition {
     /// The precondition with which the command is tried first.
     pub(crate) first: Precondition,
-    /// The remaining sequence numbers in `If-Match`. If the aggregate turns out to be at one of them, the command is
-    /// retried with it. Sequence numbers only grow, so the retries end.
+    /// The other sequence numbers in `If-Match`. If `first` fails and the aggregate is at one of these, the command is
+    /// retried with that number as its precondition. Sequence numbers only grow, so the retries are finite.
     pub(crate) others: Vec<u64>,
 }
 
 impl CommandCondition {
-    /// Joins `If-Match` and `If-None-Match: *`.
+    /// Combines `If-Match` and `If-None-Match: *` into one condition. `absent` is whether the latter was sent.
     pub(crate) fn new(if_match: Option<&Tags>, absent: bool) -> Self {
         let mut condition = match if_match {
             None => Self::default(),

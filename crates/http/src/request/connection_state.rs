@@ -11,11 +11,11 @@ use super::framing::Violation;
 use super::h2_streams::{self, PendingSince};
 use super::timer::LazyTimer;
 
-/// The most unread input to drain before closing a connection. Closing with unread input resets it, and the
-/// client may lose the response.
+/// The maximum number of unread request bytes to drain before closing a connection. Closing a socket with unread
+/// input sends a TCP reset, which can make the client lose the response.
 pub(crate) const LINGER_BYTES: usize = 4 * 1024 * 1024;
 
-/// A refused request head, which the service must answer.
+/// A request head (request line and headers) that was refused. The service must still send the error response.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) violation: Violation,
@@ -28,7 +28,7 @@ pub(crate) struct Refusal {
 pub(crate) struct ConnectionState {
     /// The address of the client.
     pub(crate) peer: OnceLock<SocketAddr>,
-    /// Accepted above the connection limit, to serve health probes only.
+    /// Whether the connection was accepted above the connection limit. If so, it serves only health probes.
     pub(crate) is_surplus: bool,
     /// Why a request head was invalid. The socket wrapper (`Guard`) sets this, and then passes a placeholder request
     /// to the service, which responds with the error.
@@ -39,7 +39,7 @@ pub(crate) struct ConnectionState {
     answers: Mutex<Vec<Weak<()>>>,
 }
 
-/// A connection's timer, returned to it on drop.
+/// A connection's timer, lent to one request. Dropping this gives the timer back to the connection.
 #[derive(Debug)]
 pub(crate) struct BorrowedTimer<'a> {
     timer: LazyTimer,
@@ -75,7 +75,7 @@ impl ConnectionState {
         })
     }
 
-    /// Lends the connection's timer to a request. Concurrent HTTP/2 requests get new timers.
+    /// Lends the connection's timer to a request. If another HTTP/2 request already has it, returns a new timer.
     pub(crate) fn borrow_timer(&self) -> BorrowedTimer<'_> {
         BorrowedTimer {
             timer: std::mem::take(&mut *self.timer.lock()),
@@ -102,7 +102,7 @@ impl ConnectionState {
     }
 }
 
-/// See [`ConnectionState::answering`].
+/// A guard that suspends the connection's idle timeout during a response. See [`ConnectionState::answering`].
 #[derive(Debug)]
 pub(crate) struct Answering {
     /// The response counts as in progress while this `Arc` exists. The `Arc` in `pending_since` cannot be used for

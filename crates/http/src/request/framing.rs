@@ -1,12 +1,10 @@
-//! A strict scanner that finds the end of a request head and the framing of its body.
+//! A strict scanner that finds the end of a request head (request line and headers) and the framing of its body.
 //!
-//! The HTTP library is lenient: it accepts `Content-Length` together with `Transfer-Encoding`,
-//! lines that end in a bare LF, and requests without `Host`. Two programs that parse such a head
-//! differently allow request smuggling, so every head passes this scanner first and an ambiguous
-//! one never reaches the library.
+//! hyper is lenient: it accepts `Content-Length` together with `Transfer-Encoding`, lines that end in a bare LF, and
+//! requests without `Host`. If a proxy and hyper parse such a head differently, request smuggling becomes possible.
+//! So every head goes through this scanner first, and an ambiguous one never reaches hyper.
 //!
-//! Invariant: for every head that the scanner accepts, it and the library agree on where the body
-//! ends.
+//! Invariant: for every head that the scanner accepts, the scanner and hyper agree on where the body ends.
 
 /// The longest request target in bytes.
 pub(crate) const MAX_TARGET_BYTES: usize = 8 * 1024;
@@ -24,7 +22,7 @@ pub(crate) enum Framing {
 /// Why a request head (the request line and headers) is refused. The connection cannot be used afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Violation {
-    /// 400: it breaks a rule or is ambiguous.
+    /// 400: the head breaks an HTTP rule or is ambiguous.
     Malformed(&'static str),
     /// 431: the headers are too large or too many.
     HeadTooLarge,
@@ -220,7 +218,7 @@ fn request_line(line: &[u8]) -> Result<bool, Violation> {
     }
 }
 
-/// Checks a request target (RFC 9112, section 3.2). hyper accepts every target that passes.
+/// Checks a request target (RFC 9112, section 3.2). Any target that passes this check is also accepted by hyper.
 fn check_target(method: &[u8], target: &[u8]) -> Result<(), &'static str> {
     let allowed = |b: &u8| b.is_ascii_graphic() && !b"\"<>#".contains(b);
     let mut parts = target.splitn(2, |b| *b == b'?');
@@ -240,8 +238,8 @@ fn check_target(method: &[u8], target: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-/// The absolute form (`http://host/path`), which clients send to proxies. It is rare, so parsing it twice is
-/// acceptable.
+/// Whether `target` is in absolute form (`http://host/path`), which clients send to proxies. hyper parses it again
+/// later, which is acceptable because the form is rare.
 fn is_absolute(target: &[u8]) -> bool {
     http::Uri::try_from(target).is_ok_and(|uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))

@@ -1,8 +1,8 @@
 //! Runs each HTTP/2 stream as a task, and resets a stream whose client stops reading.
 //!
-//! When the client grants no flow-control window, the library holds one chunk of the response and
-//! polls for no more, so the timeout has to be enforced here. Invariant: only that stream is reset,
-//! because the connection may be a proxy's and carry other clients' requests.
+//! When the client grants no flow-control window, hyper holds one chunk of the response and stops polling the body.
+//! The body therefore cannot time itself out, so the stream's task does it. Invariant: only the stalled stream is
+//! reset, because the connection may be a proxy's and carry other clients' requests.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ tokio::task_local! {
 
 /// The [`PendingSince`] of the current stream's task.
 pub(crate) fn pending_since() -> Arc<PendingSince> {
-    // Unset over HTTP/1.1, where a stall shows as a blocked socket write.
+    // The task-local is not set for HTTP/1.1, where a stall is detected as a blocked socket write instead.
     PENDING_SINCE.try_with(Arc::clone).unwrap_or_default()
 }
 

@@ -17,13 +17,13 @@ use crate::response::problem::Problem;
 
 /// Makes retries of one command recognisable.
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// Set to `true` on a replayed reply.
+/// Set to `true` when a retried command gets its original reply again.
 pub(crate) const IDEMPOTENT_REPLAY: HeaderName = HeaderName::from_static("idempotent-replay");
 /// The client's reason for reading an aggregate's current state.
 pub(crate) const JUSTIFICATION: HeaderName = HeaderName::from_static("phalanx-justification");
 /// The real-world time of the fact that a command reports.
 pub(crate) const OCCURRED_AT: HeaderName = HeaderName::from_static("phalanx-occurred-at");
-/// The position of a reply.
+/// The response header with the log position of a reply, as `shard:number`.
 pub(crate) const POSITION: HeaderName = HeaderName::from_static("phalanx-position");
 /// RFC 7240.
 pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -193,8 +193,8 @@ fn join_tags(
     Ok(())
 }
 
-/// The idempotency key of a request to an application's own route. Quotes are kept, since the aggregate treats
-/// quoted and unquoted keys alike.
+/// Reads the idempotency key of a request to an application's own route. Quotes around the key are not stripped,
+/// because the aggregate treats quoted and unquoted keys alike.
 ///
 /// # Errors
 /// 400 `invalid-header`.

@@ -9,7 +9,8 @@ use phalanx_base::settings::HttpSettings;
 pub struct HttpLimits {
     /// Connections that may be open at the same time; further ones are answered 503 and closed.
     pub max_connections: usize,
-    /// The timeout for a request head, from its first byte or the start of a new connection.
+    /// The timeout for receiving a request line and headers. It starts at their first byte or, for a connection's first
+    /// request, when the connection opens.
     pub header_timeout_ms: u64,
     /// The timeout for receiving a body, and for a client that stops reading its response.
     pub body_timeout_ms: u64,
@@ -74,7 +75,7 @@ impl HttpLimits {
         let idle_timeout = Duration::from_millis(self.idle_timeout_ms);
         FrameLimits {
             header_timeout: Duration::from_millis(self.header_timeout_ms),
-            // This is only a fallback, because the service enforces its own timeout for the whole body.
+            // Longer than the body timeout, because this is only a fallback: the service times the whole body itself.
             frame_timeout: self.body_timeout() * 2,
             // Keep this above the request timeout, because a client that waits for a slow response looks idle.
             idle_timeout: idle_timeout.max(self.request_timeout() * 2),
@@ -85,8 +86,8 @@ impl HttpLimits {
         Duration::from_millis(self.body_timeout_ms)
     }
 
-    /// The timeout for downstream calls: slightly below [`Self::request_timeout`], so that their error still
-    /// reaches the client.
+    /// The timeout for the calls that a handler makes. It is slightly below [`Self::request_timeout`], so that the
+    /// call's own timeout error reaches the client before the whole request times out.
     pub(crate) fn answer_within(&self) -> Duration {
         let time = self.request_timeout();
         time - (time / 10).min(Duration::from_millis(100))
@@ -114,7 +115,7 @@ pub(crate) struct GuardLimits {
 /// Timeouts of one HTTP/2 connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FrameLimits {
-    /// The timeout for a header block. The first is timed from the connection's start.
+    /// The timeout for receiving a header block. For a connection's first block, it starts when the connection opens.
     pub(crate) header_timeout: Duration,
     /// The timeout for completing a non-header frame, and for a client that stops reading.
     pub(crate) frame_timeout: Duration,

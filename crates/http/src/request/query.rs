@@ -1,9 +1,9 @@
 //! Parses query strings: a fixed set of parameters per route, each at most once.
 //!
-//! An unknown parameter is an error that names it: a misspelt `dry_run` must not store events. `+`
-//! is literal, as in RFC 3986, so that a timestamp's offset needs no escaping. In view filters,
-//! whose values are arbitrary text, it is a space, because nearly every client library encodes
-//! spaces that way.
+//! An unknown parameter is an error, so that a request with a misspelt `dry_run` does not store events.
+//!
+//! `+` is literal, as in RFC 3986, so that a timestamp's offset needs no escaping. The exception is view filters, whose
+//! values are arbitrary text. There `+` means a space, because nearly every client library encodes spaces that way.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,10 +14,10 @@ use phalanx_actors::names::ShardId;
 
 use crate::response::problem::Problem;
 
-/// Parameter values, in the order of `known`.
+/// The result of `parse`: one optional value for each name in its `known` argument, in the same order.
 pub(crate) type Values<'a, const N: usize> = [Option<Cow<'a, str>>; N];
 
-/// Reads a query against the parameters that a route knows.
+/// Parses a query string that may contain only the parameters in `known`.
 ///
 /// # Errors
 /// 400 `invalid-query` for an unknown or repeated parameter and for broken percent-encoding.

@@ -1,7 +1,7 @@
 //! The declared justifications for fresh reads, and their rate limits.
 //!
-//! Limits are per node. `after-write` has none: a client that has just changed an aggregate may
-//! always see the result. Under `[auth]`, no principal can use up a limit for the others.
+//! Limits are per node. The justification `after-write` has no limit, because a client that has just changed an
+//! aggregate may always see the result. With `[auth]`, one principal cannot exhaust a limit and starve the others.
 
 use std::time::Duration;
 
@@ -72,10 +72,11 @@ impl TypeReasons {
         self.after_write.increment(1);
     }
 
-    /// Admits a fresh read under the named justification.
+    /// Admits a fresh read under the justification `name`.
     ///
     /// # Errors
-    /// 428 without a name, 403 for an unknown one, 429 over its rate or when it is turned off.
+    /// 428 if `name` is `None`, 403 if the type declares no such justification, and 429 if the justification is
+    /// over its rate limit or turned off.
     pub(crate) fn admit(&self, name: Option<&str>, caller: Option<&Caller>) -> Result<(), Problem> {
         let Some(name) = name else {
             return Err(self.list(Problem::new(

@@ -1,8 +1,8 @@
 //! Parses RFC 3339 timestamps in queries and headers.
 //!
 //! Only `date-time` of RFC 3339, section 5.6, is accepted: no bare dates, local times or shorter
-//! ISO 8601 forms. Invariant: every valid `date-time` is accepted; one beyond the time library's
-//! range is clamped to its end.
+//! ISO 8601 forms. Invariant: every valid `date-time` is accepted. A time too late for jiff to
+//! represent is clamped to `Timestamp::MAX`.
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -34,7 +34,7 @@ pub(crate) fn rfc3339(text: &str) -> Option<Timestamp> {
     let [month, day, hour, minute, second] =
         [month, day, hour, minute, second].map(|part| i8::try_from(part).unwrap_or(i8::MAX));
     let civil = DateTime::new(year, month, day, hour, minute, second, nanosecond).ok()?;
-    // Years have four digits, so only the upper bound can be exceeded.
+    // A four-digit year cannot be below `Timestamp::MIN`, so a failure means that the time is too late.
     Some(offset.to_timestamp(civil).unwrap_or(Timestamp::MAX))
 }
 
@@ -57,7 +57,7 @@ impl Rest<'_> {
         (0..digits).try_fold(0, |number, _| Some(number * 10 + self.digit()?))
     }
 
-    /// `.` and digits, as nanoseconds; 0 when there are none.
+    /// Parses an optional fraction of a second (`.` and digits) as nanoseconds. Returns 0 if there is no fraction.
     fn fraction(&mut self) -> Option<i32> {
         if self.0.first() != Some(&b'.') {
             return Some(0);

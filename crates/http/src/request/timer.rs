@@ -1,8 +1,8 @@
 //! A timer that is cheap to reset, for timeouts that rarely expire.
 //!
-//! Registering with the runtime's timer wheel takes a lock. Every request sets new deadlines and
-//! nearly all are met, so each connection keeps one registration, leaves it alone when the deadline
-//! moves later, and re-arms it when it fires early.
+//! Registering with the runtime's timer wheel takes a lock. Every request sets new deadlines, and nearly all are met.
+//! So each connection keeps one registration, and does not update it when the deadline moves later. If the timer then
+//! fires before the current deadline, it is re-armed.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// One registration with the timer wheel.
+/// A reusable timer with one registration in tokio's timer wheel. A later deadline takes effect only when the
+/// earlier one fires.
 #[derive(Debug, Default)]
 pub(crate) struct LazyTimer(Option<Pin<Box<Sleep>>>);
 

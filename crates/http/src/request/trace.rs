@@ -10,7 +10,7 @@ use std::fmt;
 pub(crate) struct TraceParent([u8; 55]);
 
 impl TraceParent {
-    /// Checks a header value.
+    /// Parses a `traceparent` header value. Returns `None` if it is malformed.
     pub(crate) fn parse(value: &[u8]) -> Option<Self> {
         let head = value.get(..55)?;
         let (version, tail) = (head.get(..2)?, value.get(55..)?);

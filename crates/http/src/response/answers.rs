@@ -104,7 +104,8 @@ pub fn refusal(answer: Answer) -> Problem {
     }
 }
 
-/// The problem for a refused erasure. A scheduled erasure stores "not found" as a rejection.
+/// The problem for a refused erasure. A scheduled erasure stores "not found" as a rejection, so that rejection is
+/// mapped back to `aggregate-not-found`.
 pub fn erasure_refusal(answer: Answer) -> Problem {
     match answer {
         Answer::Rejected { code, detail, .. } if code == REFUSED_CODE => {
@@ -156,7 +157,8 @@ pub fn transaction_refusal(answer: TransactionAnswer) -> Problem {
     }
 }
 
-/// Adds the `index` of the failed transaction item, replacing a rejection's field of that name.
+/// Sets the problem's field `index` to the index of the failed transaction item. If the problem is a rejection with
+/// its own `index` field, that value is overwritten.
 fn with_index(problem: Problem, index: Option<usize>) -> Problem {
     match index {
         Some(index) => problem.with("index", index),

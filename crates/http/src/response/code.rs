@@ -1,7 +1,7 @@
-//! The catalogue of problem codes: one status, one meaning and one page each.
+//! The catalogue of problem codes. Each code has one HTTP status, one meaning and one page under `/problems`.
 //!
-//! A code is never renamed and never changes its status after a release: clients match on it. Every
-//! error that leaves this node carries one of these.
+//! Once released, a code is never renamed and never changes its status, because clients match on it. Every error
+//! response has one of these codes.
 
 use http::StatusCode;
 
@@ -15,7 +15,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// The value of the member `outcome`.
+    /// The value of the field `outcome` in a problem document.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::NotApplied => "not_applied",
@@ -32,7 +32,7 @@ pub struct CodeDescription {
     pub status: StatusCode,
     /// Whether the same request may succeed later.
     pub(crate) retryable: bool,
-    /// The effect of the request.
+    /// Whether a request that fails with this code may have stored anything.
     pub(crate) outcome: Outcome,
     pub(crate) title: &'static str,
     /// Why it happens.
@@ -51,7 +51,7 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// Every code, in the order of the statuses.
+            /// Every code, ordered by HTTP status.
             pub(crate) const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
             /// What the code means.

@@ -66,7 +66,7 @@ impl Problem {
         }
     }
 
-    /// Reads a problem that was rendered, here or by another member.
+    /// Parses the JSON body of an error response that this node or another one has rendered.
     pub(crate) fn parse(body: &[u8]) -> Self {
         let members: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
         let text = |name: &str| members.get(name).and_then(Value::as_str);
@@ -106,7 +106,8 @@ impl Problem {
         problem
     }
 
-    /// Adds an extension member. A standard member of the same name takes precedence.
+    /// Adds an extra field to the problem's JSON (an RFC 9457 extension member). It is ignored if a standard field
+    /// has the same name.
     #[must_use]
     pub(crate) fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.members.insert(name.to_owned(), value.into());
@@ -151,7 +152,7 @@ impl Problem {
         self
     }
 
-    /// Marks a refusal that may be due to this node's outdated modules.
+    /// Marks the problem as possibly caused by this node not having installed the latest deployed modules yet.
     #[must_use]
     pub(crate) fn by_local_modules(mut self) -> Self {
         self.depends_on_modules = true;
@@ -191,7 +192,7 @@ impl Problem {
         &self.detail
     }
 
-    /// An extension member.
+    /// The value of an extra field of the problem's JSON (an RFC 9457 extension member).
     pub fn member(&self, name: &str) -> Option<&Value> {
         self.members.get(name)
     }
@@ -242,7 +243,8 @@ impl Problem {
             headers.insert(RETRY_AFTER, HeaderValue::from(whole_seconds(after)));
         }
         if described.status == StatusCode::UNAUTHORIZED {
-            // HTTP requires a challenge in every 401, even though only the reverse proxy can answer this one.
+            // HTTP requires `WWW-Authenticate` in every 401. This default is for a missing principal header, although
+            // only the reverse proxy can supply that. `extra_header` may replace it below.
             let challenge = HeaderValue::from_static("Phalanx-Principal");
             headers.insert(WWW_AUTHENTICATE, challenge);
         }

@@ -1,6 +1,6 @@
-//! Serializes command replies and states, the hot paths, into one buffer each.
+//! Serializes command replies and aggregate states. These are hot paths, so each response is written into one buffer.
 //!
-//! The output depends only on the result, so a stored reply is replayed byte for byte.
+//! The output depends only on the value being serialized, so a retried command gets its first reply byte for byte.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::HeaderValue;
@@ -68,7 +68,8 @@ pub(crate) fn state(view: &StateView, node_id: u64) -> Rendered {
     finish(out, view.sequence_number, view.position)
 }
 
-/// Ids and names need no escaping: their characters are validated on input.
+/// Opens a JSON object and appends the aggregate's type, id, sequence number and position. The type and id need no
+/// escaping, because their characters are validated on input.
 pub(crate) fn put_identity(
     out: &mut BytesMut,
     stream: &StreamName,
@@ -86,7 +87,8 @@ pub(crate) fn put_identity(
     out.put_u8(b'"');
 }
 
-/// Appends the header values after the body and splits the buffer.
+/// Appends the `ETag` and `Phalanx-Position` values to the body in `out`, then splits the buffer into these three
+/// parts, which share one allocation.
 fn finish(mut out: BytesMut, sequence_number: u64, position: Position) -> Rendered {
     let body = out.len();
     put_etag(&mut out, sequence_number);

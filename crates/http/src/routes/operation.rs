@@ -1,4 +1,4 @@
-//! The part of a declaration that becomes an OpenAPI operation, and shorthands for its JSON.
+//! The part of an endpoint's declaration that becomes an OpenAPI operation, and helpers that build its JSON.
 
 use std::collections::BTreeSet;
 
@@ -85,7 +85,7 @@ impl Tag {
 #[derive(Debug)]
 pub(crate) enum Schema {
     Json(Value),
-    /// A struct becomes a named component, unless it has `#[schemars(inline)]`.
+    /// A schema derived from a Rust type. A struct becomes a named component, unless it has `#[schemars(inline)]`.
     Derived(fn(&mut SchemaGenerator) -> schemars::Schema),
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct Response {
     pub(crate) description: &'static str,
     /// The media type and the schema.
     pub(crate) content: Option<(&'static str, Schema)>,
-    /// Names and descriptions.
+    /// The name and description of each response header.
     pub(crate) headers: Vec<(&'static str, &'static str)>,
 }
 

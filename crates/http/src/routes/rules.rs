@@ -32,8 +32,8 @@ impl Rules {
         }
     }
 
-    /// The first `N` parameters of a path that matches the template, or empty strings. They are still
-    /// percent-encoded, so `..` and encoded slashes stay inside their segment.
+    /// Extracts the first `N` parameters from `path`, which must match the template. Missing ones are empty strings.
+    /// The values are not percent-decoded, so `..` and encoded slashes stay inside their segment.
     pub(crate) fn parameters<'p, const N: usize>(&self, path: &'p str) -> [&'p str; N] {
         let segments = self.template.split('/').zip(path.split('/'));
         let mut parameters = segments.filter(|(name, _)| name.starts_with('{'));
@@ -41,23 +41,23 @@ impl Rules {
     }
 }
 
-/// The permission that a caller needs under `[auth]`. `api::access` takes the type, id and other names that it covers
-/// from the request.
+/// The kind of permission that a caller needs when `[auth]` is configured. The aggregate type, id or other name to
+/// which it applies is read from the request by `api::access`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permission {
     /// Needs no token and accepts any host name, because load balancers may probe a node under any name.
     Probe,
-    /// No token.
+    /// Needs no token.
     Public,
     /// Any valid token, regardless of its roles.
     Authenticated,
     /// `command:` for the type, id and command in the path. The handler must call `access::require_body`.
     Command,
-    /// Some `command:` permission. The handler must call `access::require_body` for each command.
+    /// Any `command:` permission. The handler must call `access::require_body` for each command.
     PerCommand,
     /// `transaction:` for the name in the path. The handler must call `access::require_transaction`.
     Transaction,
-    /// Some `command:` or `read:` permission. The handler must check each item of the list.
+    /// Any `command:` or `read:` permission. The handler must check the permission for each item in the request body.
     PerItem,
     /// `operate`, or any `command:` or `erase:` permission. Without `operate`, callers see only their own
     /// schedules.
@@ -70,13 +70,13 @@ pub(crate) enum Permission {
     History,
     /// `erase:` for the aggregate in the path. Requests that change something are audited.
     Erase,
-    /// `history:` for some ids of the type in the path. The handler must list only permitted ids.
+    /// `history:` for at least some ids of the aggregate type in the path. The handler must list only permitted ids.
     AggregateList,
-    /// `view:` for the view in the path. A row filter is added to the request.
+    /// `view:` for the view in the path. If it covers only some rows, a filter for those is added to the query.
     ViewPage,
-    /// `view:` for the view in the path. A row filter is applied to the reply.
+    /// `view:` for the view in the path. If it covers only some rows, any other row is hidden after it is read.
     ViewRow,
-    /// `view:` for the view in the path. A row filter is added to the request.
+    /// `view:` for the view in the path. If it covers only some rows, a filter for those is added to the request.
     ViewChanges,
     /// `events:` for each type that the query asks for. The handler must apply an `access::EventFilter`.
     Events,
@@ -104,7 +104,7 @@ impl Permission {
         !matches!(self, Self::Probe | Self::Public)
     }
 
-    /// Whether `http.require_principal` applies: the endpoint shows or changes what aggregates hold.
+    /// Whether `http.require_principal` applies, which it does to endpoints that show or change aggregate data.
     pub(crate) fn needs_principal(self) -> bool {
         match self {
             Self::Probe

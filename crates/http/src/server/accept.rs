@@ -1,7 +1,7 @@
-//! The accept loop: admits connections up to a limit, and winds them down at shutdown.
+//! The accept loop: admits connections up to a limit, and closes them gracefully at shutdown.
 //!
-//! It never waits for a client. A connection over the limit gets 503 instead of hanging. Liveness probes are
-//! still served, or a supervisor would restart a node that is only busy.
+//! The loop never waits for a client. A connection over the limit gets 503 instead of hanging. Liveness probes are
+//! served even over the limit, because otherwise a supervisor would restart a node that is only busy.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -35,7 +35,7 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::render_and_close;
 
-/// Connections over the limit that may be open at the same time; the oldest is closed for a new one.
+/// The maximum number of open connections above `http.max_connections`. Beyond that, each new one closes the oldest.
 const MAX_SURPLUS: usize = 64;
 /// The timeout for each step of an over-limit connection: first byte, request and response.
 const SURPLUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub async fn serve(
     serve_app(listener, app, Mounts::default(), shutdown).await;
 }
 
-/// [`serve`] with a complete [`App`] and the application's own routes.
+/// Like [`serve`], but takes an [`App`] that is already built, and also serves the application's own routes.
 pub async fn serve_app(
     listener: TcpListener,
     app: Arc<App>,
@@ -108,7 +108,7 @@ pub async fn serve_app(
     app.closing.store(true, Ordering::Relaxed);
     app.stop_signal.send_replace(true);
     drop(listener);
-    // There may be no connection to notify.
+    // Sending fails only if there is no receiver, in which case no connection needs to be told.
     winding_down.send(true).ok();
     drop(wind_down);
     winding_down.closed().await;
@@ -138,8 +138,8 @@ fn spawn_connection(
         let shutdown = async {
             // An error means that the accept loop is gone, which also means shutdown.
             wind_down.wait_for(|down| *down).await.ok();
-            // Closing between requests could lose one that the client is sending now. Lingering lets it be
-            // answered with `Connection: close`.
+            // Wait before closing an idle connection, because the client may be sending a request right now.
+            // That request is then answered, with `Connection: close`, instead of being lost.
             tokio::time::sleep(linger).await;
         };
         serve_socket(socket, ConnectionState::new(peer, false), &site, shutdown).await;

@@ -1,5 +1,5 @@
-//! The checks of a client's request before it is dispatched: its head, its origin, its token, the cluster's mode and the
-//! node's role.
+//! The checks that run before a client's request is dispatched. They cover its headers, its origin, its token, the
+//! cluster's mode (serving, standby or sealed) and the node's roles.
 
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, Method, Version, request};

@@ -1,7 +1,7 @@
 //! Finds the end of a chunked body without decoding it.
 //!
-//! It accepts only the plain form of RFC 9112, section 7.1, so it cannot disagree with the
-//! downstream decoder about where the body ends. Chunk extensions and trailers are skipped.
+//! Only the strict syntax of RFC 9112, section 7.1, is accepted, so that this module and hyper, which decodes the body,
+//! cannot disagree about where it ends. Chunk extensions and trailers are skipped.
 
 /// The limit for a size line with its extensions, and for all trailers together.
 const MAX_LINE_BYTES: usize = 4 * 1024;

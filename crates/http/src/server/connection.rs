@@ -1,6 +1,6 @@
-//! Serves one connection: holds the socket and detects the HTTP version.
+//! Serves one connection: detects the HTTP version, and hands the socket to hyper.
 //!
-//! The guards enforce timeouts, and the service interprets requests.
+//! The socket wrappers `Guard` (HTTP/1.1) and `FrameGuard` (HTTP/2) enforce timeouts, and `Site` answers the requests.
 
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
@@ -27,7 +27,7 @@ use crate::request::h2_streams::Streams;
 /// Requests of one HTTP/2 connection that may be in progress at the same time.
 const MAX_STREAMS: u32 = 64;
 
-/// The size of hyper's buffer per HTTP/1.1 connection, in addition to the head.
+/// The size of hyper's buffer per HTTP/1.1 connection. `http.max_header_bytes` is added to it.
 const READ_BUFFER_BYTES: usize = 256 * 1024;
 
 /// The size of hyper's send buffer per HTTP/2 stream.
@@ -57,7 +57,8 @@ pub(crate) async fn serve_connection(
     let service = service(site.clone(), state.clone());
     if is_http2 {
         let guard = FrameGuard::new(socket, received, app.limits.frames(), state.clone());
-        // hyper refuses a larger head with a bare 431. The margin lets the service answer with a problem instead.
+        // hyper refuses headers above its limit with a 431 that has no body. Give it twice our limit, so that our
+        // own check usually fails first and answers with a problem document.
         let max_header_bytes = u32::try_from(app.limits.max_header_bytes * 2).unwrap_or(u32::MAX);
         let streams = Streams::new(app.limits.frames().frame_timeout);
         let connection = http2::Builder::new(streams)
@@ -101,8 +102,8 @@ fn service(
     })
 }
 
-/// Reads until it is clear whether the client begins with HTTP/2's preface; `None` when it goes
-/// away or takes too long.
+/// Reads into `received` until it is clear whether the client is sending the HTTP/2 preface, and returns whether it
+/// is. Returns `None` if the client disconnects or `limit` expires first.
 async fn starts_http2(
     socket: &mut impl Socket,
     received: &mut BytesMut,

@@ -1,7 +1,7 @@
-//! The HTTP/2 guard: times out clients that stall in the middle of a frame or header block.
+//! The HTTP/2 guard: a socket wrapper that times out clients that stall in the middle of a frame or header block.
 //!
-//! It parses only frame headers, to know whether one is incomplete and since when. The HTTP library
-//! interprets the frames, and the service enforces the body timeout.
+//! It parses only frame headers, to know whether a frame is incomplete and since when. hyper interprets the frames,
+//! and the service enforces the body timeout.
 
 use std::io;
 use std::pin::Pin;
@@ -41,7 +41,7 @@ pub(crate) struct FrameTracker {
 /// What one call of [`FrameTracker::advance`] observed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// A frame of a request began.
+    /// Whether a frame began that counts as request activity: `DATA`, `HEADERS`, `WINDOW_UPDATE` or `CONTINUATION`.
     request_frame: bool,
     /// A header block began.
     block_began: bool,

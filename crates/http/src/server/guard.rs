@@ -1,10 +1,9 @@
-//! A socket wrapper that passes only complete, unambiguous request heads to the HTTP library, and
-//! enforces timeouts.
+//! The HTTP/1.1 guard: a socket wrapper that passes only complete, unambiguous request heads (request line and headers)
+//! to hyper, and enforces timeouts.
 //!
-//! An invalid head is replaced by a synthetic request (method [`REFUSED`]), so that the error is
-//! answered in order after the earlier requests; nothing is read after it. An incomplete head is
-//! held back, so the library never waits in the middle of one: all waiting for bytes happens here,
-//! each kind with its own timeout.
+//! An invalid head is replaced by a synthetic request (method [`REFUSED`]), so that its error response is sent after
+//! the responses to earlier requests. Nothing more is read after that. An incomplete head is held back from hyper. So
+//! all waiting for bytes happens here, with separate timeouts for an idle connection, a head and a body.
 //!
 //! ```text
 //! socket -> [head scanner | body counter] -> library -> service
@@ -46,7 +45,7 @@ enum Phase {
     Broken,
 }
 
-/// What to do with the bytes after the admitted prefix.
+/// What to do with the received bytes that `Guard::admit` did not pass to hyper.
 enum Rest {
     Nothing,
     Hold,
@@ -70,7 +69,7 @@ impl Socket for TcpStream {
     }
 }
 
-/// The guarded socket.
+/// The socket of an HTTP/1.1 connection, wrapped to validate request heads and enforce timeouts.
 #[derive(Debug)]
 pub(crate) struct Guard<S> {
     io: S,
@@ -90,7 +89,7 @@ pub(crate) struct Guard<S> {
 }
 
 impl<S: Socket> Guard<S> {
-    /// Guards a socket from which `received` has been read.
+    /// Wraps a socket. `received` holds the bytes already read from it.
     pub(crate) fn new(
         io: S,
         received: BytesMut,
@@ -196,7 +195,7 @@ impl<S: Socket> Guard<S> {
         ready!(self.timer.poll(since + limit, cx));
         self.waiting_since = None;
         if self.shared.is_answering() && self.held.is_empty() {
-            // Restart the timeout; hyper reads again once the response has ended.
+            // The client is only waiting for a long-running response, so restart the timeout.
             return self.poll_wait(cx);
         }
         Poll::Ready(match &self.phase {
@@ -332,8 +331,9 @@ impl<S: Socket> AsyncWrite for Guard<S> {
         self.io.is_write_vectored()
     }
 
-    /// Detects disconnects here, because hyper keeps flushing during a response but does not read. A
-    /// half-closed client still gets a finite response, but a stream is aborted.
+    /// Also detects disconnects, because during a response hyper keeps flushing but does not read. If the client
+    /// has closed its sending side, a long-running response such as a stream is aborted. An ordinary response is
+    /// still sent.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.shared.is_answering() && this.io.poll_closed(cx).is_ready() {

@@ -1,5 +1,5 @@
-//! The middleware around every handler: it admits a request by its endpoint's rules, reads its body, and completes
-//! and counts the reply.
+//! The middleware around every handler. It checks a request against its endpoint's rules and reads its body. Afterwards
+//! it adds the final headers to the reply and records metrics.
 //!
 //! Every error is rendered as a problem here, where the path and the trace are known. Request headers and bodies are
 //! never logged.
@@ -46,7 +46,8 @@ use crate::routes::{NodeRole, Permission, Rules};
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) app: Arc<App>,
-    /// `None` for the methods and paths that have no endpoint.
+    /// The endpoint's method. `None` for the fallbacks that answer unknown methods and paths, and for an application's
+    /// own routes.
     pub(super) method: Option<Method>,
     pub(super) rules: Rules,
     pub(super) metrics: Arc<RouteMetrics>,
@@ -57,8 +58,8 @@ pub(super) enum Handled {
     Stream(Response),
 }
 
-/// Whether this is the placeholder request that the connection guard substitutes for an invalid request head. A
-/// client that sends the placeholder's method itself reaches no endpoint.
+/// Whether this is the placeholder request that `Guard` substitutes for an invalid request head. A client can send
+/// the same method itself, but that is harmless, because no endpoint has this method.
 pub(super) fn is_refused(parts: &Parts) -> bool {
     parts.method.as_str() == REFUSED
 }
@@ -110,7 +111,7 @@ pub(super) async fn serve(
             access::claims::recheck(app, &parts).await?;
             action = audit::begin(app, rules.permission, &parts, &content);
         }
-        // A handler may run longer than the HTTP/2 idle timeout.
+        // Suspend the HTTP/2 idle timeout, because a handler may run longer than that.
         let _answering = (parts.version == Version::HTTP_2).then(|| connection.answering());
         route.dispatch(&mut parts, content, next).await
     };
@@ -137,7 +138,7 @@ pub(super) async fn serve(
 }
 
 impl Route {
-    /// Calls the handler, or the member that has the read models.
+    /// Calls the handler. A view or projection request may instead be forwarded to the node that can answer it.
     async fn dispatch(
         self: &Arc<Self>,
         parts: &mut Parts,
@@ -150,7 +151,7 @@ impl Route {
             return call(next, parts, content).await;
         }
         let destination = query_proxy::forward_target(app, parts, rules.role)?;
-        // Shutdown cancels external reads only, so that in-process callers can finish.
+        // Shutdown cancels read-only requests from clients, but lets in-process callers finish.
         let ends_at_close = rules.is_read_only && !query_proxy::is_in_process(parts);
         let answer = async {
             match destination {
@@ -175,7 +176,8 @@ impl Route {
         }
     }
 
-    /// The page fetcher of a CSV download, which outlives its handler.
+    /// Returns the function with which a CSV download fetches its pages. It owns its state, because the download
+    /// continues after the handler has returned.
     fn pages(self: Arc<Self>, next: Next, destination: Option<QueryTarget>) -> csv::Fetch {
         Box::new(move |mut parts| {
             let (route, next) = (Arc::clone(&self), next.clone());
@@ -187,7 +189,7 @@ impl Route {
         })
     }
 
-    /// Reads a row or a page, here or at another member.
+    /// Reads a view's row or page of rows, on this node or from another one.
     async fn read_view(
         &self,
         parts: &mut Parts,
@@ -216,7 +218,7 @@ impl Route {
                         Code::Internal,
                         "a view query unexpectedly returned a streaming response",
                     ))),
-                    // A newer module may have added the queried column.
+                    // The queried column may exist in a newer version of the module than this node has.
                     Err(problem)
                         if problem.code() == Code::InvalidQuery && !app.is_compiled_view(&view) =>
                     {
@@ -231,7 +233,8 @@ impl Route {
             max_lag.check(&answered, is_stale)?;
         }
         if rules.permission == Permission::ViewRow {
-            // Filter here even if another member read the row: only this node knows the caller.
+            // Apply the caller's row permissions here even if another node read the row, because only this node
+            // knows the caller.
             answered = access::hide_foreign_row(app, rules, parts, answered);
             if is_stale {
                 answered = source::refuse_stale_not_found(&view, answered);
@@ -272,7 +275,7 @@ impl Route {
             let problem = conditions::explain_weak_tags(*problem, &parts.headers);
             problem_reply_under(app.public_url.path(), problem, parts.uri.path(), parts)
         });
-        // Over HTTP/2 only the stream ends; the connection stays usable.
+        // Only HTTP/1 needs `Connection: close`. Over HTTP/2, just the request's stream ends.
         if parts.version < Version::HTTP_2
             && (lost
                 || !body::discard(&parts.headers, body).await
@@ -322,7 +325,8 @@ async fn call(next: Next, parts: &Parts, content: Bytes) -> Result<Handled, Box<
     collect(next.run(request).await).await
 }
 
-/// Reads a handler's response. A body of unknown length is a stream.
+/// Reads a handler's response into memory, unless its body has an unknown length and is therefore a stream. If the
+/// handler returned a problem, returns that as `Err`.
 pub(super) async fn collect(mut response: Response) -> Result<Handled, Box<Problem>> {
     if let Some(problem) = response.extensions_mut().remove::<Box<Problem>>() {
         return Err(problem);
@@ -336,9 +340,10 @@ pub(super) async fn collect(mut response: Response) -> Result<Handled, Box<Probl
     Ok(Handled::Complete(Reply::from_parts(head, Content(body))))
 }
 
-/// Completes with a 503 when the node stops or is removed. Shutdown does not wait for queries, so this ends them.
+/// Completes with a 503 when the node stops or is removed from the cluster. It is used to cancel queries in progress,
+/// because shutdown does not wait for them.
 async fn closed(app: &App) -> Problem {
-    // The sender lives as long as `app`.
+    // Waiting cannot fail, because the sender lives as long as `app`.
     drop(app.stop_signal.subscribe().wait_for(|over| *over).await);
     tokio::time::sleep(app.limits.shutdown_linger()).await;
     if app.manager.is_removed() {

@@ -55,7 +55,8 @@ fn mark_stored() {
     let _untracked = HAS_STORED.try_with(|has_stored| has_stored.set(true));
 }
 
-/// A command in flight. It may still be stored if the handler drops it, as `try_join!` does.
+/// A guard for a command in flight. If it is dropped before the answer arrives, as when `try_join!` cancels the call,
+/// it sets `HAS_STORED`, because the command may still be stored.
 struct InFlight {
     is_answered: bool,
 }
@@ -99,13 +100,14 @@ impl LocalApi {
         Err(unless_behind(&self.app, since, problem).await)
     }
 
-    /// The stream of an aggregate. Its type is checked when it is used.
+    /// Validates `id`, and returns the aggregate's stream name. Whether the aggregate type exists is checked only when
+    /// the name is used.
     pub fn stream(&self, aggregate_type: &str, id: &str) -> Result<StreamName, Problem> {
         StreamName::new(aggregate_type, id)
             .map_err(|_| Problem::new(Code::InvalidId, InvalidId.to_string()))
     }
 
-    /// Sends a command, and waits for its effects if it is accepted.
+    /// Sends a command. If it is accepted and `wait_for` is set, waits up to that long for its effects to finish.
     pub async fn send(
         &self,
         stream: StreamName,
@@ -142,7 +144,7 @@ impl LocalApi {
         Ok((answer, settlement))
     }
 
-    /// Runs a transaction. `Err` is a failure of the whole request.
+    /// Runs a transaction. A rejection is an `Ok` answer. `Err` means that the request as a whole failed.
     pub async fn transact(
         &self,
         mut envelope: TransactionEnvelope,
@@ -268,7 +270,7 @@ impl LocalApi {
         mode::require_readable(&self.app)?;
         let since = std::time::Instant::now();
         match sql::run(&self.app, query, fresh).await {
-            // The statement may name a view whose module this node lacks.
+            // The statement may name a view from a module that this node has not installed yet.
             Err(problem) if matches!(problem.code(), Code::InvalidQuery | Code::UnknownView) => {
                 Err(unless_behind(&self.app, since, problem.by_local_modules()).await)
             }

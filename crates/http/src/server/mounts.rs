@@ -34,7 +34,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const ANY_METHOD: HeaderValue =
     HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
 
-/// A router, and where it is served.
+/// An application's own axum router, and the path prefix under which it is served.
 #[derive(Debug)]
 pub struct OwnRoutes {
     /// A valid, unreserved path prefix without a trailing slash.
@@ -46,9 +46,9 @@ pub struct OwnRoutes {
 /// The application's own routes. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Mounts {
-    /// The longest prefix first.
+    /// The mounts, sorted with the longest prefix first.
     all: Arc<Vec<Mount>>,
-    /// Set when no handler may run any more.
+    /// Set to `true` at the end of `drain`. That cancels the running handlers and refuses new requests.
     closed: watch::Sender<bool>,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct Mount {
 }
 
 impl Mounts {
-    /// `timeout` limits each handler.
+    /// Mounts each router under its prefix. `timeout` is the longest that a handler may run.
     pub fn new(app: &Arc<App>, routes: Vec<OwnRoutes>, timeout: Duration) -> Self {
         let closed = watch::Sender::new(false);
         // Half of the connection limit is divided among the prefixes, so that hung handlers cannot starve the node or
@@ -92,7 +92,7 @@ impl Mounts {
         Self { all, closed }
     }
 
-    /// Whether the node has routes of its own under the first segment of `prefix`.
+    /// Whether Phalanx has built-in routes under the first segment of `prefix`.
     pub fn is_reserved(prefix: &str) -> bool {
         let endpoints = crate::endpoints();
         let mut templates = endpoints.iter().map(|it| it.rules.template);

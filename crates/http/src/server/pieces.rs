@@ -1,8 +1,8 @@
 //! Sends a large HTTP/2 response in chunks.
 //!
-//! The library polls for the next chunk once the client's window has taken the previous one, so a
-//! client that stops reading is detected here. Invariant: each chunk is a copy, so a chunk held by
-//! the library does not keep the whole response in memory.
+//! hyper polls for the next chunk only once the client's flow-control window has room for the previous one. So a long
+//! gap between polls shows that the client has stopped reading. Invariant: each chunk is a copy, so a chunk held by
+//! hyper does not keep the whole response in memory.
 
 use std::convert::Infallible;
 use std::pin::Pin;

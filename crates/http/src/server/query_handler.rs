@@ -19,12 +19,12 @@ use crate::api::sql;
 use crate::api::views::live;
 use crate::api::views::source::{self, WHOLE};
 
-/// Answers the requests of other members as this node's HTTP interface does.
+/// Answers the requests that other nodes forward to this one, with the same code that serves HTTP clients.
 #[derive(Debug)]
 pub(crate) struct SiteQueryHandler(Site);
 
 impl SiteQueryHandler {
-    /// Registers the handler until the returned value is dropped.
+    /// Registers a handler for forwarded queries. It stays registered until the returned value is dropped.
     pub(crate) fn open(site: &Site) -> Option<Arc<Self>> {
         let queries: &Queries = site.app.queries.as_ref()?;
         let handler = Arc::new(Self(site.clone()));

@@ -30,7 +30,7 @@ const NO_ROUTE: &str = "none";
 /// The methods, in the order in which `Allow` lists them.
 const METHODS: [Method; 4] = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
 
-/// The router, and the routes that have a handler.
+/// Builds the router. Also returns the `Route` of each endpoint, for requests that bypass axum.
 pub(super) fn build(app: &Arc<App>, endpoints: Vec<Endpoint>) -> (axum::Router, Vec<Arc<Route>>) {
     let mut paths: BTreeMap<&str, Vec<Endpoint>> = BTreeMap::new();
     for endpoint in endpoints {

@@ -1,7 +1,7 @@
-//! The entry of every request. Commands, named transactions and reads of a state take a fast path; all others go
-//! through axum.
+//! The entry point of every request. Commands, named transactions and state reads take a fast path; all other requests
+//! go through axum.
 //!
-//! The fast path applies the same rules and calls the same code as the axum route of its endpoint. It saves the
+//! The fast path applies the same rules and calls the same code as the endpoint's axum route. It only avoids the
 //! allocations of routing, middleware and extractors.
 
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::response::{Answered, Content};
 /// A response whose body is in memory or streamed by axum.
 pub(crate) type Outgoing = Response<Either<Content, Body>>;
 
-/// Answers the requests of a node.
+/// A node's HTTP service, which routes each request to a built-in endpoint or to the application's own routes.
 #[derive(Debug, Clone)]
 pub(crate) struct Site {
     pub(crate) app: Arc<App>,
@@ -178,8 +178,8 @@ impl<'p> Target<'p> {
     }
 }
 
-/// Replaces the body of a response to `HEAD` with its `Content-Length`. hyper already does so for HTTP/1.1,
-/// and axum for its routes.
+/// For a `HEAD` request over HTTP/2, drops the response body and sets `Content-Length`. Only the fast path needs this:
+/// hyper does it for HTTP/1.1, and axum does it for its own routes.
 fn without_content(parts: &Parts, mut response: Outgoing) -> Outgoing {
     if parts.method != Method::HEAD || parts.version < Version::HTTP_2 {
         return response;

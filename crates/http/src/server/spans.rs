@@ -19,8 +19,8 @@ static KNOWN_METHODS: [(Method, &str); 7] = [
     (Method::PATCH, "PATCH"),
 ];
 
-/// Starts the span of a request to the API, and makes it the request's `traceparent`, so that commands,
-/// forwarded queries and problems refer to it. Probes, metrics and pages get none.
+/// Starts the span of a request, and writes it into the request's `traceparent` header, so that commands, forwarded
+/// queries and problems refer to it. Paths outside `/v1/`, such as probes, metrics and pages, get no span.
 pub(super) fn start(app: &App, template: &'static str, parts: &mut request::Parts) -> Option<Span> {
     let template = Some(template).filter(|template| template.starts_with("/v1/"))?;
     start_always(app, template, parts)
@@ -56,7 +56,7 @@ pub(super) fn start_always(
     Some(span)
 }
 
-/// Ends the span once the head of the response is known. A 4xx is not the server's error.
+/// Ends the span once the response's status is known. Only a 5xx marks the span as failed.
 pub(super) fn end(span: Option<Span>, status: StatusCode) {
     let Some(mut span) = span else { return };
     span.set("http.response.status_code", i64::from(status.as_u16()));

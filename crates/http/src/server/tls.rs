@@ -16,11 +16,12 @@ use crate::request::timer::Stall;
 /// The protocol that a client used on the HTTPS port.
 pub(super) enum Protocol {
     Tls(Box<TlsSocket>),
-    /// No bytes have been consumed.
+    /// The client did not start a TLS handshake. No bytes have been consumed from the socket.
     Plaintext(TcpStream),
 }
 
-/// Performs the handshake. The caller applies the timeout; `stall_limit` is for later writes.
+/// Performs the TLS handshake, without a timeout: the caller must apply one. `stall_limit` is how long writes to the
+/// resulting socket may stay blocked.
 pub(super) async fn handshake(
     socket: TcpStream,
     certificate: &HttpsCertificate,
@@ -41,8 +42,8 @@ pub(super) async fn handshake(
     })))
 }
 
-/// A TLS connection with a timeout on flush and shutdown. TLS buffers its output, so both can block if the client does
-/// not read. The outer socket wrappers only time out writes.
+/// A TLS connection that also times out flush and shutdown. TLS buffers its output, so these two can block if the
+/// client does not read, and the wrappers around this socket (`Guard`, `FrameGuard`) time out only writes.
 pub(super) struct TlsSocket {
     stream: TlsStream<TcpStream>,
     stall: Stall,

@@ -1,8 +1,9 @@
-//! Lists the log's blob files and their garbage sizes. Also parses their keys, which RocksDB does not
-//! expose.
+//! Lists the log's blob files and how much garbage each has. Also reads the keys from a blob file, because RocksDB
+//! does not expose them.
 //!
-//! A blob file is a header, records and a footer. A record is `key length u64, value length u64,
-//! expiry u64, masked crc32c of these u32, masked crc32c of the rest u32, key, value`, little-endian.
+//! A blob file is a header, records and a footer. A record has these fields, with integers in little-endian: key length
+//! (u64), value length (u64), expiry (u64), masked CRC32C of those three (u32), masked CRC32C of key and value (u32),
+//! key, value.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read as _};
@@ -33,14 +34,14 @@ pub(super) struct BlobRecord {
 }
 
 impl BlobRecord {
-    /// Whether `value` is the version of the row that this record stores.
+    /// Whether this record stores `value`, judging by its checksum.
     pub(super) fn holds(&self, value: &[u8]) -> bool {
         masked(crc32c::crc32c_append(crc32c::crc32c(&self.key), value)) == self.checksum
     }
 }
 
 impl BlobFile {
-    /// The files that the property `rocksdb.sstables` names.
+    /// Parses the blob files from the text of the RocksDB property `rocksdb.sstables`.
     pub(super) fn listed_in(property: &str) -> Vec<Self> {
         property.lines().filter_map(Self::parse).collect()
     }
@@ -62,7 +63,8 @@ impl BlobFile {
         self.bytes.saturating_sub(self.garbage_bytes)
     }
 
-    /// Every record, live or not. Keys are not verified.
+    /// Reads the key and checksum of every record in the file, live or not. Only the records' headers are verified,
+    /// so a key may be damaged.
     pub(super) fn records(&self, database: &Path) -> io::Result<Vec<BlobRecord>> {
         let path = database.join(format!("{:06}.blob", self.number));
         let mut file = BufReader::with_capacity(256 << 10, File::open(path)?);

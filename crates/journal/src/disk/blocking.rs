@@ -9,7 +9,7 @@ pub(crate) const WORKER_READS: &str = "phalanx_journal_worker_reads_total";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// Reads may block, except inside a Tokio task.
+    /// The default. Reads may block, but one inside a Tokio task is counted in `WORKER_READS`.
     Unspecified,
     /// A blocking thread: reads may block even inside a task.
     Blocking,
@@ -40,13 +40,14 @@ pub(crate) fn from_memory<T>(read: impl FnOnce() -> T) -> Option<T> {
     (MODE.get() == Mode::MemoryOnly).then_some(result)
 }
 
-/// Runs `read`, which may wait for the device. Only for blocking threads.
+/// Runs `read`, and allows it to block on disk I/O. Call this only on a thread that may block.
 pub(crate) fn allow<T>(read: impl FnOnce() -> T) -> T {
     let _restore = Restore(MODE.replace(Mode::Blocking));
     read()
 }
 
-/// Marks a thread of the node's own multi-threaded runtime. Elsewhere `block_in_place` may panic.
+/// Marks the current thread as part of the node's own multi-threaded runtime. Only such threads use
+/// `block_in_place`, because it may panic on others.
 pub fn mark_runtime_thread() {
     CAN_BLOCK_IN_PLACE.set(true);
 }

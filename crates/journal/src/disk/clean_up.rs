@@ -1,8 +1,8 @@
 //! Removes overwritten and deleted versions of rows from every file of the database.
 //!
 //! 1. A flush moves everything out of the write-ahead logs.
-//! 2. All three tables are compacted down to their last level, range by range. That drops the old versions,
-//!    and makes RocksDB count old log rows as garbage in their blob files. A log table file that overlaps no
+//! 2. The log, index and snapshot tables are compacted down to their last level, range by range. That drops the old
+//!    versions, and makes RocksDB count old log rows as garbage in their blob files. A log table file that overlaps no
 //!    other is left alone: the journal takes no RocksDB snapshots, so no file holds two versions of a row.
 //! 3. The live rows of each blob file that has any garbage are copied, as in `reclaim`.
 //! 4. The directory is polled until the old files are gone, since a reader can delay their deletion.
@@ -10,8 +10,9 @@
 //! This module does not know what was erased, so it also removes the rows of truncated entries and discarded
 //! replicas.
 //!
-//! Invariant: a manual compaction reports no outcome, so each stage checks that its files are gone. Progress
-//! is not persisted. After a restart the tables are compacted again, but a blob file is copied only once.
+//! Invariant: each stage checks that its old files are gone, because RocksDB does not report whether a manual
+//! compaction succeeded. Progress is not persisted, so after a restart the tables are compacted again. A blob file
+//! that was already copied and deleted needs no more work.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
@@ -30,10 +31,10 @@ use crate::format::rows;
 const UNUSED_KEY: &[u8] = b"none";
 /// Sorts after every key that begins with a shard id.
 const LAST_KEY: [u8; 5] = [u8::MAX; 5];
-/// Several blob files are copied in one batch, as long as the free space is at least this multiple of their
-/// live bytes.
+/// Several blob files are copied in one batch only while the free space is at least this many times their live bytes.
+/// The same ratio limits the size of a range of log files that is compacted in one step.
 const ROOM_PER_COPY: u64 = 16;
-/// The maximum number of bytes to copy before the source files are deleted.
+/// The maximum number of live bytes in one batch of blob files. The batch's old files are deleted before the next.
 const MAX_COPIED_BYTES: u64 = 1 << 30;
 
 /// Small log table files are compacted together, up to this total size.
@@ -87,8 +88,8 @@ struct FileNotRemoved(String);
 
 #[derive(Debug)]
 pub(super) struct CleanUp {
-    /// The reclaimer's epoch when this clean-up began. The epoch changes when a replica is discarded, which adds
-    /// garbage, and at shutdown, which aborts compactions. In both cases the clean-up is abandoned.
+    /// The reclaimer's epoch when this clean-up began. If the epoch changes, the clean-up is abandoned. That happens
+    /// when a replica is discarded, which adds new garbage, and at shutdown, which aborts compactions.
     epoch: u64,
     /// The number of the newest write-ahead log when the clean-up began.
     last_log: u64,
@@ -102,7 +103,8 @@ pub(super) fn step(
     context: &Context<'_>,
     settled_ends: &dyn Fn() -> Option<Vec<u64>>,
 ) -> Result<PurgeStep, DiskError> {
-    // Read the epoch first, as in `Reclaimer::step`.
+    // Read the epoch before calling `settled_ends`. A discard then either makes `settled_ends` return `None`, has
+    // already finished, or changes the epoch after this read.
     let epoch = context.reclaimer.epoch();
     let Some(ends) = settled_ends().filter(|_| !context.reclaimer.has_damaged_table()) else {
         let reason = "a replica or a table file is damaged";
@@ -237,7 +239,8 @@ impl Blobs {
         }))
     }
 
-    /// Starts copying the first pending file, or returns the reason why it cannot.
+    /// Starts copying `file`, the first pending one, and returns `None`. If it cannot be copied yet, returns the
+    /// `PurgeStep` that says why.
     fn begin(
         &mut self,
         context: &Context<'_>,
@@ -287,7 +290,7 @@ impl Blobs {
         let (reclaimer, records) = (context.reclaimer, self.records.make_contiguous());
         let (count, bytes) = reclaimer.copy(context.db, epoch, records, context.max_bytes)?;
         self.records.drain(..count);
-        // Each byte is read and written.
+        // Report twice the size, because each byte is both read and written.
         let bytes = 2 * bytes as u64;
         Ok(PurgeStep::Progress { bytes })
     }
@@ -305,8 +308,8 @@ impl Context<'_> {
         paths.map_err(DiskError::io)
     }
 
-    /// Flushes all tables. RocksDB releases old write-ahead logs only when a flush starts a new one, which
-    /// requires a non-empty current log.
+    /// Flushes all tables, after a dummy write. RocksDB releases old write-ahead logs only when a flush starts a
+    /// new one, and it starts a new one only if the current one is not empty.
     fn flush(&self) -> Result<(), DiskError> {
         let mut batch = Batch::default();
         batch.delete(Table::Meta, UNUSED_KEY);
@@ -314,8 +317,8 @@ impl Context<'_> {
         self.disk.flush()
     }
 
-    /// Compacts the log's level-0 files if there is enough free space. They span all shards, so they overlap
-    /// all other files.
+    /// Compacts the log's level-0 files, if there is enough free space. Each of them spans all shards, so it would
+    /// otherwise overlap every other file of the log.
     fn split_flushed(&self) -> Result<(), DiskError> {
         let tables = self.db.live_files().map_err(DiskError::io)?;
         for file in files_of(&tables, Table::Log).filter(|file| file.level == 0) {
@@ -343,7 +346,8 @@ impl Context<'_> {
         Ok(PurgeStep::Progress { bytes })
     }
 
-    /// Returns `Idle` once the directory holds no obsolete file up to these numbers, and no torn write.
+    /// Returns `Waiting` while an obsolete SST or blob file numbered up to `newest`, or a write-ahead log numbered up
+    /// to `last_log`, still exists. Once they are gone, deletes the `.torn` files and returns `Idle`.
     fn await_deletion(&self, newest: u64, last_log: u64) -> Result<PurgeStep, DiskError> {
         let files = self.files()?;
         let tables = self.db.live_files().map_err(DiskError::io)?;
@@ -354,8 +358,8 @@ impl Context<'_> {
         let has_old_log = logs.any(|number| number <= last_log);
         let mut numbers = files.iter().filter_map(|path| data_file(path));
         if has_old_log || numbers.any(|number| number <= newest && !live.contains(&number)) {
-            // Files pinned by a point read during a compaction are deleted only after the next flush, and an
-            // idle node never flushes.
+            // Flush, because files that a point read pinned during a compaction are deleted only after the next
+            // flush, and an idle node would never flush by itself.
             self.flush()?;
             let reason = "obsolete files are still in use";
             return Ok(PurgeStep::Waiting { reason });
@@ -371,9 +375,8 @@ impl Context<'_> {
     }
 }
 
-/// Returns a file from `old` that still exists and may hold old row versions. Log table files that overlap no
-/// other file are ignored. A compaction can skip such a file if it lies between two rewritten rows, but it
-/// holds only current rows.
+/// Returns a file from `old` that still exists and may hold old row versions. A log file that overlaps no other file
+/// is ignored: it holds only current rows, and a compaction may skip it if its keys lie between two rewritten rows.
 fn find_stale_file<'a>(tables: &'a [LiveFile], old: &BTreeSet<String>) -> Option<&'a LiveFile> {
     let is_of_log = |file: &&LiveFile| file.column_family_name == Table::Log.name();
     let (log, others): (Vec<_>, Vec<_>) = tables.iter().partition(is_of_log);
@@ -397,8 +400,8 @@ fn overlapping(mut files: Vec<&LiveFile>) -> Vec<Vec<&LiveFile>> {
     groups
 }
 
-/// Splits overlapping log files into key ranges of similar size. Counts files of all levels, since each level holds
-/// different keys.
+/// Splits a group of overlapping log files into key ranges of similar size. The sizes count the files of all levels,
+/// because the levels hold different keys, so no single level shows how the data is spread.
 fn split_group(files: &[&LiveFile], room_bytes: u64) -> Vec<KeyRange> {
     let start = files.iter().map(|file| key_range(file).0).min();
     let limit = (room_bytes / ROOM_PER_COPY).min(MAX_RANGE_BYTES);

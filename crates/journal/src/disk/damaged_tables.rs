@@ -1,10 +1,11 @@
 //! Prevents compaction of table files that are known to be damaged, because a failed compaction stops all
 //! writes.
 //!
-//! Each damaged log table file gets a marker file, `DAMAGED-FILE`. While any marker exists, the log is not
-//! compacted, even after a restart. Discarding the replica deletes both the file and its marker. The marker
-//! holds a corrupt file's checksum, and is empty for an unreadable file. This lets startup detect that the
-//! file was restored or has become readable again.
+//! Each damaged table file of the log gets a marker file, `DAMAGED-<file name>`. While any marker exists, the log is
+//! not compacted, even after a restart. Discarding the replica deletes both the damaged file and its marker.
+//!
+//! If the file is corrupt, the marker holds its checksum. If it is unreadable, the marker is empty. From that, startup
+//! can tell whether the file has since been restored or become readable again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,7 +26,8 @@ const MARKER_PREFIX: &str = "DAMAGED-";
 /// The damaged table files of one database.
 #[derive(Debug)]
 pub(super) struct DamagedTables {
-    /// Maps each file name to the shard whose discard would delete the file.
+    /// Maps each damaged file's name to the shard whose replica must be discarded to delete the file. `None` if no
+    /// discard would delete it.
     files: Mutex<BTreeMap<String, Option<ShardId>>>,
     /// Whether the log's table files are split by shard.
     is_split: bool,
@@ -41,7 +43,7 @@ impl DamagedTables {
         self.files.lock().is_empty()
     }
 
-    /// A damaged file that a discard of the shard would delete.
+    /// The name of a damaged file that would be deleted by discarding this shard's replica, if there is one.
     pub(super) fn of_shard(&self, shard: ShardId) -> Option<String> {
         let files = self.files.lock();
         let found = files.iter().find(|(_, owner)| **owner == Some(shard));
@@ -110,7 +112,7 @@ fn marker(db: &DB, name: &str) -> PathBuf {
     db.path().join(format!("{MARKER_PREFIX}{name}"))
 }
 
-/// Not synced: if the marker is lost, the damage is detected again.
+/// Writes the marker for the damaged file `name`. It is not synced: if it is lost, the damage is detected again.
 fn mark(db: &DB, name: &str, reason: &str) {
     report(db, name);
     let corrupt = checksum(db, name).ok().filter(|_| is_corruption(reason));

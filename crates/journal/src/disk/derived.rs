@@ -46,7 +46,7 @@ pub(crate) fn to_drop(database: &Path) -> Vec<Table> {
     TABLES.into_iter().filter(is_requested).collect()
 }
 
-/// Records damage to a table, if the table is derived.
+/// If `table` can be rebuilt from the log, logs the damage and makes the next start drop the table.
 pub(super) fn note_damage(database: &Path, table: Table, reason: &str) {
     if !TABLES.contains(&table) || is_drop_requested(database, table) {
         return;
@@ -62,7 +62,7 @@ pub(super) fn note_damage(database: &Path, table: Table, reason: &str) {
     }
 }
 
-/// The derived table owning the file named in `message`.
+/// The index or snapshot table to which the file named in the error `message` belongs. `None` for any other file.
 pub(super) fn owner_of_named_file(db: &DB, message: &str) -> Option<Table> {
     let name = wal::named_file(message)?;
     let files = db.live_files().ok()?;
@@ -95,8 +95,8 @@ pub(super) fn drop_requested(
     if requested.is_empty() {
         return Ok(());
     }
-    // With paranoid checks off, RocksDB tolerates table files that fail to open, but also skips corrupt
-    // records in the write-ahead log. So verify the rest of the database first.
+    // Paranoid checks are turned off below, so that RocksDB tolerates table files that fail to open. It then also
+    // skips corrupt records in the write-ahead log, so verify the rest of the database first.
     check_base_tables(options, dir, clock)?;
     let mut database = rocks_options::for_writing(options);
     database.set_paranoid_checks(false);

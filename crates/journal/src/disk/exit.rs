@@ -1,7 +1,7 @@
 //! Keeps RocksDB from closing while the process exits.
 //!
-//! Exiting destroys RocksDB's static mutexes. If another thread closes a database at that moment, it locks one of
-//! them, and the process aborts. That thread can be any task that outlives the runtime and holds the journal.
+//! Exiting destroys RocksDB's static mutexes. If another thread closes a database at that moment, it locks a destroyed
+//! mutex, and the process aborts. Any task that holds the journal and outlives the runtime can cause this.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 
-/// How long an exit waits for a database to close. On a hung disk, it never does.
+/// How long an exit waits for a database to close. The limit is needed because closing never ends on a hung disk.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The gate for all databases of this process.
 pub(super) static EXIT: ExitGate = ExitGate::new();
 
-/// Waits for the databases that are closing, and leaves all others open. Call it just before the process exits.
+/// Waits for the databases that are already closing, and prevents all others from closing. Call it just before the
+/// process exits.
 pub fn prepare_for_exit() {
     EXIT.prepare();
 }
@@ -37,7 +38,7 @@ impl ExitGate {
 
     /// Wraps a newly opened database.
     pub(super) fn guard<T>(&'static self, database: T) -> Guarded<T> {
-        // A program that opens another database has not exited after all.
+        // If a database is opened after `prepare_for_exit`, the process did not exit, so allow closing again.
         self.is_exiting.store(false, Ordering::SeqCst);
         Guarded {
             database: Some(database),

@@ -1,7 +1,7 @@
 //! The compaction filter that removes the index rows of expired idempotency keys.
 //!
-//! A compaction reads the clock once, after its input files are chosen. Every row is therefore compared with
-//! a time at which it was already stored, without the cost of reading the clock per row.
+//! A compaction reads the clock once, which is cheaper than once per row. It does so after its input files are chosen,
+//! so no row is compared with a time from before it was stored.
 
 use std::ffi::CStr;
 use std::sync::Arc;

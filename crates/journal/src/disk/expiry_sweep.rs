@@ -1,8 +1,8 @@
 //! Removes expired idempotency keys from index ranges where no writes trigger compaction.
 //!
-//! Invariant: a range is compacted only if its dead rows amount to at least a tenth of the rows in its
-//! largest file. The amount rewritten is therefore proportional to the number of expired keys, regardless of
-//! the index's size.
+//! Invariant: a range is compacted only if its dead rows (expired keys and tombstones) amount to at least a tenth of
+//! the rows in its largest file. The amount rewritten is therefore proportional to the number of expired keys,
+//! regardless of the index's size.
 
 use std::ops::ControlFlow;
 
@@ -33,7 +33,7 @@ pub(super) fn step(
     };
     let next = [to, &[0]].concat();
     let expired = count_expired(disk, from, &next, now_us)?;
-    // Count tombstones too: above the last level, compaction replaces expired keys with them.
+    // Count tombstones too, because a compaction above the last level turns expired keys into tombstones.
     let ending = files.iter().filter(|file| key_range(file).1 == to);
     let dead = expired + ending.map(|file| file.num_deletions).sum::<u64>();
     let mut inputs = files.iter().filter(|file| overlaps(file, from, to));

@@ -1,8 +1,8 @@
 //! Manages the log's table files. Below level 0, each file holds a single shard, so a replica's files can be
 //! deleted without reading them.
 //!
-//! Invariant: a file that refers to blobs is never deleted that way. RocksDB would not count its blobs as garbage,
-//! and a purge would then leave them on disk.
+//! Invariant: a file that refers to blobs is only ever removed by compaction. If it were deleted directly, RocksDB
+//! would not count its blobs as garbage, and a purge would then leave them on disk.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -36,14 +36,15 @@ pub(super) fn await_split(db: &DB) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// Deletes the files that hold only this shard. That can uncover old rows, so a range deletion must follow.
+/// Deletes the log's table files that hold only this shard. Older versions of their rows in other files can become
+/// visible again, so the caller must then delete the shard's key range.
 pub(super) fn delete(db: &DB, shard: ShardId) -> Result<(), DiskError> {
     let log = handle(db, Table::Log)?;
     let (from, to) = range_without_blobs(db, shard)?;
     if from >= to {
         return Ok(());
     }
-    // The iterator pins the files; dropping it unlinks them on a background thread.
+    // Hold an iterator to pin the files. They are then unlinked on a background thread when it is dropped.
     let mut options = ReadOptions::default();
     options.set_background_purge_on_iterator_cleanup(true);
     let _reader = db.raw_iterator_cf_opt(log, options);
@@ -51,7 +52,7 @@ pub(super) fn delete(db: &DB, shard: ShardId) -> Result<(), DiskError> {
         .map_err(DiskError::io)
 }
 
-/// The shard, if any, for which [`delete`] removes this file.
+/// The shard whose [`delete`] call would remove this file, if there is one.
 pub(super) fn owner(db: &DB, file: &LiveFile) -> Option<ShardId> {
     let (start, end) = key_range(file);
     let shard = ShardId::from_be_bytes(*start.first_chunk()?);
@@ -71,7 +72,7 @@ fn range_without_blobs(db: &DB, shard: ShardId) -> Result<(Vec<u8>, Vec<u8>), Di
     if !listing.contains("blob") {
         return Ok((from.to_vec(), to.to_vec()));
     }
-    // A table's line is `NUMBER:SIZE[...][...]`, and then `blob_file:NUMBER` if it refers to any.
+    // An SST file's line is `NUMBER:SIZE[...][...]`, followed by `blob_file:NUMBER` if it refers to blobs.
     let plain = listing.lines().filter(|line| !line.contains("blob"));
     let plain = plain.filter_map(|line| line.trim().split_once(':'));
     let plain: BTreeSet<String> = plain

@@ -29,7 +29,7 @@ pub struct MemoryDisk {
 pub struct Survivors {
     /// The number of surviving log and vote writes, out of those still waiting for an fsync.
     pub unsynced_writes: usize,
-    /// Index and snapshot writes, which never wait for an fsync.
+    /// The number of surviving index and snapshot writes, out of those not yet flushed. These never wait for an fsync.
     pub lazy_writes: usize,
 }
 
@@ -150,8 +150,8 @@ impl MemoryDisk {
         disk
     }
 
-    /// Like [`MemoryDisk::inline`], but work waits for
-    /// [`Journal::step`](crate::Journal::step): time passes between a write and its fsync.
+    /// Like [`MemoryDisk::inline`], but writes are queued until [`Journal::step`](crate::Journal::step) is called, so
+    /// that time can pass between a write and its fsync.
     #[must_use]
     pub fn stepped() -> Self {
         let disk = Self::inline();
@@ -159,7 +159,7 @@ impl MemoryDisk {
         disk
     }
 
-    /// Waits until there is work on a stepped disk. Supports only one waiter.
+    /// Waits until work is queued on a disk created with `MemoryDisk::stepped`. Supports only one waiter.
     pub async fn queued(&self) {
         self.shared.queued.notified().await;
     }
@@ -248,7 +248,7 @@ impl MemoryDisk {
         self.shared.state.lock().flush();
     }
 
-    /// Whether any value holds these bytes, or could again after a crash.
+    /// Whether any stored value contains `bytes`, including values that a crash could bring back.
     #[doc(hidden)]
     #[must_use]
     pub fn contains(&self, bytes: &[u8]) -> bool {

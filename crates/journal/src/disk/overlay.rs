@@ -1,8 +1,8 @@
-//! A read-only disk with an in-memory overlay of the index rows that it has lost.
+//! A read-only disk, with an in-memory overlay for the index rows that are missing from it.
 //!
-//! Index rows are written lazily, so after a kill the newest log entries have none. A restart
-//! rewrites them; a read-only user keeps them in this overlay, which needs no more memory than a
-//! running node's unflushed rows.
+//! Index rows are written lazily, so after the process is killed, the newest log entries have no index rows. A node
+//! that restarts writes them to disk again. A reader that must not write keeps them in this overlay instead, which
+//! needs no more memory than a running node's unflushed rows.
 //!
 //! Invariants: the underlying disk is never written; an overlay row shadows a disk row with the
 //! same key.

@@ -3,16 +3,16 @@
 //! A discard deletes the log table files that hold only the discarded shard, and writes range tombstones for
 //! its other rows. Compacting the shard's key ranges frees those rows, and turns their blobs into garbage.
 //!
-//! Blob files come from earlier releases and from clusters with many shards. Each holds values of all shards
-//! and is deleted only when all are garbage. So the live rows of one file at a time are written again,
-//! unchanged, and a compaction of their keys drops the old versions.
+//! Blob files are written by earlier releases and by clusters with many shards. A blob file holds values of all shards,
+//! and RocksDB deletes it only when all of its values are garbage. So the live rows of one file at a time are
+//! rewritten unchanged, and a compaction of their keys drops the old versions.
 //!
 //! RocksDB's own blob garbage collection is not used: it stops the whole database if it encounters a damaged
 //! value, and the space that it needs is not known beforehand.
 //!
-//! Invariants: only rows that Raft can no longer change are written again, none while a purge overwrites rows,
-//! and none after its shard's discard has begun. They bypass the write-ahead log, because an old version stays
-//! until the new one is flushed.
+//! Invariants: a row is rewritten only if Raft can no longer change it, no purge is overwriting rows, and no discard of
+//! its shard has begun. Rewrites bypass the write-ahead log. That is safe because the old version of a row stays on
+//! disk until the new one is flushed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -32,11 +32,12 @@ use super::damaged_tables::DamagedTables;
 use crate::format::disk::{DiskError, ReclaimStep, Table};
 use crate::format::rows::{self, LogKey};
 
-/// Persists the discards across restarts. Losing this file costs only space.
+/// The file that records the discarded replicas across restarts. If it is lost, their space may not be freed, but no
+/// data is lost.
 const FILE: &str = "DISCARDED";
 /// A blob file is rewritten once `1 / GARBAGE_DIVISOR` of it is garbage.
 const GARBAGE_DIVISOR: u64 = 20;
-/// Limits each batch, because it delays the journal's writer.
+/// The size of each batch of rewritten rows. It is small, because writing a batch delays the journal's writer.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// An inclusive range of log keys per shard.
@@ -303,7 +304,7 @@ pub(super) fn blob_files(db: &DB) -> Result<Vec<BlobFile>, DiskError> {
     Ok(BlobFile::listed_in(&listing))
 }
 
-/// Flushes a range and merges it down to the last level.
+/// Flushes and compacts a key range of `table` down to the last level.
 pub(super) fn compact(
     db: &DB,
     table: Table,
@@ -311,7 +312,7 @@ pub(super) fn compact(
     to: &[u8],
     last_level: BottommostLevelCompaction,
 ) -> Result<(), DiskError> {
-    // `compact_range_cf_opt` returns no error.
+    // `compact_range_cf_opt` does not report failure, so compare RocksDB's error count before and after.
     let errors = || db.property_int_value("rocksdb.background-errors");
     let before = errors();
     let mut options = CompactOptions::default();
@@ -369,7 +370,8 @@ pub(super) fn overlaps(file: &LiveFile, from: &[u8], to: &[u8]) -> bool {
     start <= to && from <= end
 }
 
-/// Estimates the largest merge output when compacting a range. `files` are those whose rows survive.
+/// Estimates the free space needed to compact a key range, which is the output size of its largest single merge.
+/// `files` should leave out the files whose rows will all be dropped.
 pub(super) fn merge_bytes(files: &[&LiveFile], from: &[u8], to: &[u8]) -> u64 {
     // Files of level 0 overlap each other and, at worst, all of level 1.
     let top = files.iter().filter(|file| file.level <= 1);

@@ -131,7 +131,7 @@ fn schema(generator: &mut SchemaGenerator, declared: &Schema) -> Value {
     }
 }
 
-/// A derived schema in the subset that client generators understand, and without Rust's integer formats.
+/// Reduces a derived schema to the subset that client generators understand, and removes Rust's number formats.
 fn portable(mut schema: Derived) -> Value {
     let mut without_formats = RecursiveTransform(|schema: &mut Derived| {
         if schema

@@ -1,4 +1,4 @@
-//! The schemas of problems, command replies and events, before an aggregate type narrows them.
+//! The generic schemas of problems, command replies and events, which are not specific to any aggregate type.
 
 use serde_json::{Value, json};
 
@@ -11,7 +11,8 @@ pub(super) fn add(components: &mut Components) {
     let any = json!({"type": "object", "additionalProperties": true});
     let mut any_rejection = rejection();
     any_rejection["additionalProperties"] = true.into();
-    // Untyped, because outside a transaction a rejection may define its own fields with these names.
+    // These fields get no `type`, because outside a transaction a rejection may have its own fields with the
+    // same names.
     for (name, description) in [
         (
             "index",
@@ -60,7 +61,8 @@ fn problem_base(description: &str, code: &Value, outcome: &Value) -> Value {
     })
 }
 
-/// The schema of all problems except rejections, so that `code` distinguishes the two schemas.
+/// The schema of all problems except `command-rejected`. That code is left out so that a client can tell
+/// `Problem` from `Rejection` by `code`.
 fn problem() -> Value {
     let codes = Code::ALL.iter().filter(|c| **c != Code::CommandRejected);
     let codes: Vec<&str> = codes.map(|code| code.describe().name).collect();

@@ -1,5 +1,5 @@
-//! The schemas of one aggregate type or transaction. Events and rejections become discriminated unions, one
-//! per wire form.
+//! The schemas of one aggregate type or transaction. Its events and its rejections become discriminated unions.
+//! Events get one union for each place where they appear: a `CloudEvent`, a command reply and a what-if request.
 
 use phalanx_actors::runtime::types::{TransactionDescription, TypeDescription, VariantDescription};
 use serde_json::{Map, Value, json};
@@ -26,7 +26,8 @@ pub(super) fn general_slots() -> Value {
     })
 }
 
-/// Adds a type's components. Returns its placeholder values and its commands' body schemas.
+/// Adds an aggregate type's schemas to `components`. Returns its placeholder values and its commands' body schemas.
+/// `presented` is the schema of the state as clients see it, if the type defines one.
 pub(super) fn slots(
     description: &TypeDescription,
     presented: Option<&Value>,
@@ -150,8 +151,8 @@ fn union<'a>(
     }
 }
 
-/// The problem schema of a rejection. Its fields become members of the problem; non-object content becomes the
-/// member `value`.
+/// The problem schema of a rejection whose own schema `content` refers to. If the rejection is an object, its fields
+/// become fields of the problem. Otherwise it becomes the problem's field `value`.
 fn rejection_with(content: &Value, components: &Components) -> Value {
     let mut fields = components.get(content).cloned().unwrap_or_default();
     if fields.get("type").is_some_and(|name| name != "object") {

@@ -96,7 +96,7 @@ fn drop_clashes<T>(items: &mut Vec<T>, name_of: fn(&T) -> &str, reserved: &[&str
     items.retain(|item| !may_drop(name_of(item)) || taken.insert(folded(name_of(item))));
 }
 
-/// `page[fields]`, and `page[with]` if the view has links.
+/// The query parameters `page[fields]` and, if the view has links, `page[with]`.
 fn choices(table: &Table) -> Vec<Value> {
     let choice = |name: &str, description: &str, names: Vec<&str>| {
         (!names.is_empty()).then(|| {

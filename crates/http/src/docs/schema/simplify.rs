@@ -8,7 +8,7 @@ use super::{Definitions, target};
 
 type Keywords = Map<String, Value>;
 
-/// The simplified form of a schema that becomes a component. It is never a bare reference.
+/// Simplifies a schema that will become a component. A `$ref` at its root is replaced by the definition.
 pub(crate) fn simplified(schema: &Value, definitions: &Definitions<'_>) -> Value {
     let mut schema = schema.clone();
     simplify(&mut schema, true, definitions, &mut Vec::new());
@@ -46,7 +46,8 @@ pub(crate) fn subschemas(schema: &mut Value) -> Vec<(String, &mut Value)> {
     found
 }
 
-/// The tag of an enum's variant: a constant member, or the name of the only member.
+/// The name of the enum variant that `schema` describes: the value of a `const` property, or else the name of
+/// its only property.
 fn variant_name(schema: &Value) -> Option<&str> {
     let members = schema["properties"].as_object()?;
     let tag = members.values().find_map(|one| one["const"].as_str());
@@ -121,8 +122,8 @@ fn merge(keywords: &mut Keywords, other: &Keywords) {
     }
 }
 
-/// Copies a struct's properties into each alternative of its flattened enum. Client generators cannot handle
-/// both side by side.
+/// For a struct with a flattened enum, moves the struct's properties into each alternative of the enum. Client
+/// generators cannot handle `properties` next to `oneOf` or `anyOf`.
 fn distribute_members(keywords: &mut Keywords) {
     if keywords.get("type").is_none_or(|name| name != "object") {
         return;
@@ -146,8 +147,8 @@ fn distribute_members(keywords: &mut Keywords) {
     keywords.insert(union, alternatives);
 }
 
-/// Merges the `const` alternatives of documented unit variants into one `enum`, and lists their descriptions. A
-/// Python client would accept only the first `const`.
+/// Merges the `const` alternatives of documented unit variants into one `enum`, and lists their descriptions.
+/// Otherwise a generated Python client would accept only the first `const`.
 fn join_constants(keywords: &mut Keywords) {
     let Some(Value::Array(alternatives)) = keywords.get_mut("oneOf") else {
         return;
@@ -184,14 +185,14 @@ fn join_constants(keywords: &mut Keywords) {
 /// named properties, any value is allowed, because TypeScript would apply the map's value type to them too.
 fn simplify_map(keywords: &mut Keywords) {
     const VALUES: &str = "additionalProperties";
-    // A map with numeric keys.
+    // `patternProperties` is derived for a map with numeric keys.
     if let Some(Value::Object(patterns)) = keywords.remove("patternProperties") {
         let closed = keywords.get(VALUES).is_some_and(|rest| *rest == false);
         let only = patterns.values().next();
         let only = only.filter(|_| closed && patterns.len() == 1);
         keywords.insert(VALUES.to_owned(), only.cloned().unwrap_or(true.into()));
     }
-    // A flattened map.
+    // Named properties next to a value type are derived for a struct with a flattened map.
     if keywords.contains_key("properties") {
         let rest = keywords.get("unevaluatedProperties");
         let typed = keywords.get(VALUES).is_some_and(Value::is_object);
@@ -202,8 +203,9 @@ fn simplify_map(keywords: &mut Keywords) {
     }
 }
 
-/// Moves `title` and `default` into the description. Generators name classes by `title`, which may clash. A
-/// `default` makes a field required in TypeScript, and Python refuses object defaults.
+/// Moves `title` and `default` into the description, because both trouble client generators. They name classes by
+/// `title`, so names may clash. The TypeScript generator makes a field with a `default` required, and the Python
+/// generator refuses a `default` that is an object.
 fn move_annotations(keywords: &mut Keywords) {
     if let Some(title) = keywords.remove("title") {
         keywords.entry("description").or_insert(title);

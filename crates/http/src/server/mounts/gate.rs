@@ -1,5 +1,5 @@
-//! The middleware around an application's handlers. It admits a request as the node's own routes do, and bounds the
-//! number of handlers and their time.
+//! The middleware around an application's handlers. It runs the same admission checks as for built-in routes, and
+//! limits how many handlers run at once and for how long.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -45,7 +45,8 @@ pub(super) struct Gate {
     permission: Permission,
     /// The metrics label of requests that match no path pattern, such as those that a fallback handler serves.
     unmatched: String,
-    /// Filled lazily, because axum does not list a router's patterns.
+    /// The path patterns that requests have matched so far. Filled lazily, because axum cannot list a router's
+    /// patterns.
     patterns: RwLock<HashMap<&'static str, Arc<Pattern>>>,
     capacity: usize,
     slots: Semaphore,
@@ -53,7 +54,7 @@ pub(super) struct Gate {
     closed: watch::Sender<bool>,
 }
 
-/// A path pattern's routes for safe and unsafe methods.
+/// The two `Route`s of one path pattern: `read` for safe HTTP methods, and `write` for all others.
 #[derive(Debug)]
 struct Pattern {
     read: Route,
@@ -214,7 +215,8 @@ impl Gate {
         }
     }
 
-    /// Runs the handler. After a panic or cancellation the outcome is unknown: it may have sent commands.
+    /// Runs the handler. If it panics or is cancelled, the outcome is reported as unknown, because it may have sent
+    /// commands.
     async fn call(
         &self,
         template: &'static str,

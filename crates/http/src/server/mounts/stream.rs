@@ -48,7 +48,8 @@ impl Source {
     }
 }
 
-/// Aborts the response body if it panics, the node stops, or the caller's token is revoked.
+/// Wraps a streamed response so that it is aborted if its body panics, the node stops, or the caller's token is
+/// revoked.
 ///
 /// # Errors
 /// 503 `overloaded` when too many streams are open.

@@ -1,4 +1,4 @@
-// The map of nodes and shards, with drain and transfer.
+// Shows which node holds which shard, with buttons to drain a node and to transfer a shard's leadership.
 
 import { isLed, isUp } from "../app/health.js";
 import { monitor } from "../app/monitor.js";
