@@ -2,10 +2,10 @@
 //!
 //! A timeline is named by its *start*, the position from which every shard numbers its new events.
 //! The start lies billions of positions beyond the end of the old log, and hidden *gap* records
-//! occupy the positions between. A position that was lost therefore never names another event: it
-//! falls into a gap. A cluster that began empty is on timeline 0 and has no gaps.
+//! occupy the positions between. So if a restore loses an event, its position falls into a gap and is
+//! never reused for another event. A cluster that began empty is on timeline 0 and has no gaps.
 //!
-//! Invariant: everything below a timeline's start was written before its first node ran.
+//! Invariant: every record below a timeline's start was written before any node ran on that timeline.
 
 mod role;
 
@@ -26,7 +26,7 @@ use self::role::SharedRole;
 pub use self::role::{ClusterRole, Mode, STANDBY_GAP};
 use crate::util::files::{open_and_restore, replace_with_backup};
 
-/// The aggregate type of gap records. They count positions but hold no events.
+/// The aggregate type of gap records, which occupy log positions but hold no events.
 pub const GAP_TYPE: &str = "_timeline";
 
 /// Gap records fill log positions that hold no events. Their stream id starts with this prefix if they replace records
@@ -38,11 +38,11 @@ const IMPORT_PREFIX: &str = "import-";
 /// The stream id of a gap record starts with this prefix if a restore has brought erased aggregates back. The prefix is
 /// followed by the time of the newest erasure that was undone.
 const UNDO_PREFIX: &str = "undo-";
-/// Marks a timeline from `restore --drill`. Release 0.3.0 cannot parse the suffix, which keeps it from running or
-/// joining a cluster that was restored as a drill.
+/// Appended to the name of a timeline from `restore --drill`. A binary without drill support cannot parse the
+/// suffix, so it can neither run nor join a cluster that was restored as a drill.
 const DRILL_SUFFIX: &str = "-drill";
-/// An upper bound on how far a shard of an abandoned timeline may have advanced beyond its last known
-/// position.
+/// The least distance from the old logs' highest known position to a new timeline's start. A shard of the
+/// abandoned timeline is assumed to have advanced by less than this beyond its last known position.
 const MIN_GAP: u64 = 1 << 31;
 /// The gap before a timeline's start is at least this long, so probing at multiples of this value finds every
 /// such gap.
@@ -111,7 +111,7 @@ impl Timeline {
     /// `is_blank` returns true.
     ///
     /// # Errors
-    /// When the file and its spare are damaged.
+    /// When the `timeline` file and its `.spare` copy are both damaged.
     pub fn open(data_dir: &Path, is_blank: impl Fn() -> bool + Send + 'static) -> io::Result<Self> {
         let stored = open_and_restore(&data_dir.join(FILE), decode)?;
         let undecided = stored.is_none().then(|| Undecided {
@@ -145,11 +145,11 @@ impl Timeline {
         Arc::clone(&self.0.may_be_standby)
     }
 
-    /// If this node has no data yet, moves it to the timeline of the cluster that it joins. Returns whether the node
-    /// is now on that timeline. `leave` runs before the move.
+    /// If this node has no data yet, moves it to `name`, the timeline of the cluster that it joins. Returns whether
+    /// the node is now on that timeline. `leave` runs just before the move, to discard state of the old timeline.
     ///
     /// # Errors
-    /// When `leave` fails, or the file cannot be written.
+    /// When `leave` fails, or the `timeline` file cannot be written.
     pub fn adopt(
         &self,
         name: TimelineName,
@@ -225,7 +225,8 @@ pub fn import_gap_records(
     gaps(IMPORT_PREFIX, last_position, start, now)
 }
 
-/// Like [`gap_records`], but also stores `until_us`, which [`undone_until_us`] reads back.
+/// Like [`gap_records`], for a restore that undoes erasures. The records also store `until_us`, the time of the
+/// newest erasure that was undone, which [`undone_until_us`] reads back.
 pub fn undo_gap_records(
     last_position: u64,
     start: u64,
@@ -240,8 +241,10 @@ pub fn undo_gap_records(
     )
 }
 
-/// If `record` is from [`undo_gap_records`], returns the time of the newest erasure that a restore has undone. When
-/// this timeline is restored later, the erasures that other timelines made up to that time are not applied again.
+/// If `record` is from [`undo_gap_records`], returns the time of the newest erasure that the restore undid.
+///
+/// A restore normally also applies erasures made on other timelines. A later restore of the record's timeline
+/// skips those made up to the returned time, so that they stay undone.
 pub fn undone_until_us(record: &Record) -> Option<i64> {
     let id = is_gap(record).then(|| record.stream.id())?;
     let (time_us, _) = id.strip_prefix(UNDO_PREFIX)?.split_once('.')?;
@@ -307,7 +310,8 @@ pub fn ends_import(record: &Record) -> bool {
     is_gap(record) && record.stream.id().starts_with(IMPORT_PREFIX)
 }
 
-/// Whether a record is one of [`left_out_records`]. Only these gaps end at a position that once held an event.
+/// Whether a record is one of [`left_out_records`]. Unlike the gap before a timeline's start, such a gap ends
+/// at a position that once held an event.
 pub fn is_left_out(record: &Record) -> bool {
     is_gap(record) && record.stream.id().starts_with(LEFT_OUT_PREFIX)
 }
@@ -326,8 +330,8 @@ pub async fn record_at(
         .next())
 }
 
-/// The last position of the gap containing `record`. A standby's gap spans hundreds of records; each record's id
-/// includes the first position after the gap.
+/// The last position of the gap that `record` is part of. A gap can span many records (hundreds on a standby),
+/// so the end is parsed from the record's stream id, which includes the first position after the gap.
 fn end_of_gap(record: &Record) -> u64 {
     let own_suffix = format!("-{}", record.first_position);
     let name = record.stream.id().strip_suffix(&own_suffix);

@@ -1,10 +1,10 @@
 //! The cluster's time, which events, timers, retention and purges use.
 //!
-//! It advances with the monotonic clock, so a step of the wall clock has no effect by itself. Each wall clock
-//! is described by its *origin*: the time that it implies for the zero of this node's monotonic clock.
+//! It advances with the monotonic clock, so a jump (step) of the wall clock has no effect by itself. Each wall
+//! clock, local or remote, is represented by its *origin*: its reading minus this node's monotonic clock.
 //!
-//! Invariant: a member's time moves only as far as a majority of the observed clocks has moved, never for a single
-//! clock. A node without peers follows a large step only after [`STEP_HOLD_US`].
+//! Invariant: a member adjusts its time only as far as a majority of the wall clocks that it observes have moved,
+//! never because one clock has. A node without peers follows a large step only after [`STEP_HOLD_US`].
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -30,7 +30,7 @@ const SECOND_US: i64 = 1_000_000;
 /// Two clocks count as equal if they differ by at most this much. A wall clock this close to the cluster's time is
 /// used without correction.
 const TOLERANCE_US: i64 = SECOND_US;
-/// Older samples of a peer's clock are dropped: it may have been corrected since.
+/// A sample of a peer's clock is dropped at this age, because that clock may have been corrected since.
 const READING_LIFETIME_US: i64 = 10 * SECOND_US;
 /// The largest wall-clock jump that a node without peers follows at once.
 const MAX_STEP_US: i64 = 3600 * SECOND_US;
@@ -40,10 +40,10 @@ const STEP_HOLD_US: i64 = 3600 * SECOND_US;
 #[derive(Debug)]
 pub struct ClusterClock {
     local: Arc<dyn Clock>,
-    /// Written under the lock of `state`.
+    /// The cluster's time minus this node's monotonic clock. Written only while `state` is locked.
     origin_us: AtomicI64,
     state: Mutex<State>,
-    /// False from the start until a peer has confirmed or corrected the wall clock.
+    /// False from startup until a peer has confirmed or corrected the wall clock, or `accept_estimate` is called.
     is_synchronized: watch::Sender<bool>,
     /// Notified when a leader waits for synchronization.
     pub(crate) is_needed: Notify,
@@ -108,7 +108,8 @@ impl ClusterClock {
         Arc::new(clock)
     }
 
-    /// Restores the previous process's last time and skew, so that a restart does not accept a wrong clock.
+    /// Restores the cluster time and skew that were saved before this node restarted, so that a restart does not make
+    /// it accept a wrong wall clock.
     pub fn resume(&self, time: Timestamp, skew: SignedDuration) {
         let mut state = self.state.lock();
         state.earliest_us = Some(time.as_microsecond() - self.monotonic_us() - TOLERANCE_US);
@@ -159,8 +160,8 @@ impl ClusterClock {
         }
     }
 
-    /// This node's uncorrected wall time, which it reports to peers. The cluster's time may come from another node's
-    /// clock, so reporting that would give the other clock extra votes.
+    /// This node's uncorrected wall time, which it reports to peers. It must not report its corrected time: that may
+    /// come from another node's clock, which would then count more than once towards the majority.
     pub(crate) fn wall_time(&self) -> Timestamp {
         self.local.now()
     }
@@ -200,7 +201,7 @@ impl ClusterClock {
         !self.state.lock().peers.is_empty()
     }
 
-    /// Marks the clock as synchronized, which releases waiting leaders.
+    /// Marks the clock as synchronized, which unblocks the leaders that wait in `Clock::synchronized`.
     pub(crate) fn accept_estimate(&self) {
         self.is_synchronized.send_replace(true);
     }
@@ -268,7 +269,7 @@ impl Clock for ClusterClock {
     fn synchronized(&self) -> BoxFuture<'_, ()> {
         self.is_needed.notify_one();
         let mut changes = self.is_synchronized.subscribe();
-        // It cannot fail: `self` holds the sender.
+        // `wait_for` fails only if the sender is dropped, and `self` holds it.
         Box::pin(async move { drop(changes.wait_for(|it| *it).await) })
     }
 }

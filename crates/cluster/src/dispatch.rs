@@ -47,7 +47,7 @@ impl Receiver {
     }
 }
 
-/// The transport carries an error as its text.
+/// Boxes `answer` and converts its error to a string, because the transport carries errors as text.
 fn as_text<E: Display + 'static>(
     answer: impl Future<Output = Result<Bytes, E>> + Send + 'static,
 ) -> BoxFuture<'static, Result<Bytes, String>> {

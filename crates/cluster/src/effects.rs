@@ -1,16 +1,16 @@
 //! Delivers the effects that aggregates store with their events: commands, timers, claims and calls.
 //!
 //! The leader of each shard runs a dispatcher over that shard's pending effects. Every command has an
-//! idempotency key that never expires, so a repeat, by this leader or a deposed one, finds the stored
-//! outcome.
+//! idempotency key that never expires, so a repeated delivery, by this leader or a deposed one, gets the
+//! stored outcome of the first. An effect's *source* is the aggregate whose event set it off.
 //!
 //! ```text
 //! record with effects --index--> dispatcher --> target --> reply to the source --> settlement record
 //! ```
 //!
-//! Invariants: an effect leaves the index only after its outcome and its reply are stored, or an operator
-//! has discarded it; effects from one source to one target are delivered one after the other, and so are
-//! the scheduled commands of one target.
+//! Invariants: an effect leaves the journal's index of pending effects only after its outcome and its reply
+//! are stored, or an operator has discarded it. Effects from one source to one target are delivered one
+//! after the other, and so are the scheduled commands of one target.
 
 mod backlog;
 pub mod calls;

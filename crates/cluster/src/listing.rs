@@ -51,8 +51,8 @@ pub fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + us
     }
 }
 
-/// The first matches across all shards, ordered by id. Reflects every command acknowledged earlier, and fails
-/// rather than omit a shard.
+/// The first `search.limit` matches across all shards, ordered by id. Reflects every command acknowledged before
+/// the call. Fails if any shard does not answer.
 pub async fn search(
     router: &Router,
     search: &Search,

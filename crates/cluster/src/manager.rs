@@ -1,9 +1,11 @@
 //! The control plane of one node: member and shard status, leader transfers and replica moves.
 //!
-//! It never touches data, and it observes the progress of a membership change instead of storing
-//! it. Invariant: leadership is transferred only to a connected voter that has nearly the whole log
-//! and reaches a quorum, so a transfer never waits for catch-up. A draining node is chosen only if
-//! the leader or its replica is leaving and there is no other candidate.
+//! It never touches application data. It does not store the progress of a membership change, but
+//! derives it from the observed state of the cluster.
+//!
+//! Invariant: leadership is transferred only to a connected voter that has nearly the whole log and
+//! can reach a quorum, so a transfer never waits for catch-up. A draining node is chosen as the new
+//! leader only if there is no other candidate and the current leader, or its replica, is leaving.
 //!
 //! [`ClusterManager`] only builds its parts and delegates to them. Each part has its own file and
 //! its own state, and uses only the parts that [`ClusterManager::new`] builds before it.
@@ -95,7 +97,8 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// Whether this node's disk has no space for commands.
     fn is_full(&self) -> bool;
 
-    /// Whether this leader's disk has still not synced entries that were committed long ago through its followers.
+    /// Whether this node's disk is stalled: as a leader, it has still not synced entries that were committed long ago
+    /// because its followers had synced them.
     fn is_stalled(&self) -> bool {
         false
     }
@@ -104,8 +107,8 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// clock.
     fn time_of_day(&self) -> Timestamp;
 
-    /// Records how far `time_of_day` is ahead of the slowest reported peer clock, and whether a peer's report is
-    /// still awaited.
+    /// Records `lead`, how far `time_of_day` is ahead of the earliest clock that a peer has reported. `awaits` is true
+    /// while some peer has not reported its clock yet.
     fn set_clock_lead(&self, lead: Duration, awaits: bool);
 
     /// Sets whether the shard refuses commands because no majority of its voters has disk space.
@@ -117,8 +120,9 @@ pub trait Groups: Debug + Send + Sync + 'static {
     /// Stops or resumes campaigning in the shard's elections.
     fn stand_aside(&self, shard: ShardId, aside: bool);
 
-    /// Stops campaigning in a shard whose leader no longer lists this node. `without` is that leader's log end;
-    /// `None` resumes campaigning.
+    /// Stops campaigning in a shard whose leader no longer lists this node as a member. `without` is where that
+    /// leader's log ended, so that the call is ignored if this replica knows a newer membership. `None` resumes
+    /// campaigning.
     fn retire(&self, shard: ShardId, without: Option<LogEnd>);
 
     /// Advances the membership of a shard that this node leads towards `voters`. `reachable` holds the connected
@@ -267,7 +271,7 @@ impl ClusterManager {
         self.node.membership.replication_factor
     }
 
-    /// Sets `consent` once this node may bootstrap its shards. `placed` holds the initial voters, by shard.
+    /// Sets `consent` to true once this node may bootstrap its shards. `placed` holds the initial voters, by shard.
     pub async fn bootstrap(
         self: Arc<Self>,
         placed: Vec<Vec<NodeId>>,
@@ -331,8 +335,8 @@ impl ClusterManager {
     /// until its reply arrives. After consecutive late replies, only a timely reply clears the mark, because a link
     /// that is slower than the leader lease is useless.
     ///
-    /// The replies determine the clock by which idempotency keys expire. Expiry pauses until every peer has
-    /// replied, for `key_lifetime` at most.
+    /// The replies carry the peers' clocks, which determine when idempotency keys expire. Expiry is paused until
+    /// every peer has replied, but for no longer than `key_lifetime`.
     pub async fn ping(self: Arc<Self>, silence: Duration, key_lifetime: Duration) {
         let synchronizing = Box::pin(self.pinger.synchronize_clock());
         tokio::join!(self.pinger.ping(silence, key_lifetime), synchronizing);
@@ -380,7 +384,8 @@ impl ClusterManager {
         self.drain.drain_to_stop().await
     }
 
-    /// While this node drains, campaigns for shards that have been leaderless for `patience`. Runs until dropped.
+    /// While this node is draining, lets it campaign after all for any shard that has had no leader for `patience`.
+    /// Runs until dropped.
     pub async fn stand_by(self: Arc<Self>, patience: Duration) {
         self.drain.stand_by(patience).await;
     }
@@ -418,14 +423,14 @@ impl ClusterManager {
         tokio::join!(self.sync.sync_membership(router, interval), misses);
     }
 
-    /// Returns the shards whose membership no longer includes this node. Each comes with the leader that confirmed
-    /// this, and the end of that leader's log. Queries all members.
+    /// Returns those of `shards` whose membership no longer includes this node. Each comes with the leader that
+    /// confirmed this, and the end of that leader's log. Queries all members.
     pub async fn discardable(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
         self.discard_check.discardable(shards).await
     }
 
-    /// Like [`Self::discardable`], but only returns shards whose voters are all reachable and intact, and which
-    /// therefore need no spare replica.
+    /// Like [`Self::discardable`], but only returns shards whose voters are all reachable and undamaged. Such a shard
+    /// does not need this node's replica even as a spare.
     #[doc(hidden)]
     pub async fn surplus(&self, shards: &[ShardId]) -> Vec<(ShardId, LeaderHint, LogEnd)> {
         self.discard_check.surplus(shards).await
@@ -484,7 +489,8 @@ impl ClusterManager {
         self.node.zones()
     }
 
-    /// Returns a warning for each zone that holds a quorum. Empty if no member has set its zone.
+    /// Returns a warning for each zone that by itself holds a quorum of some shard's voters. Empty if no member has
+    /// set its zone.
     #[doc(hidden)]
     pub async fn zone_advice(&self) -> Vec<String> {
         self.status.zone_advice().await

@@ -1,4 +1,4 @@
-//! Parsers for single values that both the settings rules and the running node need.
+//! Parsers for individual setting values. Both the validation of settings and the running node use them.
 
 #[doc(hidden)]
 pub mod backup_url;

@@ -87,10 +87,15 @@ pub fn set_level(level: &str) -> Result<(), LoggingError> {
     Ok(())
 }
 
-/// Default log levels for noisy libraries. openraft logs every election step at `info`, and every message to
-/// an unreachable node at `warn`; Phalanx logs the important cases itself. At `info`, ractor keeps a span for
-/// each resident aggregate and enters it for every message, only to add the actor's id. Broker clients log
-/// every retry, although the outbox already reports their failures.
+/// Default log levels for noisy libraries.
+///
+/// openraft logs every election step at `info`, and every message to an unreachable node at `warn`; Phalanx
+/// logs the important cases itself.
+///
+/// At `info`, ractor keeps a span for each aggregate in memory and enters it for every message, although the
+/// span adds only the actor's id.
+///
+/// The Kafka and NATS clients log every retry, although the outbox already reports their failures.
 const QUIET: &str = "openraft=error,ractor=warn,rskafka=off,async_nats=off";
 /// The fallback when `log.level` has only module directives, so fatal errors still appear.
 const BASE_LEVEL: &str = "error";
@@ -134,8 +139,8 @@ where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
     let (filter, handle) = reload::Layer::new(filter(level)?);
-    // The layer would report a failed write with `eprintln!`, which panics when standard error is
-    // closed.
+    // Turn off `log_internal_errors`: it reports a failed write with `eprintln!`, which panics when standard
+    // error is closed.
     let lines = fmt::layer()
         .with_writer(writer)
         .with_ansi(style.colours)
@@ -160,7 +165,8 @@ fn cap() -> FilterFn<impl Fn(&Metadata<'_>) -> bool> {
         .with_max_level_hint(LevelFilter::TRACE)
 }
 
-/// Translates directives for old `MOVED_TARGETS` to the new targets. Each result ends with a comma.
+/// Returns the directives in `level` that name an old target of `MOVED_TARGETS`, rewritten to name the new
+/// target. Each is followed by a comma.
 fn moved_directives(level: &str) -> String {
     let mut moved = String::new();
     for directive in level.split(',') {

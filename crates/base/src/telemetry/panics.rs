@@ -15,7 +15,7 @@ thread_local! {
     static IS_MUTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs code that catches its own panics, without logging them.
+/// Calls `run` with panic logging turned off on this thread. For code that catches its own panics.
 pub fn without_panic_log<T>(run: impl FnOnce() -> T) -> T {
     let was_muted = IS_MUTED.replace(true);
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
@@ -23,9 +23,10 @@ pub fn without_panic_log<T>(run: impl FnOnce() -> T) -> T {
     result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// From now on, panics of this process are logged, unless the caller is a test.
+/// Installs a panic hook that logs the panics of this process.
 ///
-/// In tests, the process-wide hook would hide every panic message from the test runner's report.
+/// Does nothing in tests, where the process-wide hook would hide every panic message from the test runner's
+/// report.
 pub(crate) fn log() {
     if is_test() {
         return;
@@ -34,7 +35,8 @@ pub(crate) fn log() {
     std::panic::set_hook(Box::new(move |info| log_panic(info, &throttle)));
 }
 
-/// Both `cargo run` and `cargo test` set this variable, but only tests run outside the `main` thread.
+/// Whether the caller is a cargo test. Both `cargo run` and `cargo test` set `CARGO_MANIFEST_DIR`, but only
+/// tests call this from a thread other than `main`.
 fn is_test() -> bool {
     std::env::var_os("CARGO_MANIFEST_DIR").is_some()
         && std::thread::current().name() != Some("main")

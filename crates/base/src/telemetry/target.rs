@@ -1,13 +1,15 @@
 //! Wrappers for the `tracing` macros that log under `phalanx::*` targets.
 //!
-//! Users' filters name `phalanx::journal`, while `tracing` would take the crate's name, `phalanx_journal`.
-//! The layers above this crate do not depend on `tracing`, so they cannot log under any other target.
+//! Users' log filters name targets such as `phalanx::journal`, but by default `tracing` would use the crate's
+//! name, `phalanx_journal`. The crates built on this one do not depend on `tracing` directly, so they can log
+//! only through these wrappers.
 
 pub use tracing;
 
 const PREFIX: &str = "phalanx::";
 
-/// What follows [`PREFIX`] in the target of a module.
+/// The part of a module's log target after [`PREFIX`]: its path without the leading `phalanx_`, or without
+/// `phalanx_base::` for a module of this crate.
 const fn suffix(module_path: &str) -> &[u8] {
     match module_path.as_bytes().split_at("phalanx_".len()).1 {
         [b'b', b'a', b's', b'e', b':', b':', suffix @ ..] => suffix,

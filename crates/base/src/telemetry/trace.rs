@@ -123,7 +123,7 @@ impl Tracer {
         Some(Span(Box::new(span)))
     }
 
-    /// Exports the spans that have ended. Later ones are not recorded.
+    /// Exports the spans that have ended, and stops exporting. Spans that end later are dropped.
     pub async fn shutdown(&self) {
         let provider = self.provider.clone();
         let flush = move || provider.shutdown_with_timeout(FLUSH_TIMEOUT);
@@ -133,8 +133,8 @@ impl Tracer {
     }
 }
 
-/// A sampled span, which ends when it is dropped. Boxed, because the futures of requests hold an
-/// `Option` of it even while tracing is off.
+/// A sampled span, which ends when it is dropped. It is boxed to keep request futures small: they hold an
+/// `Option<Span>` even while tracing is off.
 #[derive(Debug)]
 pub struct Span(Box<opentelemetry_sdk::trace::Span>);
 
@@ -149,12 +149,12 @@ impl Span {
         }
     }
 
-    /// Sets an attribute. As in logs, the value is never a body or a header's value.
+    /// Sets an attribute. As in logs, never pass a body or a header's value.
     pub fn set(&mut self, key: &'static str, value: impl Into<Value>) {
         self.0.set_attribute(KeyValue::new(key, value));
     }
 
-    /// Marks the span as failed. `error_type` is one of a few names, not a message.
+    /// Marks the span as failed. `error_type` should be a name from a small fixed set, not an error message.
     pub fn fail(&mut self, error_type: impl Into<Value>) {
         self.set("error.type", error_type);
         self.0.set_status(Status::error(""));
@@ -183,7 +183,8 @@ fn resource(settings: &Settings, export: &Export) -> Resource {
     }
 }
 
-/// Counts the spans that an exporter delivers, because the SDK drops the others silently.
+/// Wraps an exporter and counts the spans that it delivers. The SDK drops undelivered spans silently, so
+/// this count is the only way to notice them.
 #[derive(Debug)]
 struct Counted<E>(E, Counter);
 

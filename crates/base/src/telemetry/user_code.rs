@@ -17,7 +17,8 @@ use crate::util::log_throttle::LogThrottle;
 /// or a thread `blocked` for over 500 ms. See `docs/applications.md`. Labels: `name`, `reason`.
 const FAILURES: &str = "phalanx_app_failures_total";
 
-/// Longer polls are reported, because they block threads that also run the node's heartbeats.
+/// A single poll of a future that takes longer than this is reported, because it blocks a thread that also
+/// runs the node's heartbeats.
 const MAX_POLL_TIME: Duration = Duration::from_millis(500);
 
 /// What went wrong in an application's code.
@@ -42,7 +43,7 @@ impl Failure {
     }
 }
 
-/// Watches one task, or the routes under one prefix.
+/// Counts and logs the failures of one application task, or of the application's routes under one prefix.
 #[derive(Debug)]
 pub struct Monitor {
     name: &'static str,
@@ -62,7 +63,7 @@ impl Monitor {
         Self { name, log }
     }
 
-    /// The output of `future`; `None` if it panicked. `place` names it in the log.
+    /// Runs `future` and returns its output, or `None` if it panicked. `place` names the future in the log.
     pub fn run<F: Future + Unpin>(
         &self,
         place: &'static str,

@@ -1,7 +1,9 @@
-//! OpenTelemetry's standard `OTEL_*` variables.
+//! OpenTelemetry's standard `OTEL_*` environment variables.
 //!
-//! The SDK ignores some and silently misreads others, so they are parsed here. Invariant: a set variable either has its
-//! specified effect or is named in a warning. No warning quotes a value.
+//! They are parsed here, because the SDK ignores some and silently misreads others.
+//!
+//! Invariant: a variable that is set either has the effect that OpenTelemetry specifies, or is named in a
+//! warning. No warning quotes a value.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -132,7 +134,7 @@ impl Reader {
         read(self, &format!("OTEL_EXPORTER_OTLP_TRACES_{option}")).or(general)
     }
 
-    /// Reads variable `name`, unless the setting `key` overrides it.
+    /// Reads the variable `name`. If `is_set`, the setting `key` overrides it, so this warns and returns `None`.
     fn unless_set(&mut self, name: &str, key: &str, is_set: bool) -> Option<String> {
         let value = self.take(name)?;
         if is_set {

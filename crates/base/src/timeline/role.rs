@@ -1,7 +1,7 @@
-//! A node's cached view of whether its cluster serves, is a standby or is sealed.
+//! A node's cached knowledge of its cluster's mode: serving, standby or sealed.
 //!
-//! It may be stale, and affects only responses. Whether a write is accepted depends on the phase records in the
-//! shard's log, not on this cache.
+//! The cache may be stale, so it only affects how requests are answered. Whether a write is accepted depends on
+//! the phase records in the shard's log, not on this cache.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -37,7 +37,7 @@ pub struct ClusterRole {
     pub source: Option<u64>,
     /// Whether a standby has finished its initial catch-up.
     pub has_caught_up: bool,
-    /// A standby has everything that the source had committed by this time.
+    /// On a standby, the time up to which it has everything that its source cluster committed.
     pub current_as_of_us: i64,
     pub promotion: Option<Promotion>,
 }
@@ -82,7 +82,7 @@ impl Timeline {
     #[doc(hidden)]
     pub fn set_role(&self, role: ClusterRole) {
         let (shared, mode) = (&self.0.role, role.mode);
-        // Held throughout, so that concurrent calls leave all three fields in agreement.
+        // Hold the lock to the end, so that concurrent calls leave `current`, `mode` and `changes` in agreement.
         let mut current = shared.current.write();
         *current = Arc::new(role);
         if shared.mode.swap(mode as u8, Ordering::AcqRel) != mode as u8 {

@@ -1,17 +1,17 @@
 //! Aligned intervals for a node's periodic background tasks.
 //!
-//! On an idle node, waking up costs more than most ticks do. Users of this type start together and
-//! have periods that are multiples of [`GRANULARITY`], so one wake-up serves them all and pings are
-//! sent with heartbeats. Missed ticks are skipped.
+//! On an idle node, waking up costs more than the work of most ticks. The tasks that use these intervals
+//! start together and have periods that are multiples of [`GRANULARITY`], so one wake-up serves them all,
+//! and pings go out together with heartbeats. Missed ticks are skipped.
 //!
-//! Invariant: ticks are at least half a period apart, so code that counts ticks does not mistake a
-//! pause of this process for time that peers had to respond.
+//! Invariant: ticks are at least half a period apart. Otherwise a pause of this process would be followed
+//! by a burst of ticks, and code that counts ticks would time out peers that had no chance to respond.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Periods should be multiples of this: the default heartbeat and ping interval.
+/// The default interval of heartbeats and pings. The period of every aligned interval should be a multiple of it.
 pub const GRANULARITY: Duration = Duration::from_millis(200);
 
 /// A periodic timer whose ticks coincide with those of the node's other background tasks.

@@ -22,8 +22,8 @@ pub fn scaled(bytes: usize) -> usize {
     (bytes as f64 * limit as f64 / AMPLE_BYTES as f64) as usize
 }
 
-/// Disables transparent huge pages under a low memory limit. The allocator requests them, and touching one byte
-/// then costs 2 MiB: about 100 MiB extra on a small node.
+/// Disables transparent huge pages if the memory limit is low. The allocator requests huge pages, and touching
+/// one byte of such a page commits all of its 2 MiB. That adds about 100 MiB on a small node.
 pub fn avoid_huge_pages() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if memory_limit().is_some_and(|limit| limit < AMPLE_BYTES) {
@@ -32,8 +32,11 @@ pub fn avoid_huge_pages() -> io::Result<()> {
     Ok(())
 }
 
-/// `groups` has one `id:controllers:path` line per hierarchy; version 2 lists no controllers. Walking the ancestors
-/// also covers a container whose group is mounted at the root but listed under the host's path.
+/// The lowest memory limit of the cgroups listed in `groups` and of their ancestors, read from below `mount`.
+///
+/// `groups` is the text of `/proc/self/cgroup`: one `id:controllers:path` line per hierarchy, with no controllers
+/// in cgroup v2. A container's group may be listed under the host's path but mounted directly at `mount`. Its
+/// limit is still found, because the walk over the ancestors ends there.
 fn lowest_limit(groups: &str, mount: &Path) -> Option<u64> {
     let mut files = Vec::new();
     for line in groups.lines() {
@@ -43,7 +46,7 @@ fn lowest_limit(groups: &str, mount: &Path) -> Option<u64> {
         };
         for group in Path::new(path.trim_start_matches('/')).ancestors() {
             if controllers.is_empty() {
-                // Above `memory.high` the kernel throttles the process until it hardly runs.
+                // `memory.high` counts as a limit too: above it, the kernel throttles the process until it hardly runs.
                 files.extend(["memory.max", "memory.high"].map(|it| mount.join(group).join(it)));
             } else if controllers.split(',').any(|name| name == "memory") {
                 let group = mount.join("memory").join(group);

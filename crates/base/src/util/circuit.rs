@@ -8,8 +8,8 @@ use super::Backoff;
 
 /// Failures in a row that open a circuit.
 pub const FAILURES_TO_OPEN: u32 = 5;
-/// How often an open breaker admits a new request. New requests are better probes than retries, which may themselves be
-/// faulty.
+/// How often an open breaker admits a request's first attempt as a probe. First attempts are better probes than
+/// retries, because a retried request may be failing through a fault of its own.
 pub const FIRST_ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 

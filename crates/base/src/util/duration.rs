@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo};
 
-/// Each unit in milliseconds. The first suffix that matches counts.
+/// Each unit's suffix and its length in milliseconds. The first match wins, so `ms` must precede `s`.
 const UNITS: [(&str, u32); 5] = [
     ("ms", 1),
     ("s", 1000),
@@ -19,7 +19,7 @@ const MAX_ARGUMENT: Duration = Duration::from_hours(36_500 * 24);
 /// Parses a number with a unit (`250ms`, `1.5s`, `30d`), a combination of units (`1d12h`), or ISO 8601
 /// (`PT90S`, `P1D`). A day has 24 hours. `None` for other text, months, years, a negative duration or an overflow.
 ///
-/// Only `0` needs no unit: a client that sends `delay=5000` may mean milliseconds.
+/// Every number but `0` needs a unit, because `delay=5000` could mean seconds or milliseconds.
 pub fn parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);

@@ -1,13 +1,13 @@
 //! Named crash points in the write path, at which fault tests can kill the process as if by
 //! `kill -9`.
 //!
-//! The variable `FAILPOINTS` selects the crash point and the hit on which it fires, as in
-//! `journal::before_write=37*off->return`. The action `return` kills; the `fail` crate's other actions (`sleep`,
-//! `pause`, `delay`) work as usual. Without the `failpoints` feature none of this is compiled in, and a node refuses
-//! to start if any are set.
+//! The environment variable `FAILPOINTS` selects the crash point and the hit on which it fires:
+//! `journal::before_write=37*off->return` fires on the 38th. The action `return` kills the process; the `fail`
+//! crate's other actions (`sleep`, `pause`, `delay`) work as usual. Without the `failpoints` feature no crash
+//! point is compiled in, and a node refuses to start if `FAILPOINTS` is set.
 //!
 //! Invariant: a crash point affects nothing but the moment at which the process ends. Failpoints that inject
-//! other faults, such as a failed read, do not use this macro.
+//! other faults, such as a failed read, do not use `crash_point!`.
 
 use std::ffi::OsStr;
 

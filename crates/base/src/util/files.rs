@@ -1,10 +1,11 @@
-//! Crash-safe writes of small files, with backups of those that a node needs to start.
+//! Crash-safe writes of small files. A file that a node needs in order to start also gets a spare copy
+//! (`*.spare`), which function names here call its backup.
 //!
-//! A backup (`*.spare`) replaces a corrupt file, but never a missing one: that was either deleted
-//! on purpose or is a reason to stop.
+//! The spare replaces a corrupt file, but never a missing one: either that file was deleted on purpose, or
+//! its absence should stop the node.
 //!
-//! Invariant: the backup is written second, so it is never newer. A crash, or a release without
-//! backups, may leave it stale until the next start.
+//! Invariant: the spare is written after the file, so it is never newer. It may be stale after a crash, or
+//! after running a release that writes no spares; the next start repairs it.
 
 use std::ffi::OsStr;
 use std::fmt::Display;
@@ -28,8 +29,8 @@ pub fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
-/// Whether emptiness checks ignore this entry. A data directory may be a mount point, or a home directory with
-/// `.pgpass`; a node keeps no data in hidden files.
+/// Whether to ignore this entry when checking that a data directory is empty. The directory may be a mount point
+/// with `lost+found`, or a home directory with hidden files such as `.pgpass`. A node keeps no data in either.
 pub fn is_ignored_entry(name: &OsStr) -> bool {
     name == "lost+found" || name.as_encoded_bytes().starts_with(b".")
 }
@@ -75,7 +76,8 @@ pub fn read_or_backup<T, E>(
     }
 }
 
-/// Reads a file or its spare, and repairs whichever differs; `None` if the file is missing.
+/// Parses a file with `open`, falling back to its `.spare` copy if the file is damaged. Then rewrites
+/// whichever copy differs from the one that was used. Returns `None` if the file is missing.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`] with the error from `open`, if both copies are damaged.

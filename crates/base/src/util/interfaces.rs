@@ -1,4 +1,4 @@
-//! Asks the kernel whether this machine has an IP address.
+//! Asks the kernel whether a given IP address belongs to this machine.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,4 +1,4 @@
-//! Detects an unmounted `/etc/fstab` volume above a path.
+//! Detects that a path lies on a volume that `/etc/fstab` lists but that is not mounted.
 
 use std::ffi::OsString;
 use std::fs;

@@ -42,7 +42,8 @@ impl Owner {
         })
     }
 
-    /// Changes the owner of root's files, except entries that a node ignores.
+    /// Transfers the files and directories that root owns in the data directory to this owner, except entries that
+    /// a node ignores.
     pub fn hand_over(&self) -> io::Result<()> {
         if !self.data_dir.exists() {
             return Ok(());
@@ -54,7 +55,7 @@ impl Owner {
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(folder)? {
                 let entry = entry?;
-                // Neither this nor `chown` follows a symbolic link.
+                // Neither `entry.metadata()` nor `self.chown` follows a symbolic link.
                 let metadata = entry.metadata()?;
                 if is_ignored_entry(&entry.file_name()) {
                     continue;

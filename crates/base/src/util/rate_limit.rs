@@ -10,15 +10,15 @@ pub fn now_ns() -> u64 {
     u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A token bucket with one second of capacity. It stores only the time at which it is full again
-/// (the "generic cell rate algorithm").
+/// A token bucket that holds one second's worth of tokens. It stores only the time at which it will be full
+/// again (the "generic cell rate algorithm").
 #[derive(Debug, Default)]
 pub struct Bucket(AtomicU64);
 
 const SECOND_NS: u64 = 1_000_000_000;
 
 impl Bucket {
-    /// Takes a token, or says how long until there is one. `rate` is at least 1.
+    /// Takes a token, or returns how long until there is one. `rate` is in tokens per second, and at least 1.
     pub fn take(&self, rate: u32, now_ns: u64) -> Result<(), Duration> {
         self.take_leaving(rate, 0, now_ns)
     }
@@ -38,7 +38,7 @@ impl Bucket {
         taken.map(drop).map_err(|_| Duration::from_nanos(wait))
     }
 
-    /// Takes tokens unconditionally. The bucket then grants none until any debt is repaid.
+    /// Takes `tokens` even if the bucket has too few. It then grants none until refilling has covered the deficit.
     pub fn overdraw(&self, rate: u32, tokens: u64, now_ns: u64) {
         let taken = tokens.saturating_mul(token_ns(rate));
         let later = |full_at: u64| Some(full_at.max(now_ns).saturating_add(taken));

@@ -24,7 +24,8 @@ pub enum SecretError {
     Malformed { file: PathBuf, expected: Expected },
 }
 
-/// The expected format, completing the message "FILE must hold ...". It never quotes the file.
+/// Describes a secret file's expected format, completing the message "FILE must hold ...". It never quotes the
+/// file's contents.
 #[derive(Debug)]
 pub struct Expected(pub String);
 
@@ -39,7 +40,7 @@ struct State<T> {
     text: String,
     secret: Arc<T>,
     read_at: Instant,
-    /// Whether the last read failed, which is logged once.
+    /// Whether the last read failed. Only the first of consecutive failures is logged.
     is_failing: bool,
 }
 

@@ -34,7 +34,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// For HTTPS and brokers. The name must match.
+    /// For HTTPS servers and message brokers. The certificate must match the server's name.
     pub fn web(certificates: Vec<CertificateDer<'static>>) -> Self {
         Self::new(Server::Web, certificates)
     }
@@ -44,8 +44,8 @@ impl Verifier {
         Self::new(Server::Postgres { checks_name }, certificates)
     }
 
-    /// Accepts only CA-signed certificates, and does not check their name. The handshake between nodes checks it
-    /// later, because that handshake can report why it refuses a peer.
+    /// For other cluster members. Accepts only CA-signed certificates, and does not check their name. Phalanx's own
+    /// handshake checks the name after TLS is established, because it can report why it refuses a peer.
     pub fn member(roots: RootCertStore) -> Self {
         Self {
             roots,

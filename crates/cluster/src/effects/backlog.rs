@@ -1,6 +1,6 @@
 //! Chooses which of a shard's due effects is delivered next, so that none holds up unrelated ones.
 //!
-//! It keeps a small entry for each effect, and does no I/O. An effect passes three queues:
+//! The backlog keeps a small entry for each effect, and does no I/O. An effect passes through three queues:
 //!
 //! ```text
 //! queue        shared by effects with the same             rule
@@ -9,10 +9,11 @@
 //! destination  target shard and type, which fail together  round-robin over correlation ids
 //! ```
 //!
-//! Each destination is guaranteed a minimum number of entries and concurrent deliveries. If it has no room for an
-//! effect, it remembers the first index key that it skipped, and later rereads the index from there. A
-//! [long-running](Backlog::age) delivery stops counting against that minimum, because it may be waiting for something
-//! other than its destination.
+//! Each destination is guaranteed a minimum number of entries. If it has no room for an effect, it remembers the
+//! first key that it skipped in the journal's index of pending effects, and later rereads the index from there.
+//!
+//! Each destination is also guaranteed a minimum number of concurrent deliveries. A [long-running](Backlog::age)
+//! delivery stops counting against that minimum, because it may be waiting for something other than its destination.
 //!
 //! External calls with the same name form one destination, with its own concurrency limit. They do not count against
 //! the shared limits, because they wait for as long as their provider is down.
@@ -37,11 +38,11 @@ const RESERVED_DELIVERIES: usize = 4;
 const IN_FLIGHT_BYTES: usize = 8 << 20;
 /// One target may use at most `max_in_flight / TARGET_SHARE` delivery slots, rounded up.
 const TARGET_SHARE: usize = 8;
-/// Caps a destination's deliveries after the shared limit is reached. It may then use its `RESERVED_DELIVERIES` only
-/// while it has fewer than `max_in_flight / RESERVE_SHARE` in flight. Long-running deliveries count towards this cap.
+/// Once all `max_in_flight` shared slots are taken, a destination may still start `RESERVED_DELIVERIES` on top of its
+/// long-running ones, but only while it has fewer than `max_in_flight / RESERVE_SHARE` deliveries in flight in total.
 const RESERVE_SHARE: usize = 4;
 
-/// A shard, and the hash of an aggregate type.
+/// An effect's target shard, and the hash of its target's aggregate type.
 type Destination = (ShardId, u64);
 /// Calls have no target shard, so their `Destination` is this placeholder and the hash of the call's name.
 const CALLS_SHARD: ShardId = ShardId::MAX;
@@ -118,7 +119,8 @@ struct Queue {
     /// The effects that have not started, grouped by lane (a sequence of effects that are delivered in order). A
     /// lane stays in the map while one of its effects is waiting or being delivered.
     lanes: HashMap<u64, VecDeque<Entry>>,
-    /// For each target, the number of slot requests that were granted, and the requests that are still waiting.
+    /// For each target aggregate: how many of its slot requests are within the per-target limit, and the further
+    /// requests that wait because of that limit.
     targets: HashMap<u64, (usize, VecDeque<SlotRequest>)>,
     /// The requests for a delivery slot that are within their target's limit, grouped by the hash of their correlation
     /// id.
@@ -179,7 +181,7 @@ impl Queue {
     }
 }
 
-/// The due effects of one shard: its commands, or its timers.
+/// The due effects of one shard. A shard has one backlog for its commands and another for its timers.
 #[derive(Debug)]
 pub(super) struct Backlog {
     shard: ShardId,
@@ -282,8 +284,8 @@ impl Backlog {
         });
     }
 
-    /// The next effect to deliver, if one may start. It must go through [`Self::finish`], [`Self::advance`] and
-    /// [`Self::release`], in this order.
+    /// The next effect to deliver, if one may start. The caller must later pass the entry to [`Self::finish`],
+    /// [`Self::advance`] and [`Self::release`], in this order.
     pub(super) fn start(&mut self) -> Option<Entry> {
         let reserve = RESERVED_DELIVERIES.min(self.max_in_flight);
         let has_room = |queue: &Queue| {

@@ -42,15 +42,15 @@ use super::delivery::ATTEMPT_TIMEOUT;
 use super::undeliverable::Undeliverable;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
-/// How often a `Retry-After` pause is rechecked: a deployment may change the call's endpoint, and the breaker's
-/// age gauge needs refreshing.
+/// How often a call that waits out a `Retry-After` pause rechecks it. A deployment may move the call to an endpoint
+/// that is not paused, and the gauge of how long its circuit breaker has been open needs refreshing.
 const HOLD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of an attempt; `None` means retry.
 type Attempted = Result<Option<Outcome>, Undeliverable>;
 
-/// Rejects settings for an unknown call, probably a typo. Skipped if endpoints are configured, since a future
-/// module may define the call.
+/// Rejects settings for an unknown call, whose name is probably a typo. The check is skipped if any endpoints are
+/// configured, since a module deployed later may define the call.
 pub fn check_settings(
     types: &TypeRegistry,
     settings: &ExtraSettings,
@@ -67,10 +67,11 @@ pub(super) struct Calls {
     settings: BTreeMap<String, CallSettings>,
     providers: Mutex<BTreeMap<String, Arc<Provider>>>,
     holds: Arc<Holds>,
-    /// When calls were unparked, in microseconds since the Unix epoch. Not replicated: another leader parks them
-    /// again if they are too old.
+    /// When each unparked call was unparked, in microseconds since the Unix epoch. `give_up_after_s` counts from then.
+    /// This is not replicated, so a new leader counts from the call's creation and may park it again.
     renewed: Mutex<HashMap<EffectId, i64>>,
-    /// Attempts outlive their delivery, so that restarting a dispatcher does not cancel a handler.
+    /// The running attempts. They are spawned here rather than in the dispatcher's delivery task, so that restarting
+    /// a dispatcher does not cancel a handler.
     attempts: Mutex<JoinSet<()>>,
 }
 
@@ -114,7 +115,7 @@ impl Calls {
         self.renewed.lock().remove(&effect.id);
     }
 
-    /// Restarts `give_up_after_s` for a call that is being unparked.
+    /// Restarts the `give_up_after_s` period of a parked call that is about to be retried.
     pub(super) fn renew(&self, effect: &PendingEffect) {
         if effect.delivery.call_name().is_some() {
             let now_us = self.clock.now().as_microsecond();
@@ -122,7 +123,7 @@ impl Calls {
         }
     }
 
-    /// Tries until the call has an outcome, or is too old.
+    /// Attempts the call until it has an outcome, or its `give_up_after_s` has passed.
     pub(super) async fn perform(
         &self,
         effect: &PendingEffect,
@@ -227,7 +228,8 @@ impl Calls {
     }
 }
 
-/// False if this node may have missed a deployment, and would run a module's outdated handler.
+/// Whether this node's handler for the call is up to date. False only for a module's handler, if this node lacks
+/// the revision that the `target` shard requires, or cannot learn which revision that is.
 async fn has_current_code(name: &str, Outcomes { router, target, .. }: &Outcomes) -> bool {
     if router.compiled_types().call(name).is_some() || router.current_types().call(name).is_none() {
         return true;
@@ -238,7 +240,8 @@ async fn has_current_code(name: &str, Outcomes { router, target, .. }: &Outcomes
     marked.is_ok_and(|revision| router.revisions().has(revision))
 }
 
-/// Runs the handler once and stores its outcome. `_claim` excludes other local attempts until then.
+/// Runs the handler once and stores its outcome. Until this returns, holding `_claim` keeps this node from starting
+/// another attempt of the same call.
 async fn run(
     _claim: Claim,
     slot: Slot,

@@ -30,9 +30,9 @@ pub(super) enum Call {
     Resolve(EffectId, Resolution, Reply<Resolved>),
     Pause(bool, Reply<()>),
     // A leader of release 0.2.0 fails to decode the calls below.
-    /// Like `Follow`; the flag also requests the record's event types.
+    /// Like `Follow`. If the `bool` is set, the reply also names the event types of the step's record.
     Inspect(Step, Duration, bool, Reply<Report>),
-    /// The error says why nothing was done.
+    /// Rejects a parked effect as `given-up`. An `Err` reply says why nothing was done.
     Reject(EffectId, Reply<Result<Outcome, Resolved>>),
     Scheduled(Search, Reply<Found>),
     /// The reply is the number of effects that were resolved.
@@ -152,12 +152,12 @@ impl EffectsClient<'_> {
         self.router.ask(shard, call, self.within).await
     }
 
-    /// Retries or discards every parked effect, and returns how many there were. An error may leave this partly
-    /// done.
+    /// Retries or discards every parked effect, and returns how many there were. After an error, some of them may
+    /// have been retried or discarded.
     pub async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
         self.router.require_format(3, "this request").await?;
         let call = |reply| Call::ResolveAll(resolution, reply);
-        // One shard's failure must not stop the others halfway.
+        // Not `try_join_all`: one shard's failure must not cancel the calls to the others.
         let counts = join_all(self.router.ask_all(call, Limit::Each(self.within)));
         counts.await.into_iter().sum()
     }
@@ -172,7 +172,7 @@ impl EffectsClient<'_> {
         self.router.ask(shard, call, self.within).await
     }
 
-    /// Pauses or resumes every shard. After a failure, some may have changed.
+    /// Pauses or resumes the delivery of effects in every shard. After an error, some shards may have been changed.
     pub async fn set_paused(&self, paused: bool) -> Result<(), Failure> {
         let call = |reply| Call::Pause(paused, reply);
         let calls = self.router.ask_all(call, Limit::Each(self.within));

@@ -89,7 +89,8 @@ impl Deliverer {
             || is_deployed(&effect.delivery.target)
     }
 
-    /// A module revision that the leaders of both source and target have reached; 0 if one does not answer.
+    /// The lower of the revision markers of the source's shard and the target's shard, so a module revision that
+    /// both have reached. Returns 0 if either shard's leader does not answer.
     pub(super) async fn marked_revision(&self, effect: &PendingEffect) -> u64 {
         let router = &self.router;
         let marked =
@@ -169,8 +170,8 @@ impl Deliverer {
         }
     }
 
-    /// Sends the effect's command once. If the source's guard or the policy refuses it, sends that rejection
-    /// instead.
+    /// Sends the effect's command once. If the effect's guard or the authorization policy refuses the command, sends
+    /// that rejection to the target instead, to be stored as the outcome.
     async fn attempt(
         &self,
         effect: &PendingEffect,
@@ -226,8 +227,8 @@ impl Deliverer {
         Ok(outcome)
     }
 
-    /// Finds out, without deciding or storing anything, whether this node and the target's leader know the
-    /// effect's commands, and can read the events of its aggregates.
+    /// Checks whether this node and the target's leader have the code to deliver the effect: they must know its
+    /// command and replies, and be able to read the events of its aggregates. Decides and stores nothing.
     ///
     /// # Errors
     /// When either node lacks that code, or the leader is unreachable.
@@ -294,7 +295,8 @@ impl Deliverer {
             return Ok(());
         };
         let command = if delivery.fills_output(reply) {
-            // Use the stored output: a deposed leader's handler may have returned another.
+            // Reply with the stored output. The handler may have run more than once, for example on a deposed
+            // leader, and returned different outputs.
             let outcomes = Box::new(self.outcomes(effect, traceparent, &cause));
             let output = Box::pin(outcomes.output()).await;
             if output.is_err() && Box::pin(self.is_erased(&id.source)).await {
@@ -387,7 +389,7 @@ fn outcome_of(answer: Result<Answer, RequestError>) -> Result<Outcome, RequestEr
     }
 }
 
-/// Like [`persist`], for any request to `target`.
+/// Retries a request to `target` until it succeeds, or has had too many non-transient failures.
 pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
     target: &StreamName,
     attempt: impl Fn() -> F,

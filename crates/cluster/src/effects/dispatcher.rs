@@ -63,7 +63,8 @@ pub(super) enum DispatchError {
 /// Reads one queue of pending effects from the journal's index into a backlog.
 struct Reader {
     backlog: Backlog,
-    /// The index key where unread effects begin. Starting here avoids scanning most deleted rows.
+    /// The index key where unread effects begin. Starting here avoids most of the deleted keys that delivered
+    /// effects leave in the index.
     head: Vec<u8>,
     /// Whether the last page left unread effects.
     is_behind: bool,
@@ -111,7 +112,8 @@ pub(super) struct Dispatcher<'a> {
     commands: Reader,
     timers: Reader,
     loops: Loops,
-    /// A task returns `None` for a timer cancelled while it waited.
+    /// The running deliveries. A task returns `None` if its effect no longer exists, as when a timer was cancelled
+    /// while it waited in the backlog.
     deliveries: JoinSet<(Entry, Result<Option<Delivered>, JournalError>)>,
     unsettled: Vec<Finished>,
 }
@@ -203,7 +205,8 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    /// Reads more effects. Returns when to look for timers again.
+    /// Reads more effects into the backlogs. Returns the time at which to look for due timers again, or `None` if
+    /// there are no timers or delivery is paused.
     async fn refill(&mut self) -> Result<Option<Instant>, JournalError> {
         let journal = &self.effects.journal;
         let news = journal.take_effect_summary(self.shard);
@@ -233,7 +236,7 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    /// Returns the time until the next timer.
+    /// Reads due timers into their backlog. Returns the time until the next timer is due, at most `TIMER_HORIZON`.
     async fn read_timers(&mut self) -> Result<Duration, JournalError> {
         let journal = &self.effects.journal;
         let now_us = self.effects.timer_time().as_microsecond();
@@ -258,7 +261,7 @@ impl<'a> Dispatcher<'a> {
         while let Some(entry) = self.commands.backlog.start() {
             self.deliver(entry);
         }
-        // Read all due timers first: an unread one may be due earlier.
+        // Start no timer until all due timers are read, or the backlog is full: an unread one may be due earlier.
         let are_read = !self.timers.is_behind || self.timers.backlog.is_full();
         while are_read && let Some(entry) = self.timers.backlog.start() {
             self.deliver(entry);
@@ -353,8 +356,8 @@ async fn deliver(
     ))
 }
 
-/// Computes a cron timer's next due time. It counts from when the timer's command was decided, not from now. If there
-/// has been an outage since then, an occurrence that fell into the outage still fires.
+/// Computes a cron timer's next due time. It counts from when the timer's command was decided, not from now, so that
+/// an occurrence still fires if it fell into an outage between those two times.
 async fn repeat(
     effects: &Effects,
     timer: &PendingEffect,
@@ -374,7 +377,8 @@ async fn repeat(
     })
 }
 
-/// Stores the batch's results and returns the batch. Retries until the term ends.
+/// Stores the batch's delivery results and returns the batch. Retries until it succeeds, or is dropped at the end of
+/// the leader's term.
 async fn settle(leadership: Leadership, batch: Vec<Finished>) -> Vec<Finished> {
     let mut outcomes: Vec<Position> = Vec::new();
     let mut updates = Vec::with_capacity(batch.len());

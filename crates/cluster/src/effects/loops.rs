@@ -1,8 +1,9 @@
-//! Recognises a loop that multiplies, such as a rule that sends two commands for each one it gets.
+//! Recognises a loop of effects that multiplies, such as a rule that sends two commands for each one it gets.
 //!
-//! `effects.max_depth` stops a loop only after it has multiplied that many times. A large backlog alone may be a
-//! fan-out or an outage. So a loop is a command that, under one correlation id, has many waiting instances *and*
-//! recurs at increasing depths.
+//! An effect's *depth* is its place in the chain of effects that led to it. `effects.max_depth` limits that, but
+//! would stop such a loop only after exponential growth. Many waiting effects do not prove a loop either: they may
+//! come from a fan-out or an outage. So a command counts as a loop if, under one correlation id, many instances of
+//! it are waiting *and* it recurs at increasing depths.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -58,8 +59,8 @@ impl Loops {
         }
     }
 
-    /// Records that a delivery starts, and returns whether to park the effect. The first effect of a chain is never
-    /// parked.
+    /// Records that an effect stops waiting because its delivery starts. Returns whether it is part of a detected
+    /// loop and must be parked, which is never so for the first effect of a chain.
     pub(super) fn leave(&mut self, kind: u64, depth: u32) -> bool {
         match self.waiting.get_mut(&kind) {
             Some(waiting) if waiting.count > 1 => waiting.count -= 1,

@@ -1,8 +1,9 @@
 //! Follows a command's effects from record to record, and summarizes their outcomes.
 //!
-//! The node that serves the client walks the saga. The leader of each record's shard waits until that record's
-//! commands have outcomes, and returns where those are stored. The summary is derived from the records and is not
-//! stored itself, so an idempotent retry gets the same one.
+//! The node that serves the client visits the saga's records, which are called its *steps*. For each, it asks the
+//! leader of the record's shard, which waits until the commands sent by the record's effects have outcomes, and
+//! returns where those are stored. The summary is derived from the records and is not stored itself, so an
+//! idempotent retry gets the same one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,9 +27,9 @@ use crate::routing::calls::internal;
 
 /// How many steps of a saga one request waits on concurrently.
 const CONCURRENT_STEPS: usize = 16;
-/// Extra time for the leader's reply, so that even a zero wait reports finished steps.
+/// Added to the timeout of a call to a leader, so that the reply can arrive even if the client's wait is zero.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
-/// The code of a step that an operator has discarded, and that therefore has no outcome.
+/// The rejection code reported for an effect that an operator has discarded, and that therefore has no outcome.
 const DISCARDED: &str = "discarded";
 
 /// Identifies a record of an aggregate. Sent as bincode, like the types below.
@@ -61,8 +62,8 @@ pub(super) fn members_of(receipt: &Record) -> Result<Vec<Step>, Failure> {
         .collect())
 }
 
-/// The records to look up for a command that an effect sent: the command's outcome, and the reply that its source
-/// gets on success (`done`) or on rejection (`rejected`).
+/// The records to look up for a command that an effect sent. `command` stores the command's outcome. `done` and
+/// `rejected` store the reply to the effect's source on success and on rejection, if the effect has such a reply.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Sent {
     command: Step,
@@ -91,7 +92,7 @@ pub(super) enum Report {
     Transaction(Vec<Step>),
 }
 
-/// The form of [`Report`] that release 0.2.0 uses.
+/// The reply to `Call::Follow`: a less detailed [`Report`], for nodes that do not support `Call::Inspect`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Course {
     /// Every command sent by this record's effects has an outcome. Lists the records that store those outcomes.
@@ -143,14 +144,14 @@ impl Sent {
 pub enum Settlement {
     /// An effect is parked, or the wait timed out.
     Unsettled,
-    /// Every effect has an outcome. `None` if a leader's report was incomplete.
+    /// Every effect has an outcome. The summary is `None` if a leader's report lacked details that it needs.
     Settled(Option<SagaOutcome>),
 }
 
 /// The result of a command's direct and indirect effects.
 #[derive(Debug)]
 pub struct SagaOutcome {
-    /// The sequence number of the original command's aggregate after the last of `events`.
+    /// The sequence number that the original command's aggregate has reached after the last of `events`.
     pub sequence_number: u64,
     /// The types of the events that the effects stored in the original command's aggregate. Keyed by the last
     /// sequence number of each record.
@@ -171,8 +172,8 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    /// Starts at the client's command. `addressed` is its aggregate, and `sequence_number` and `position` come from
-    /// its reply.
+    /// Starts at the client's command. `addressed` is the aggregate that it was sent to, and `sequence_number` and
+    /// `position` come from the command's reply.
     fn new(
         addressed: &'a StreamName,
         sequence_number: u64,
@@ -313,10 +314,12 @@ async fn ask(
     (client.router.ask(shard, follow, left + ANSWER_TIME).await).map(Err)
 }
 
-/// Waits on a record's leader until every command that the record sent has finished.
+/// Runs on the leader of `step`'s shard. Waits up to `wait` until every command sent by the step's record has
+/// finished, and reports the step's state.
 ///
-/// Records and finished effects never change, so they can safely be read from a stale index. Only `Missing` and
-/// `Unsettled` need a read barrier, which costs a commit and an index write under load.
+/// A stale index cannot wrongly show a record as present or an effect as finished, so most reports need no read
+/// barrier. Only `Missing` and `Unsettled` are rechecked after one, since under load a barrier costs a commit and an
+/// index write.
 pub(super) async fn inspect(
     service: &Effects,
     leadership: &Leadership,
@@ -394,7 +397,8 @@ async fn report(
     })
 }
 
-/// The effects of an erased aggregate are still delivered, so read the original record, not the redacted one.
+/// The changes that `record` makes to pending effects. If its aggregate is erased, reads them from the original
+/// record rather than the redacted one, because an erased aggregate's effects are still delivered.
 async fn changes_of(
     service: &Effects,
     shard: ShardId,

@@ -24,7 +24,7 @@ use super::service::Effects;
 /// The timeout for storing a rejection and replying to the source.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The index range of the parked effects that share a delivery order with `effect`.
+/// The index range of the parked effects in `effect`'s lane, the sequence of effects that are delivered in order.
 fn lane(shard: ShardId, effect: &PendingEffect) -> EffectRange {
     let source = &effect.id.source;
     match schedule_id::group(source) {
@@ -43,8 +43,8 @@ pub(super) async fn is_behind(
         return Ok(false);
     }
     let place = |effect: &PendingEffect| (effect.position, effect.id.number);
-    // The effects of one source are indexed in delivery order, so reading the first is enough. Those of several
-    // schedules are not, and must all be checked.
+    // A lane with one source is indexed in delivery order, so checking its first parked effect is enough. A lane that
+    // the schedules of one target share is not, so all its parked effects must be checked.
     let is_ordered = schedule_id::group(&effect.id.source).is_none();
     let mut range = lane(shard, effect);
     loop {
@@ -132,14 +132,16 @@ pub(super) async fn resolve_all(
     }
 }
 
-/// A schedule must report its command's outcome, so that command is rejected instead of discarded.
+/// Whether the effect belongs to a scheduled command. Such an effect is rejected instead of discarded, because the
+/// schedule must report an outcome.
 fn is_scheduled(id: &EffectId) -> bool {
     id.source.aggregate_type() == SCHEDULE_TYPE
 }
 
 /// Rejects a parked effect as `given-up`, unless its target has already stored an outcome.
 ///
-/// The dispatcher keeps running. A concurrent delivery is harmless: it uses the same keys.
+/// The dispatcher keeps running while the rejection is stored. A concurrent delivery is harmless, because it uses the
+/// same idempotency keys.
 pub(super) async fn reject(
     effects: &Effects,
     leadership: &Leadership,
@@ -203,7 +205,7 @@ async fn settle(
     unpark(effects, leadership, &[effect]).await
 }
 
-/// The update that removes an effect, or one occurrence of a cron timer.
+/// The update that removes an effect. For a cron timer, it only skips to the next occurrence.
 fn removal_update(effects: &Effects, effect: &PendingEffect) -> Update {
     let (id, now_us) = (effect.id.clone(), effects.timer_time().as_microsecond());
     match effect.delivery.next_due_us(now_us) {
@@ -218,7 +220,7 @@ fn unpark_update(effects: &Effects, effect: PendingEffect) -> Update {
     Update::Unpark(effect.id)
 }
 
-/// Unparks these effects and all that share a delivery order with them. The dispatcher must be stopped.
+/// Unparks these effects and all others in their lanes. The dispatcher must be stopped.
 pub(super) async fn unpark(
     effects: &Effects,
     leadership: &Leadership,

@@ -24,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many parked effects are checked per round.
 const PAGE_EFFECTS: usize = 1024;
 
-/// Polls the shard's parked effects. Costs nothing while the shard has no effects.
+/// Polls the shard's parked effects, and unparks those that can now be delivered. Costs nothing while the shard has
+/// no effects.
 pub(super) async fn run(effects: &Effects, leadership: &Leadership) {
     let Some(mut news) = effects.journal.watch_effects(leadership.shard()) else {
         return;
@@ -44,7 +45,8 @@ pub(super) async fn run(effects: &Effects, leadership: &Leadership) {
     }
 }
 
-/// Checks the page that begins at `from`, and advances `from`. Returns whether anything is parked.
+/// Checks the page of parked effects that begins at the index key `from`, unparks those that are ready, and advances
+/// `from`. Returns whether the shard had any parked effects.
 async fn round(
     effects: &Effects,
     leadership: &Leadership,
@@ -83,8 +85,9 @@ async fn round(
     if !ready.is_empty() {
         let _stopped = effects.interrupt(leadership).await?;
         let unparked = parked::unpark(effects, leadership, &ready).await;
-        // Do not reset a call's `give_up_after_s` deadline. The external service may have forgotten the call's
-        // idempotency key by now, so a late retry could run twice. Only an operator may take that risk.
+        // `unpark` has restarted each call's `give_up_after_s`. Undo that, except for calls that were only parked
+        // behind another effect. The external service may have forgotten the call's idempotency key by now, so a
+        // late retry could run twice. Only an operator may take that risk.
         for effect in &ready {
             if !effect
                 .parked
@@ -100,7 +103,8 @@ async fn round(
     Ok(true)
 }
 
-/// Whether the effect's leaders run a revision newer than `failed`. `marked` caches revisions by target shard.
+/// Whether this node and the shards of the effect's source and target have all reached a module revision newer than
+/// `failed`, the one under which the effect failed. `marked` caches the shards' revision, keyed by target shard.
 async fn has_newer_code(
     deliverer: &Deliverer,
     effect: &PendingEffect,

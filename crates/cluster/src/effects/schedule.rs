@@ -223,13 +223,13 @@ impl Aggregate for Schedule {
         }
     }
 
-    /// A schedule is erased when its target is purged.
+    /// Allows erasure without further effects. A schedule is erased when its target is purged.
     fn erase(_: &ScheduleState, _: &mut Effects<'_, Self>) -> Result<(), &'static str> {
         Ok(())
     }
 }
 
-/// The target and command of a schedule whose events are known to be readable.
+/// Reads a schedule's target and command from its first event. `None` if that event is missing, unreadable or erased.
 pub fn command_of(
     journal: &dyn Journal,
     shard: ShardId,

@@ -41,7 +41,7 @@ pub struct EffectsDeps {
     pub journal: Journal,
     pub clock: Arc<dyn Clock>,
     pub calls: BTreeMap<String, CallSettings>,
-    /// Whether the node has `[auth]`.
+    /// Whether the node has an authorization policy (`[auth]` in its settings).
     pub has_policy: bool,
 }
 
@@ -107,7 +107,7 @@ impl Effects {
         self.deliverer.clock.now()
     }
 
-    /// Changes once the index shows that effects of the shard were finished or parked.
+    /// A receiver that is notified whenever the index shows that more of the shard's effects were finished or parked.
     pub(super) fn watch_updates(&self, shard: ShardId) -> Option<watch::Receiver<()>> {
         Some(self.updates.get(usize::try_from(shard).ok()?)?.subscribe())
     }
@@ -157,7 +157,8 @@ impl Effects {
     ) -> Result<MutexGuard<'_, ()>, Failure> {
         let dispatcher_lock = self.dispatcher_lock(leadership.shard());
         let dispatcher_lock = dispatcher_lock.ok_or_else(|| internal("there is no such shard"))?;
-        // Queue for the lock before notifying: it is fair, so the dispatcher cannot retake it first.
+        // Queue for the lock before notifying the dispatcher. The lock is fair, so the dispatcher cannot release it
+        // and retake it ahead of this caller.
         let (guard, ()) = join(dispatcher_lock.lock.lock(), async {
             dispatcher_lock.wanted.notify_one()
         })
@@ -250,7 +251,8 @@ impl Effects {
         })
     }
 
-    /// The effects of an erased aggregate are still delivered, but a listing shows nothing of their content.
+    /// Blanks the body, correlation id and parking reason of effects that belong to an erased aggregate. Such effects
+    /// are still delivered, but a listing must not show their content.
     async fn without_erased_data(
         &self,
         shard: ShardId,

@@ -42,7 +42,7 @@ pub(super) struct Events {
     time_us: i64,
     first_sequence: u64,
     last_sequence: u64,
-    /// `None` if the leader cannot read the events.
+    /// The type of the record's last event; `None` if the leader cannot read the events.
     last_event: Option<String>,
     sent: Vec<Sent>,
 }
@@ -73,9 +73,9 @@ pub struct SagaStep {
     /// When the target decided the command.
     pub time_us: Option<i64>,
     pub refusal: Option<Refusal>,
-    /// The first event that the command stored in the target.
+    /// The sequence number of the first event that the command stored in the target.
     pub target_sequence: Option<u64>,
-    /// The first event that the reply stored in the sending aggregate.
+    /// The sequence number of the first event that the reply stored in the sending aggregate.
     pub reply_sequence: Option<u64>,
     /// Why the sending aggregate rejected the reply.
     pub reply_refusal: Option<Refusal>,
@@ -88,7 +88,7 @@ pub struct Saga {
     pub steps: Vec<SagaStep>,
     /// The type of the saga's last event in the aggregate where it began.
     pub last_event: Option<String>,
-    /// Whether `steps` was truncated at the limit.
+    /// Whether `steps` was truncated at `MAX_STEPS`.
     pub is_cut: bool,
 }
 
@@ -127,7 +127,8 @@ impl Saga {
     }
 }
 
-/// Whether a record begins a saga: it sends a command, and is not itself a later step of an aggregate's saga.
+/// Whether a record begins a saga: one of its effects sends a command, and it either is the first record of its
+/// stream or is not a step of an earlier saga.
 pub fn begins_saga(record: &Record) -> bool {
     if record.stream.aggregate_type().starts_with('_') {
         return false;
@@ -146,7 +147,7 @@ pub fn begins_saga(record: &Record) -> bool {
     sends && (!is_step || record.first_sequence == 1)
 }
 
-/// The saga started by this event's command; `None` if there is no such event.
+/// The saga started by the command that stored event `sequence` of `stream`; `None` if there is no such event.
 pub async fn follow(
     client: EffectsClient<'_>,
     stream: &StreamName,
@@ -253,7 +254,7 @@ async fn ask(client: EffectsClient<'_>, step: Step) -> Result<Stored, Failure> {
     client.router.ask(shard, call, client.within).await
 }
 
-/// Reads a record of a shard that this node leads.
+/// Reads and summarizes the record of `step`, in a shard that this node leads.
 pub(super) async fn read(
     service: &Effects,
     leadership: &Leadership,

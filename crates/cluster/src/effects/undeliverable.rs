@@ -1,4 +1,4 @@
-//! Why an effect is parked, and what its stored reason says about resuming it.
+//! The reasons for parking an effect, and how to tell from a stored reason whether the effect resumes by itself.
 
 use phalanx_actors::evolution::needs_newer_build;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -6,9 +6,11 @@ use phalanx_actors::request::FailureKind;
 
 use crate::protocol::RequestError;
 
-/// Prefix of the parking reason of an effect that resumes by itself. Stored: never change it.
+/// Prefix of the parking reason of an effect that resumes by itself after a deployment. It is stored, so never
+/// change it.
 const AWAITS_DEPLOYMENT: &str = "it waits for a deployment, and then resumes by itself: ";
-/// Prefix of the parking reason after a module failure; a revision follows. Stored: never change it.
+/// Prefix of the parking reason after a module failure, followed by a revision number. It is stored, so never
+/// change it.
 const AWAITS_REVISION: &str = "it is tried again once the modules are newer than revision ";
 
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +28,8 @@ pub(super) enum Undeliverable {
     Reply(RequestError),
     #[error("an earlier effect for the same target is parked")]
     Behind,
-    /// Omits the handler's error, because readers of the source's history can see this text.
+    /// The call's `give_up_after_s` has passed. The message omits the handler's error, because anyone who can read
+    /// the source aggregate's history can see it.
     #[error(
         "the call has no outcome: it is older than its give_up_after_s. Ask its provider whether it took \
          effect; the log has the handler's errors"
@@ -43,7 +46,8 @@ pub(super) enum Undeliverable {
     UnderRevision(u64, Box<Self>),
 }
 
-/// A parked effect keeps only its failure's text, so these texts are a stored format.
+/// A parked effect stores only the text of its failure, and the functions below parse that text. So the messages
+/// are a stored format.
 impl Undeliverable {
     pub(super) fn reason(&self) -> String {
         match self {
@@ -54,7 +58,8 @@ impl Undeliverable {
         }
     }
 
-    /// The reason without the failure's text, which may quote a body or a state: logs cannot be purged.
+    /// The reason for the log. It omits the underlying error's text, which may quote a command body or a state,
+    /// because an erasure cannot purge logs.
     pub(super) fn summary(&self) -> String {
         match self {
             Self::Target(error) => format!("its target cannot take it: {:?}", error.kind()),
@@ -72,8 +77,8 @@ impl Undeliverable {
         reason == Self::Behind.to_string()
     }
 
-    /// Parses the revision from a stored [`Self::UnderRevision`] reason. Release 0.3.0 stored such failures without
-    /// a revision.
+    /// Parses the revision from a stored [`Self::UnderRevision`] reason. A `Target` or `Reply` failure that was stored
+    /// without a revision counts as revision 0. Returns `None` for any other reason.
     pub(super) fn failed_revision(reason: &str) -> Option<u64> {
         match reason.split_once(": ")?.0 {
             "its target cannot take it"

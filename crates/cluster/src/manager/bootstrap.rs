@@ -1,13 +1,15 @@
 //! Gets the initial members to agree before the cluster is bootstrapped.
 //!
-//! Each initial member records a shard's first voters locally, so all must compute the same set. Nodes with
-//! different configurations, or that mistake part of a cluster for all of it, would start and serve a second
-//! history. An initial member that rejects this node as unknown already belongs to a cluster, so that answer blocks
-//! bootstrap. A member that does not answer might also belong to one, so this node waits for it. A [`FoundingGuard`]
-//! remembers such answers across restarts, and asks the backup before the first shard is founded.
+//! Each initial member records a shard's first voters locally, so all must compute the same set. Otherwise nodes with
+//! different settings, or that mistake part of a cluster for all of it, could start a second, diverging history.
 //!
-//! Invariant: any two sets of initial members that bootstrap are each a majority of the same nodes,
-//! and agree on those nodes.
+//! If an initial member rejects this node as unknown, it already belongs to a cluster, so this node does not bootstrap.
+//! A member that does not answer might also belong to one, so this node waits for it. A [`FoundingGuard`] remembers
+//! such rejections across restarts. Before the first shard is bootstrapped, it also checks that the backup holds no
+//! data of an existing cluster.
+//!
+//! Invariant: every group of nodes that bootstraps is a majority of the initial members, and all such groups agree on
+//! who the initial members are.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -36,24 +38,26 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the backup is rechecked while it blocks bootstrap.
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Checks the backup and persists bootstrap objections, for a node that has never had a log. An objection is a
-/// message that tells the operator why bootstrap is blocked.
+/// Keeps a node that has never had a log from bootstrapping if there are signs that the cluster already exists. It
+/// checks the backup, and stores what it and the peers have reported across restarts. An *objection* is a message that
+/// tells the operator why bootstrap is blocked.
 pub trait FoundingGuard: Debug + Send + Sync {
     /// The file that stores the reasons not to bootstrap across restarts.
     fn file(&self) -> PathBuf;
 
-    /// The initial members that last reported a cluster without this node.
+    /// The initial members whose last response showed that a cluster already exists without this node.
     fn awaited_peers(&self) -> BTreeSet<NodeId>;
 
     fn set_awaited_peers(&self, peers: BTreeSet<NodeId>);
 
-    /// The reason not to bootstrap, if the backup was ever found to hold a history.
+    /// The reason not to bootstrap, if the backup was ever found to hold the data of an existing cluster.
     fn remembered_objection(&self) -> Option<String>;
 
-    /// The reason not to bootstrap; `None` if the backup is known to hold no history.
+    /// Checks the backup, and returns the reason not to bootstrap. `None` if the backup is known to hold no data of
+    /// an existing cluster.
     fn check_backup(&self) -> BoxFuture<'_, Option<String>>;
 
-    /// Deletes the backup data that, according to the last check, was left by a cluster that was never used.
+    /// Deletes the leftovers that the last `check_backup` found: backup data of a cluster that was never used.
     fn clear_backup(&self) -> BoxFuture<'_, ()>;
 
     /// Deletes the stored reasons not to bootstrap. Called once the node is part of a cluster.
@@ -77,7 +81,8 @@ struct Poll {
     silent: usize,
     /// A member refused the connection because it does not know this node.
     is_unknown_to_peer: bool,
-    /// A shard already has other voters: it was bootstrapped without this node, or has changed since.
+    /// Some shard already exists with voters other than those that this node plans. It was bootstrapped without this
+    /// node, or its voters have changed since.
     exists: bool,
     /// A shard that no node would bootstrap, because all its voters are waiting to be added to the cluster.
     orphan: Option<ShardId>,
@@ -122,13 +127,14 @@ impl Bootstrap {
         }
     }
 
-    /// Polls until the founders agree; `false` once this node has nothing to bootstrap.
+    /// Polls the initial members until enough of them agree to bootstrap. Returns `false` once this node has nothing
+    /// to bootstrap.
     async fn is_agreed(&self, placed: &[Vec<NodeId>], guard: Option<&dyn FoundingGuard>) -> bool {
         let roster = &self.node.membership.roster;
         let mut news = roster.watch();
         let mut enough: Option<Instant> = None;
         let mut from_backup = guard.and_then(FoundingGuard::remembered_objection);
-        // Whether the backup was found to hold no history just before this round's poll.
+        // Whether the backup was found free of an existing cluster's data just before this round's poll.
         let mut is_checked = false;
         loop {
             let (planned, founders) = (self.unfounded(placed), roster.founders());
@@ -161,9 +167,9 @@ impl Bootstrap {
                         objection = self.check_backup(backup) => objection,
                         _ = news.changed() => continue,
                     };
-                    // Poll the members again before acting on a new result. Data found in the backup may come from a
-                    // member that started this cluster during the check. The data belongs to another cluster only if
-                    // still no member has a Raft log.
+                    // Poll the members again before acting on a new result. Another member may have bootstrapped
+                    // during the check and written the data that was found. That data is another cluster's only if
+                    // the next poll still finds no member with a Raft log.
                     is_checked = from_backup.is_none();
                     if is_checked || !refuses {
                         continue;
@@ -221,8 +227,8 @@ impl Bootstrap {
         matches!(self.node.peers.state(peer), Some(PeerState::Refused(_)))
     }
 
-    /// Whether bootstrap must wait for the initial members that have not responded. If this node has run as a
-    /// cluster of one, a peer may have done the same and stored events.
+    /// Whether bootstrap must wait for the initial members that have not responded. It must if this node has run as a
+    /// cluster of one, because a peer may have done the same and stored events.
     fn waits_for_all(&self, poll: &Poll) -> bool {
         poll.silent > 0 && self.node.membership.roster.has_started_over()
     }
@@ -301,7 +307,7 @@ impl Bootstrap {
                 address = self.node.membership.roster.own_address(),
             ));
         }
-        // If one of the awaited peers is refusing this node's connections, skip the message below: the connection
+        // If a peer in `poll.awaited` is refusing this node's connections, skip the message below: the connection
         // error already reports the problem.
         let are_away = !poll.awaited.iter().any(|peer| self.is_refused_by(*peer));
         if let Some(guard) = guard.filter(|_| !poll.awaited.is_empty() && are_away) {

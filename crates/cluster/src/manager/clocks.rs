@@ -1,12 +1,12 @@
 //! Tracks how far each peer's wall clock is behind this node's time, for the expiry of idempotency keys.
 //! Everything else uses the [cluster's time](crate::clock).
 //!
-//! An idempotency key gets its timestamp from the current leader, but may expire by a later leader's clock. With a
-//! large skew, a key only seconds old would expire and a retry would be executed again.
+//! An idempotency key gets its timestamp from the current leader, but may expire by a later leader's clock. If that
+//! clock is far ahead, a key only seconds old would expire and a retry would be executed again.
 //!
 //! Invariant: a member's last reported clock still counts while the member is down, because the keys that it
-//! timestamped are still stored. A member that has not reported its clock yet may be arbitrarily far behind. Expiry
-//! waits for that report, for at most one key lifetime after the member was first seen.
+//! timestamped are still stored. The clock of a member that has not reported it yet may be arbitrarily far behind, so
+//! no key expires until that report arrives, or one key lifetime has passed since the member was first seen.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -62,7 +62,7 @@ impl Clocks {
         }
     }
 
-    /// How far the local clock is ahead of the slowest reported clock among `peers`.
+    /// How far the local clock is ahead of the earliest clock that any of `peers` has reported.
     pub(super) fn lead(&self, peers: &[NodeId]) -> Duration {
         let known = peers.iter().filter_map(|peer| self.behind.get(peer));
         known.max().copied().unwrap_or_default()

@@ -1,9 +1,9 @@
-//! Decides whether a corrupt or moved replica, or a corrupt database, of this node may be discarded.
+//! Decides whether this node may discard a replica that is corrupt or has moved to another node, or a corrupt database.
 //!
 //! Local state is not trusted, since it may be the corrupt part. Invariant: discarding is allowed
 //! only when the shard's leader has committed a membership without this node, and a majority of
-//! that membership knows no later term. This proves that no later leader has added this node back, and that the group
-//! no longer relies on any entry that this node acknowledged.
+//! that membership knows no later term. This proves that no later leader has added this node back, and that the Raft
+//! group no longer relies on this node's copy of any entry.
 
 use std::sync::Arc;
 
@@ -78,8 +78,8 @@ impl DiscardCheck {
     }
 }
 
-/// The leader, if it confirms that `me` has left the shard's membership. `known` is the newest term that `me` has
-/// seen.
+/// Returns the shard's leader and the end of its log, if `views` confirm that node `me` has left the shard's
+/// membership. `known` is the newest term that `me` has seen.
 fn releases(
     views: &[NodeView],
     shard: ShardId,

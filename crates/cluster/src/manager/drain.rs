@@ -168,13 +168,13 @@ impl Drain {
         }
     }
 
-    /// Adds a reason to drain. Returns whether it is the first.
+    /// Adds a reason to drain. Returns whether the node had none before, so that this call begins the drain.
     fn add_reason(&self, reason: impl FnOnce(&mut DrainReasons)) -> bool {
         let mut reasons = self.node.drain_reasons.lock();
         let first = !reasons.any();
         reason(&mut reasons);
-        // Stop campaigning, unless there is no other node to lead. Do so only when the drain begins: since then,
-        // this node may have resumed campaigning for a leaderless shard.
+        // Stop campaigning, unless there is no other node to lead. Do so only for the first reason: by the time of a
+        // later one, this node may have resumed campaigning for a leaderless shard, and must keep doing so.
         if first && !self.node.peers.peers().is_empty() {
             self.node
                 .every_shard()
@@ -220,7 +220,7 @@ impl Drain {
                     kept,
                 };
             }
-            // Give a lagging replica or an election time to finish.
+            // Before retrying, give a lagging replica time to catch up, or an election time to finish.
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -244,8 +244,8 @@ impl Drain {
         }
     }
 
-    /// Campaigns only for shards that have been leaderless for `patience`. Their other replicas may be unable to
-    /// elect a leader, because they are too few or their logs are behind.
+    /// While this node is draining, lets it campaign only for shards that have been leaderless for `patience`. Their
+    /// other replicas may be unable to elect a leader, because they are too few or their logs are behind.
     pub(super) async fn campaign_if_leaderless(
         &self,
         leaderless: &mut Leaderless,

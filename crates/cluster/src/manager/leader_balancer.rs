@@ -1,9 +1,11 @@
 //! Balances leaders: a node that leads too many shards transfers some to a node that leads few.
 //!
-//! Each node moves only its own leaderships. It ignores a difference of one, and skips nodes that
-//! have just come back, are slow, or recently failed a transfer. It first transfers the shard that it has led longest,
-//! to avoid undoing an operator's recent transfer. Invariant: every transfer goes to a more preferred zone, or narrows
-//! the load difference between two nodes in equally preferred zones, so balancing terminates.
+//! Each node moves only its own leaderships. It tolerates leading one shard more than another node, and skips
+//! nodes that have just reconnected, are slow, or recently failed to take over a shard. It first transfers the shard
+//! that it has led longest, to avoid undoing an operator's recent transfer.
+//!
+//! Invariant: every transfer goes to a zone that `cluster.leader_zones` prefers, or narrows the difference in
+//! leaderships between two nodes in equally preferred zones, so balancing terminates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -145,7 +147,8 @@ impl LeaderBalancer {
                 candidates.remove(&to);
                 continue;
             }
-            // The cached leaders of shards without a replica here may be seconds old.
+            // Ask the target which shards it leads. For shards without a local replica, the cached leader may
+            // be seconds old, so the target's count in `led` may be wrong.
             let target = self.node.ask_view(to, Bytes::new()).await;
             if target.as_ref().is_some_and(|view| view.draining) {
                 candidates.remove(&to);

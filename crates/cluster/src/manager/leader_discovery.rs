@@ -1,4 +1,4 @@
-//! Discovers the leader and voters of shards for which no local replica can supply them.
+//! Discovers a shard's leader and voters from peers, when no local replica knows them.
 //!
 //! The known leader is queried first, and the other members only if it does not serve the shard. A shard without a
 //! local replica is polled rarely, unless it seems to have changed.
@@ -27,7 +27,7 @@ pub(super) struct LeaderDiscovery {
     confirmed: Mutex<BTreeMap<ShardId, Confirmation>>,
 }
 
-/// A leader's report that it serves a shard without this node, and is moving no replica.
+/// A leader's report that it serves a shard, that this node has no replica of it, and that no replica is being moved.
 struct Confirmation {
     led: LeaderHint,
     /// The sequence number of the cluster membership when the leader was asked.
@@ -68,9 +68,9 @@ impl LeaderDiscovery {
             gets_no_updates(view)
                 || !self.node.leaders.voters(shard).contains(&me)
                 || self.node.leaders.known(shard).leader.is_none()
-                // The replica may have been moved while this node was down.
+                // The leader is known only from peers. The replica may have been moved while this node was down.
                 || self.node.leaders.is_hearsay(shard)
-                // This leader has lost its quorum; a peer may know its successor.
+                // This node leads the shard but has lost its quorum; a peer may know a newer leader.
                 || self.node.leaders.is_cut_off(shard)
                 || self.retired.lock().contains(&shard)
         };
@@ -133,9 +133,9 @@ impl LeaderDiscovery {
         }
     }
 
-    /// Asks the voters of remote shards who leads them, if the cached leader is in doubt. Outages longer than an
-    /// election are left to [`Self::fill_gaps`]. The two can safely run concurrently, because this records only
-    /// leaders, and the newest term wins.
+    /// For each shard without a local voter whose cached leader is in doubt, asks its voters who leads it. Shards that
+    /// have been without a leader for longer than an election are left to [`Self::fill_gaps`]. The two functions can
+    /// safely run concurrently, because this one records only leaders, and the newest term wins.
     async fn find_leaders(&self) {
         let leaders = &self.node.leaders;
         let mut shards = Vec::new();
@@ -232,7 +232,8 @@ impl LeaderDiscovery {
         // current than the peers' answers.
         for shard in self.gaps().into_iter().filter(|shard| gaps.contains(shard)) {
             let view = leader_view(&views, shard);
-            // Only a leader can report that this node was removed. Without one, this node's vote may be needed.
+            // Only a leader can report that this node was removed. If the shard has no leader, it may need this
+            // node's vote.
             let without =
                 view.filter(|view| !view.voters.contains(&me) && !view.learners.contains(&me));
             self.retire(shard, without.map(ShardView::log_end));
@@ -256,7 +257,7 @@ impl LeaderDiscovery {
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between polls triggered by requests.
 const MISS_PAUSE: Duration = Duration::from_millis(25);
-/// Enough polls to cover a request's longest retry backoff.
+/// How many polls follow when a request finds no leader. Together they span the request's longest retry backoff.
 const POLLS_PER_MISS: u32 = 5;
 /// How often to check that a shard's leader still lists the local replica.
 pub(super) const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -36,7 +36,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often follower progress is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A replica with more unapplied entries is rebuilding its index, and could not serve until that is done.
+/// A replica with more unapplied entries than this is taken to be rebuilding its index, and could not serve as
+/// leader until that is done.
 const MAX_UNAPPLIED: u64 = 16 * MAX_LAG;
 
 /// How urgent a leader transfer is. The more urgent it is, the more kinds of node are acceptable as its target.
@@ -56,7 +57,7 @@ pub(super) enum Urgency {
 pub(super) struct HandedOver {
     pub(super) moved: Vec<Moved>,
     pub(super) kept: Vec<UndrainedShard>,
-    /// The shards in `kept` for which retrying will find no target.
+    /// The shards in `kept` that are not worth retrying, because no voter is likely to become an acceptable target.
     pub(super) without_target: BTreeSet<ShardId>,
 }
 
@@ -128,8 +129,8 @@ impl LeaderTransfer {
             if moves.len() >= self.moves_at_once() {
                 outcomes.extend(moves.next().await);
             }
-            // If the shard was already transferred once, another stopping node has handed it back. Lower the
-            // urgency, or the two would pass it back and forth until the timeout.
+            // If this node already transferred the shard during shutdown, another stopping node has handed it
+            // back. Lower the urgency, or the two would pass it back and forth until the timeout.
             let is_back = self.moved_since_stop.lock().contains(&shard);
             let urgency = if is_back {
                 urgency.min(Urgency::Preferred)
@@ -162,8 +163,8 @@ impl LeaderTransfer {
         handed
     }
 
-    /// Hands over the shards that this node leads with a damaged replica. Such a replica still stands for election,
-    /// because its log may be the longest, and then no other replica can win.
+    /// Hands over the shards that this node leads with a damaged replica. A damaged replica can become leader because
+    /// it still stands for election: if its log is the longest, no other replica can win.
     pub(super) async fn hand_over_damaged(&self) {
         let mut shards = self.node.leaders.led_by(self.node.membership.me);
         shards.retain(|shard| {
@@ -190,8 +191,9 @@ impl LeaderTransfer {
         }
     }
 
-    /// The voters of this node's shards that do not [keep up](CATCH_UP_TIMEOUT). A transfer to a node with a slow
-    /// disk stalls the shard until the log and a vote are persisted, however small the lag.
+    /// The voters of this node's shards that do not acknowledge the committed entries within `CATCH_UP_TIMEOUT`.
+    /// Such a node may have a slow disk. However small its lag, a transfer to it would stall the shard until it has
+    /// persisted its log and its vote.
     pub(super) async fn slow_followers(&self) -> BTreeSet<NodeId> {
         let (before, began) = (self.node.groups.shards(), Instant::now());
         loop {
@@ -255,8 +257,9 @@ impl LeaderTransfer {
         best.map(|(voter, _)| *voter)
     }
 
-    /// Checks that a node is an acceptable transfer target. A leaving node would have to return the shard at once,
-    /// and an unelectable one would stall it until the next election.
+    /// Checks that a node is an acceptable transfer target. A node that is leaving the cluster is not, because it
+    /// would have to hand the shard over again at once. Nor is one that cannot be elected, because the shard would
+    /// stall until the next election.
     fn eligibility(
         &self,
         target: &NodeView,
@@ -290,12 +293,12 @@ impl LeaderTransfer {
             != Some(false)
     }
 
-    /// Whether waiting for a transfer target is pointless: the shard's membership is stable, and every other voter
-    /// has declined or been unreachable for a while.
+    /// Called when no transfer target was found. Returns whether waiting for one is pointless: the shard's membership
+    /// is stable, and every other voter is unwilling or unable to lead, or has been unreachable for a while.
     fn has_no_viable_target(&self, shard: ShardId, others: &[NodeId], views: &[NodeView]) -> bool {
         let settled = |view: ShardView| !view.changing && view.learners.is_empty();
-        // A voter that reaches too few peers to be elected does not count as having declined, because it may just
-        // be reconnecting.
+        // A voter that can be elected, yet was not chosen, cannot serve the shard, so it counts as having declined.
+        // One that reaches too few peers to be elected does not, because it may just be reconnecting.
         let declined = |voter: &NodeId| {
             let view = views.iter().find(|view| view.node == *voter);
             view.is_some_and(|view| view.declines().is_some() || self.is_electable(view, shard))
@@ -372,8 +375,9 @@ impl LeaderTransfer {
         }
     }
 
-    /// A follower's lag in entries. A new leader may need several acknowledgements to learn it, so this waits while
-    /// the matched index advances.
+    /// A follower's lag in log entries; `None` if it has acknowledged none. A new leader may need several
+    /// acknowledgements to learn the true lag, so while the lag is large, this waits as long as the follower's
+    /// matched index keeps advancing, up to `RECONNECT_TIMEOUT`.
     async fn lag_of(&self, shard: ShardId, node: NodeId) -> Option<u64> {
         let began = Instant::now();
         let (mut matched, mut since) = (None, began);
@@ -412,7 +416,7 @@ impl LeaderTransfer {
             let reason = format!("node {to} is not one of its voters, which are {voters:?}");
             return Err(refused(reason));
         }
-        // Urgent transfers already checked the replica's state when choosing the target.
+        // An urgent transfer need not ask for the target's shards: its replica was checked when it was chosen.
         let request = match urgency {
             Urgency::Optional => Bytes::new(),
             Urgency::Preferred | Urgency::Required => protocol::WITHOUT_SHARDS,

@@ -16,7 +16,8 @@ use super::rebalancer::most_common;
 use crate::routing::calls::{Bincode, Reply, Replying, ServiceCall};
 use crate::routing::{LeaderService, Router};
 
-/// The first data format whose releases honor leader zones. Older members ignore zones when balancing leaders.
+/// Once the cluster accepts this data format, all members honor leader zones. Before that, some may ignore zones
+/// when balancing leaders.
 const FIRST_FORMAT: u32 = 4;
 
 /// Each member's rank by zone preference; 0 is best.

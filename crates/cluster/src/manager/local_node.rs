@@ -29,7 +29,8 @@ pub(super) struct LocalNode {
     pub(super) peers: Arc<dyn Peers>,
     pub(super) leaders: Arc<LeaderCache>,
     pub(super) groups: Arc<dyn Groups>,
-    /// Why this node is draining. The lock is held while the groups are updated.
+    /// Why this node is draining. Hold the lock while telling the Raft groups to stop or resume campaigning, so
+    /// that they stay consistent with these reasons.
     pub(super) drain_reasons: Mutex<DrainReasons>,
     /// Set while the check of the backup prevents this node from bootstrapping a new cluster. The node then reports
     /// itself as draining, so its peers do not bootstrap either.
@@ -143,7 +144,7 @@ impl LocalNode {
         views
     }
 
-    /// Asks each member about its shards, and returns the answers that arrive.
+    /// Asks each member in `asked` for the status of the shards listed for it, and returns the answers that arrive.
     pub(super) async fn ask_about(&self, asked: &BTreeMap<NodeId, Vec<ShardId>>) -> Vec<NodeView> {
         let mut calls = Vec::new();
         for (peer, shards) in asked {

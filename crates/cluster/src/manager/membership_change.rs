@@ -24,7 +24,7 @@ use crate::protocol::RequestError;
 use crate::routing::{Router, command_request};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long recording the initial members may take: two membership polls.
+/// How long a membership change waits for a new cluster to record its initial members: two membership polls.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a membership change failed.
@@ -54,13 +54,14 @@ pub enum ChangeError {
     Alone,
 }
 
-/// Reads and changes the members aggregate, and applies what it learns to the transport.
+/// Reads and changes the hidden aggregate that stores the cluster's members. It applies each membership that it
+/// reads to the membership cache and to the transport's list of peers.
 pub(super) struct MembersClient {
     node: Arc<LocalNode>,
     bootstrap: Arc<Bootstrap>,
     /// Held while an update is applied to the cache and the transport.
     update_lock: Mutex<()>,
-    /// Wakes [`super::ClusterManager::sync_membership`] after a possible change.
+    /// Wakes [`super::ClusterManager::sync_membership`] when the membership may have changed.
     pub(super) wake_sync: tokio::sync::Notify,
 }
 
@@ -118,7 +119,7 @@ impl MembersClient {
             });
         }
         if id == self.node.membership.me && self.is_removed() {
-            // Answer locally: peers refuse a removed node.
+            // Answer locally, because peers refuse connections from a removed node.
             return Ok(MemberChange {
                 id,
                 address: None,
@@ -140,7 +141,7 @@ impl MembersClient {
         }
         let began = Instant::now();
         while let Err(error) = self.command(router, command).await {
-            // A new cluster is ready a moment before its initial members are recorded.
+            // Retry on `not-founded`: a new cluster is ready a moment before its initial members are recorded.
             let is_early =
                 matches!(&error, ChangeError::Rejected { code, .. } if code == "not-founded");
             if !is_early || began.elapsed() >= BOOTSTRAP_TIMEOUT {
@@ -265,7 +266,7 @@ impl MembersClient {
 
     /// Applies a membership that is newer than the cached one.
     pub(super) fn apply_membership(&self, heard: MembershipSnapshot) {
-        // Serialised, so that an older membership cannot overwrite the peers of a newer one.
+        // Apply one update at a time, so that an older membership cannot overwrite the peer list of a newer one.
         let _one = self.update_lock.lock();
         match self.node.membership.roster.hear(heard) {
             Ok(false) => {}
@@ -305,7 +306,8 @@ impl MembersClient {
     }
 }
 
-/// Fails with `kind` on a timeout. The router enforces none when this node is the leader.
+/// Awaits `answer`, and fails with `kind` on a timeout. This is needed because the router enforces no timeout when
+/// this node is the leader.
 async fn with_timeout(
     answer: impl Future<Output = Result<Answer, RequestError>>,
     kind: FailureKind,

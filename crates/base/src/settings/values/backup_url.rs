@@ -48,7 +48,7 @@ pub enum BackupUrlError {
 }
 
 impl BackupUrl {
-    /// Also accepts a plain path that starts with `/`, `./` or `../`.
+    /// Parses a `file:`, `s3://` or Azure `https://` URL, or a plain path that starts with `/`, `./` or `../`.
     pub fn parse(text: &str) -> Result<Self, BackupUrlError> {
         let text = text.trim();
         if ["/", "./", "../"].iter().any(|s| text.starts_with(s)) {
@@ -74,7 +74,8 @@ impl BackupUrl {
         Ok(Self::Directory(path.components().collect()))
     }
 
-    /// Accepts `ACCOUNT.blob.DOMAIN` and `ACCOUNT.ZONE.blob.DOMAIN`, because each Azure cloud has its own domain.
+    /// Parses an Azure container URL, given without its scheme. The host is `ACCOUNT.blob.DOMAIN` or
+    /// `ACCOUNT.ZONE.blob.DOMAIN`. Any domain is accepted, because each Azure cloud has its own.
     fn container(text: &str) -> Result<Self, BackupUrlError> {
         let (host, path) = text.split_at(text.find(['/', '?', '#']).unwrap_or(text.len()));
         let host = host.to_ascii_lowercase();
@@ -135,7 +136,8 @@ impl fmt::Display for BackupUrl {
     }
 }
 
-/// Whether a name is 1 to 100 of `A-Z a-z 0-9 . _ : -`, with a letter or digit first.
+/// Whether `name` is valid for a restore point: 1 to 100 characters of `A-Z a-z 0-9 . _ : -`, starting
+/// with a letter or digit.
 #[doc(hidden)]
 pub fn is_point_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);

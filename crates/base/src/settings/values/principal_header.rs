@@ -2,7 +2,7 @@
 
 use http::HeaderName;
 
-/// Headers that have another meaning or carry credentials.
+/// Headers that may not carry the principal, because they have another meaning or carry credentials.
 pub(crate) const RESERVED: [&str; 12] = [
     "authorization",
     "proxy-authorization",

@@ -72,7 +72,7 @@ impl PublicUrl {
         WebOrigin::new(scheme, rest.split('/').next()?).ok()
     }
 
-    /// The path at which clients read an aggregate, with the prefix.
+    /// The URL path at which clients read an aggregate, including the proxy's path prefix.
     #[doc(hidden)]
     pub fn aggregate_path(&self, stream: &StreamName) -> String {
         let (kind, id) = (stream.aggregate_type(), id_in_url(stream.id()));

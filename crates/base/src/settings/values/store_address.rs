@@ -35,7 +35,7 @@ impl fmt::Debug for StoreAddress {
 }
 
 impl StoreAddress {
-    /// Reads the text of the setting.
+    /// Parses `sqlite` or a PostgreSQL URL.
     ///
     /// # Errors
     /// The text is invalid. The message never quotes it.
@@ -54,7 +54,7 @@ impl StoreAddress {
         Ok(Self::Postgres(Box::new(options)))
     }
 
-    /// The name of the database, which defaults to the user's; `None` for SQLite.
+    /// The name of the database, which defaults to the user name; `None` for SQLite.
     #[doc(hidden)]
     pub fn database(&self) -> Option<&str> {
         match self {

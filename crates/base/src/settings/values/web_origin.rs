@@ -1,4 +1,5 @@
-//! Web origins (RFC 6454) and host names, normalised so that settings compare with request headers.
+//! Web origins (RFC 6454) and host names, normalised so that configured values can be compared with request
+//! headers.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -33,7 +34,8 @@ pub struct WebOrigin {
 }
 
 impl WebOrigin {
-    /// Accepts upper case, surrounding spaces, a trailing slash and the default port.
+    /// Parses `scheme://host[:port]`. Tolerates upper case, surrounding spaces, a trailing slash and an explicit
+    /// default port.
     pub fn parse(text: &str) -> Result<Self, InvalidOrigin> {
         if text.contains('*') {
             return Err(InvalidOrigin::Wildcard);
@@ -84,8 +86,8 @@ pub fn split_port(authority: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Whether a host is an IP address or `localhost` (RFC 6761). Browsers do not ask DNS for these, so
-/// they cannot be rebound.
+/// Whether a host is an IP address, `localhost` or a subdomain of `localhost` (RFC 6761). Browsers do not ask
+/// DNS for these, so they are safe from DNS rebinding.
 pub fn is_address_or_localhost(host: &str) -> bool {
     let last_label = host.rsplit('.').next().unwrap_or(host);
     last_label.eq_ignore_ascii_case("localhost")

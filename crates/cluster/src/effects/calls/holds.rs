@@ -1,6 +1,8 @@
-//! Holds: pauses that providers have requested from this node with `Retry-After`.
+//! Holds: pauses that providers (the external services being called) have requested from this node with
+//! `Retry-After`.
 //!
-//! Invariant: a hold ends only by expiring, never through a shorter hold or a successful in-flight attempt.
+//! Invariant: a hold ends only by expiring. Neither a later, shorter hold nor the success of an attempt that was
+//! already in flight ends it early.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

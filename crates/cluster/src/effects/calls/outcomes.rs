@@ -38,7 +38,7 @@ impl Aggregate for CallLog {
     type State = ();
     type Command = CallEvent;
     type Event = CallEvent;
-    /// Never returned.
+    /// Required by the trait, but `decide` never rejects.
     type Rejection = BookkeepingRejection;
 
     fn decide(
@@ -82,8 +82,8 @@ impl Outcomes {
         })
     }
 
-    /// Makes one attempt to look up the outcome. It sends a dry run with an impossible precondition, which is
-    /// accepted only if a reply is already stored under the key.
+    /// Makes one attempt to look up the outcome. It sends a dry run with an impossible precondition. If a reply is
+    /// stored under the effect's idempotency key, that reply is returned; otherwise the precondition fails.
     pub(in crate::effects) async fn find_within(
         &self,
         within: Duration,
@@ -108,7 +108,7 @@ impl Outcomes {
         Ok(Some(Stored { outcome, output }))
     }
 
-    /// Stores the output and returns the outcome. An earlier attempt's stored outcome wins.
+    /// Stores the output and returns the outcome. If an earlier attempt has stored an outcome, returns that instead.
     pub(super) async fn store_output(&self, output: &RawValue) -> Result<Outcome, RequestError> {
         self.store(returned(output.get())).await
     }
@@ -129,7 +129,8 @@ impl Outcomes {
         let mut envelope = self.envelope.clone();
         envelope.request.command = command.name;
         envelope.request.body = command.body.into();
-        // Request the event data now, because a replayed reply includes it only if the original reply did.
+        // Always ask for event data. `find_within` reads the output from the stored reply, which includes event data
+        // only if the request that stored it asked for it.
         envelope.request.representation = true;
         envelope
     }

@@ -1,8 +1,8 @@
 //! Admission control for one call name on this node: a concurrency limit and a circuit breaker.
 //!
 //! First attempts and retries have separate queues and breakers, so calls that always fail do not delay new ones. Each
-//! queue is served in arrival order. While a breaker is open, however, every second trial attempt goes to the newest
-//! call with the fewest attempts. That call is the least likely to fail for the same reason as the earlier ones.
+//! queue is served in arrival order. While a breaker is open, however, every second probe skips the queue: it goes to
+//! the newest of the calls with the fewest attempts, which is the least likely to fail as the older calls did.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -60,12 +60,12 @@ impl Lane {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Calls that a dispatcher is delivering.
+    /// The number of calls that dispatchers are delivering, whether their handler is running or they are waiting.
     pending: usize,
     in_flight: usize,
     circuits: [Circuit; 2],
     open_since: Option<Instant>,
-    /// The most recent error. It is cleared when a call next completes.
+    /// The most recent error. It is cleared by the next attempt that does not fail.
     last_error: Option<String>,
     /// The reason for the current `Retry-After` pause.
     hold: Option<String>,
@@ -82,7 +82,7 @@ impl State {
         self.circuits[Lane::Retry as usize].next_probe().is_some()
     }
 
-    /// Operators see a `Retry-After` pause as an open breaker.
+    /// Whether the status and gauges report the breaker as open, which they also do during a `Retry-After` pause.
     fn is_shown_open(&self) -> bool {
         self.is_open() || self.hold.is_some()
     }
@@ -99,10 +99,10 @@ pub(super) struct Provider {
     runner: Runner,
     state: watch::Sender<State>,
     /// One fair lock for first attempts and one for retries, each held by the attempt at the front of its queue.
-    /// The flag says whether the last slot went to the newest attempt.
+    /// The `bool` says whether that queue's previous slot skipped the queue and went to the newest waiter.
     lanes: [tokio::sync::Mutex<bool>; 2],
     waiters: [Waiters<Slot>; 2],
-    /// The keys of the attempts under way.
+    /// The idempotency keys of the attempts under way.
     claimed: Mutex<HashSet<String>>,
     gauges: [Gauge; 3],
     open_seconds: Gauge,
@@ -168,13 +168,14 @@ impl Provider {
         }
     }
 
-    /// Counts a call until the guard is dropped.
+    /// Counts a call as pending until the returned guard is dropped.
     pub(super) fn enter(self: &Arc<Self>) -> Pending {
         self.update(|state| state.pending += 1);
         Pending(Arc::clone(self))
     }
 
-    /// Claims `key`, waiting for any attempt that an earlier dispatcher left running.
+    /// Reserves the idempotency key `key` for one attempt. If an earlier dispatcher left an attempt with that key
+    /// running, waits for it to end.
     pub(super) async fn claim(self: &Arc<Self>, key: &str) -> Claim {
         loop {
             let is_free = self.claimed.lock().insert(key.to_owned());
@@ -185,7 +186,7 @@ impl Provider {
         }
     }
 
-    /// Waits until the attempt with this number may run. Safe to cancel.
+    /// Waits until an attempt may run. `number` counts the attempts of its call, from 1. Safe to cancel.
     pub(super) async fn admit(self: &Arc<Self>, number: u32) -> Slot {
         let lane = Lane::of(number);
         tokio::select! {
@@ -220,7 +221,7 @@ impl Provider {
                 (state.in_flight, state.circuits[lane as usize].next_probe())
             };
             match next_probe {
-                // It cannot fail: `self` holds the sender.
+                // `changed` fails only if the sender is dropped, and `self` holds it.
                 _ if in_flight >= self.settings.max_in_flight => drop(changes.changed().await),
                 Some(probe_at) if probe_at > Instant::now() => {
                     let _due_or_changed =
@@ -268,7 +269,8 @@ impl Provider {
             if matches!(lane, Lane::First) {
                 let circuit = &mut state.circuits[Lane::First as usize];
                 circuit.fail(Instant::now(), NO_JITTER);
-                // Time the next probe from this failure, so that hanging probes cannot fill every slot.
+                // Bring the next probe forward only now that this attempt has failed. If probes started at this short
+                // interval regardless, those that hang could fill every slot.
                 circuit.probe_by(Instant::now() + FIRST_ATTEMPT_INTERVAL);
             }
             if state.is_open() && !was_open {
@@ -280,7 +282,8 @@ impl Provider {
     fn update(&self, change: impl FnOnce(&mut State)) {
         self.state.send_modify(|state| {
             change(state);
-            // Without pending calls nothing probes the breaker, so it would stay open after leadership moves away.
+            // Close the breaker when no calls are pending, as after this node loses leadership. Nothing would probe
+            // it, so it would stay open.
             if state.pending == 0 {
                 state.hold = None;
                 state.close();

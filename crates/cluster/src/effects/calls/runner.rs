@@ -32,7 +32,7 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    /// The handler is cancelled at the timeout, and when this future is dropped.
+    /// Runs the handler once. It is cancelled after `timeout`, or when this future is dropped.
     pub(super) async fn run(
         &self,
         handler: Option<CallHandler>,

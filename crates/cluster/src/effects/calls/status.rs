@@ -13,7 +13,7 @@ use crate::routing::calls::Limit;
 /// How long a status request waits for a shard that has no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Ordered from best to worst. Sent as bincode, like the types below.
+/// The state of a circuit breaker, ordered from best to worst. Nodes exchange it and `CallStatus` as bincode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Breaker {

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// The number of an attempt, and its place in the order of arrival.
+/// An attempt's number within its call, and its order of arrival, reversed. So the lowest rank belongs to the
+/// newest of the waiters with the fewest attempts.
 type Rank = (u32, Reverse<u64>);
 
 #[derive(Debug)]
@@ -35,7 +36,7 @@ impl<T> Waiters<T> {
         receiver.await.ok()
     }
 
-    /// Sends `value` to the newest waiter with the fewest attempts. Returns it if nobody receives it.
+    /// Sends `value` to the newest of the waiters with the fewest attempts. Returns `Err(value)` if nobody receives it.
     pub(super) fn give_to_newest(&self, value: T) -> Result<(), T> {
         let newest = self.senders.lock().pop_first();
         match newest {

@@ -1,7 +1,8 @@
-//! Checks a scheduled command's permission again, just before its delivery.
+//! Checks again, just before a scheduled command is delivered, that its sender may send it.
 //!
-//! The policy and the views belong to higher layers, so the router's authorizer decides. Invariant: a command that was
-//! stored with its sender's roles and claims is not sent without that decision.
+//! The check needs the authorization policy and the views, which belong to higher layers, so it is delegated to the
+//! router's authorizer. Invariant: a command that was stored with its sender's roles and claims is never sent unless
+//! the authorizer allows it.
 
 use phalanx_actors::format::effects::PendingEffect;
 use phalanx_actors::format::erasure::{ERASE_COMMAND, REFUSED_CODE};
@@ -52,7 +53,7 @@ impl PermissionCheck {
         let is_allowed = authorizer.may_deliver(effect, authority.as_deref()).await?;
         let detail = "the sender no longer had the permission when the command was due";
         let code = match effect.delivery.command.name.as_str() {
-            // `phalanx doctor` and an alert report this code, so the failed erasure is noticed.
+            // Use the code of a refused erasure, which `phalanx doctor` and an alert report, so that it is noticed.
             ERASE_COMMAND => REFUSED_CODE,
             _ => "forbidden",
         };

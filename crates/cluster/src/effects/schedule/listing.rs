@@ -1,7 +1,8 @@
 //! Lists the schedules that have not ended.
 //!
 //! Each such schedule has a pending effect, so a shard's leader finds them in its effect queues: ready, timers and
-//! parked. The requesting node merges the results by *place*, which is a queue key without the shard prefix.
+//! parked. The requesting node merges the results in order of *place*: the effect's key in those queues, without the
+//! shard prefix.
 
 use std::time::Duration;
 
@@ -20,11 +21,11 @@ use super::Schedule;
 use crate::effects::client::{Call, Cursor, EffectsClient, unreadable};
 use crate::effects::delivery;
 
-/// Rows that are read at once.
+/// How many effects are read from the journal's index at once.
 const PAGE_ROWS: usize = 256;
-/// A leader returns a partial result after this many body bytes.
+/// A leader returns a partial result once the command bodies that it has found total this many bytes.
 const PAGE_BYTES: usize = 256 << 10;
-/// Targets that one listing reads at the same time.
+/// How many target aggregates one listing reads concurrently, to check whether they are erased.
 const CONCURRENT_READS: usize = 16;
 /// A leader returns a partial result after this time.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
@@ -88,7 +89,8 @@ pub async fn list(
         client.router.ask(shard, call, client.within)
     };
     let answers = try_join_all((0..client.router.shards()).map(ask)).await?;
-    // `None` marks where a leader stopped searching. The page must end there, or it could miss schedules.
+    // A `None` entry marks where a leader stopped searching. The page must end at the first one, or it could skip
+    // schedules of that shard.
     let mut merged = Vec::new();
     for (shard, Found { schedules, next }) in (0..).zip(answers) {
         merged.extend((schedules.into_iter()).map(|(place, it)| ((place, shard), Some(it))));
@@ -191,8 +193,8 @@ async fn matching(
         Err(error) if error.is_erased() => return Ok(None),
         Err(error) => return Err(unreadable(error)),
     };
-    // Skip stale rows. The timer's row lingers briefly after the command is sent, and the command's row lingers
-    // after the schedule ends.
+    // Skip stale effects: the timer stays in the index briefly after the command is sent, and so does the
+    // command's effect after the schedule ends.
     if state.has_ended() || state.is_sent == effect.delivery.timer.is_some() {
         return Ok(None);
     }
@@ -216,7 +218,7 @@ async fn matching(
     }))
 }
 
-/// Whether the schedule's id alone rules out the filter's target.
+/// Whether the schedule's id alone shows that its target is not the aggregate that the filter names.
 fn is_for_another(schedule: &StreamName, filter: &Filter) -> bool {
     let names = filter
         .aggregate_type

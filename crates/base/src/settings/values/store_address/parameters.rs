@@ -23,7 +23,7 @@ const PASSED_ON: [&str; 6] = [
     "user",
 ];
 
-/// Parameters that are applied here.
+/// Parameters that this module interprets itself, instead of passing them to sqlx in a URL.
 const APPLIED: [&str; 6] = [
     "host",
     "hostaddr",
@@ -63,9 +63,9 @@ const IGNORED: [&str; 20] = [
 /// A parameter that is accepted but cannot be enforced.
 struct Unenforced {
     name: &'static str,
-    /// The environment variable that libpq reads in its place.
+    /// The environment variable that libpq reads if the URL lacks the parameter.
     variable: Option<&'static str>,
-    /// Values that the driver already satisfies.
+    /// Values that need no warning, because the driver already behaves as they ask.
     satisfied: &'static [&'static str],
     instead: &'static str,
 }
@@ -225,13 +225,13 @@ impl PostgresUrl {
         Ok(url.with_tls(mode, parameters.roots()))
     }
 
-    /// Sets the TLS mode and roots. Given explicit roots, `tls_relay` trusts only those. Without them, any verifying
-    /// mode becomes `verify-full` against the system's roots.
+    /// Sets the TLS mode and the trusted root certificates. If `roots` is a file or PEM text, `tls_relay` trusts
+    /// only those certificates. Otherwise any verifying mode becomes `verify-full` against the system's roots.
     fn with_tls(mut self, mode: PgSslMode, roots: Roots) -> Self {
         use PgSslMode::{Disable, Require, VerifyCa, VerifyFull};
         let mode = match (mode, &roots) {
             (Disable, _) => Disable,
-            // Anybody can get a publicly issued certificate for some name, so the name must be checked.
+            // Anybody can get a certificate that the system's roots accept, so the host name must be checked too.
             (_, Roots::System) | (VerifyCa, Roots::Unset) => VerifyFull,
             (Require, Roots::File(file)) if !file.exists() => {
                 self.warnings.push(
@@ -279,7 +279,7 @@ impl<'a> Parameters<'a> {
             if !is_known(name) {
                 return Err(UNKNOWN_PARAMETER);
             }
-            // Earlier releases read `+` as a space, as do clients that write such URLs.
+            // Read `+` as a space: some clients encode spaces that way, and existing settings may rely on it.
             if value.contains('+') && !["application_name", "options"].contains(&name) {
                 warnings.push(format!(
                     "a `+` in `{name}` is read as a space, unlike in psql; write %2B for a plus"
@@ -298,13 +298,13 @@ impl<'a> Parameters<'a> {
         }
     }
 
-    /// Like [`Self::get`], but an empty value means the default.
+    /// Like [`Self::get`], but returns `None` for an empty value, so that the default applies.
     fn get_nonempty(&self, name: &str, variable: &str) -> Option<String> {
         self.get(name, Some(variable)).filter(|v| !v.is_empty())
     }
 
-    /// Passes `PASSED_ON` to sqlx as a URL, the only way it accepts `options`. The empty password stops sqlx from
-    /// reading a password file.
+    /// Builds sqlx's options from the `PASSED_ON` parameters. They are passed as a URL, because sqlx accepts the
+    /// `options` parameter in no other way. The URL's empty password stops sqlx from reading a password file.
     fn passed_on(&self) -> Result<PgConnectOptions, &'static str> {
         let mut url = "postgres:///?password=".to_owned();
         for (name, value) in &self.0 {
@@ -371,7 +371,7 @@ impl<'a> Parameters<'a> {
         let mode = self.get("sslmode", Some("PGSSLMODE"));
         let mode = match mode.map(|mode| mode.to_ascii_lowercase()).as_deref() {
             Some("disable") => return Ok(PgSslMode::Disable),
-            // sqlx's own `allow` never tries TLS.
+            // Treat `allow` as `prefer`, because sqlx's own `allow` never tries TLS.
             None | Some("allow" | "prefer") => PgSslMode::Prefer,
             // `no-verify` comes from node-postgres.
             Some("require" | "no-verify") => PgSslMode::Require,

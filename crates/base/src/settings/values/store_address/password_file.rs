@@ -1,7 +1,9 @@
 //! Looks up a password in `~/.pgpass`, or in the file that `passfile` or `PGPASSFILE` names.
 //!
-//! sqlx reads the file only once, matches sockets and the default database differently from libpq, and logs
-//! malformed lines. Invariant: no error contains any text of the file.
+//! sqlx's own lookup is not used, because it reads the file only once, matches sockets and the default
+//! database differently from libpq, and logs malformed lines.
+//!
+//! Invariant: no error contains any text of the file.
 
 use std::fs;
 use std::io;
@@ -10,13 +12,14 @@ use std::path::{Path, PathBuf};
 
 use sqlx::postgres::PgConnectOptions;
 
-/// The socket directory of Linux distributions, which libpq looks up as `localhost`.
+/// The default socket directory on Linux. For a connection through it, libpq searches the password file for
+/// the host `localhost`.
 const DEFAULT_SOCKET_DIRECTORY: &str = "/var/run/postgresql";
 
 /// The password files to search, and the connection to match.
 #[derive(Debug, Clone)]
 pub struct PasswordFile {
-    /// The named file, then the one in the home directory.
+    /// The file that `passfile` or `PGPASSFILE` names, if any, and then `~/.pgpass`.
     paths: Vec<PathBuf>,
     /// The names of the server, the preferred one first.
     hosts: Vec<String>,
@@ -70,7 +73,8 @@ impl PasswordFile {
         }
     }
 
-    /// Rereads the password. If all files fail, returns the first error.
+    /// Returns the password from the first file that has one for this connection, rereading the files on every
+    /// call. If none has, returns the first file's error.
     pub fn read(&self) -> Result<Password, NoPassword> {
         let results = self.paths.iter().map(|path| self.read_from(path));
         let found = results.reduce(|first, next| first.or_else(|error| next.or(Err(error))));
@@ -107,7 +111,7 @@ impl PasswordFile {
             });
         };
         let mut origin = format!("line {number} of {}", path.display());
-        // libpq stops at an unescaped `:`, but earlier releases did not, and files may rely on that.
+        // libpq ends the password at an unescaped `:`. Phalanx reads on, because existing files may rely on that.
         if field.matches(':').count() > field.matches("\\:").count() {
             origin += ", with an unescaped `:` read as part of the password";
         }
@@ -118,7 +122,8 @@ impl PasswordFile {
     }
 }
 
-/// Strips the first field if it is `*` or `value`. Colons within `value` need no escaping.
+/// Returns `line` without its first field if that field is `*` or `value`, and `None` otherwise. Colons
+/// within the field need no escaping.
 fn skip_field<'a>(line: &'a str, value: &str) -> Option<&'a str> {
     if let Some(rest) = line.strip_prefix("*:") {
         return Some(rest);

@@ -10,7 +10,7 @@ const BAD_ENCODING: &str = "it has a percent-encoded value that is not UTF-8";
 pub(super) const SEVERAL_HOSTS: &str =
     "it lists several hosts; use a single name that resolves to the primary";
 
-/// The text before the parameters, and the parameters.
+/// Splits a URL into the text before its query, and the query without the `?`.
 pub(super) fn split_query(text: &str) -> (&str, &str) {
     let start = text.find("://").map_or(0, |at| at + "://".len());
     let authority = text[start..].split('/').next().unwrap_or_default();
@@ -27,7 +27,7 @@ pub(super) fn split_query(text: &str) -> (&str, &str) {
     }
 }
 
-/// Decodes the URL before the query into parameters. Omitted parts are empty.
+/// Decodes the part of a URL before the query into (name, value) parameters. An omitted part gets an empty value.
 pub(super) fn parse_head(head: &str) -> Result<Vec<(&'static str, String)>, &'static str> {
     let rest = head.split_once("://").map_or(head, |(_, rest)| rest);
     let (authority, database) = rest.split_once('/').unwrap_or((rest, ""));
