@@ -79,7 +79,7 @@ impl Service {
             } => {
                 gap = timeline::gap_records(0, *start, router.now()).map_err(internal)?;
             }
-            // Stores the outbox's checkpoints, so that the promoted standby repeats few messages.
+            // Store the outbox's checkpoints before sealing, so that the promoted standby redelivers few messages.
             PhaseChange::Seal(_) if phase.is_serving() && phase.after(change).is_some() => {
                 router.prepare_transfer(leadership.shard()).await;
             }

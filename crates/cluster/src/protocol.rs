@@ -53,8 +53,8 @@ use phalanx_net::leader_cache::LeaderHint;
 /// not, provided that it is sent only to nodes that know it ([`RequestRef::known_since`]).
 pub const VERSION: u16 = 1;
 
-/// The protocol version from which commands may carry a principal and an occurrence time, and histories include
-/// those and the command's name.
+/// The first protocol version in which a command may carry a principal and an occurrence time, and in which a
+/// history includes these two and the command's name.
 pub const CIRCUMSTANCES_SINCE: u32 = 2;
 
 /// The maximum message size: the largest body that the settings allow, plus room for headers.
@@ -128,7 +128,8 @@ impl Response {
     }
 }
 
-/// An operation's result. Failed commands and transactions are always `Err`, never `Ok` with `Failed`.
+/// An operation's result. A failed command or transaction is always an `Err`, never an `Ok` that holds a `Failed`
+/// variant.
 pub(crate) type OperationResult = Result<Reply, RequestError>;
 
 /// Encodes `node`'s result.

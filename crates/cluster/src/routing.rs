@@ -1,14 +1,14 @@
 //! Routes a request to the leader of its stream's shard: locally if this node leads it, otherwise
 //! by forwarding.
 //!
-//! The router chooses the target, retries and gives up, but decides no command itself. Once an
-//! attempt may have stored something, the result is that of a later attempt with the same key, or
-//! "outcome unknown". Invariants:
+//! The router chooses the target node and decides when to retry or give up, but never decides a command itself. Once
+//! an attempt may have stored something, the caller gets either the result of a later attempt with the same
+//! idempotency key, or "outcome unknown". Invariants:
 //!
 //! - A command or a transaction is forwarded with the term of its intended leader and takes effect
 //!   in that term or never. An attempt in a later term therefore sees all effects of earlier attempts.
 //! - All attempts of a request carry one idempotency key, generated here if the client sent none.
-//! - A request that is waiting or in flight holds a permit of this node.
+//! - A request that is waiting or in flight holds one of this node's admission permits.
 //!
 //! ```text
 //! submit, transact, read_*, history -> here? -> CommandModel
@@ -142,8 +142,8 @@ impl Router {
         }))
     }
 
-    /// Stops waiting for leaders: waiting and future forwarded requests fail at once. The outcome of a command in
-    /// flight is unknown.
+    /// Stops forwarding, for shutdown. Requests that wait for a leader or a response fail at once, and so do later
+    /// requests that need forwarding. The outcome of a command in flight is unknown.
     pub fn end(&self) {
         self.0.ended.send_replace(true);
     }
@@ -250,7 +250,8 @@ impl Router {
         self.read_fresh_for(stream, None, within).await
     }
 
-    /// Like [`Self::read_fresh`], with the state presented for `audience`; `None` gives the raw state.
+    /// Like [`Self::read_fresh`], but returns the state as the type's `present` function shows it to `audience`. With
+    /// `None`, returns the raw state.
     #[doc(hidden)]
     pub async fn read_fresh_for(
         &self,
@@ -420,8 +421,8 @@ impl Router {
         }
     }
 
-    /// As [`Self::here`], but a read fails once this node loses its quorum: it may be queued after a command that
-    /// cannot commit.
+    /// Like [`Self::here`], but a read fails as soon as this node loses its quorum. Otherwise the read could hang,
+    /// queued after a command that cannot commit.
     async fn here_unless_cut_off(
         &self,
         cluster: &Cluster,
@@ -430,8 +431,8 @@ impl Router {
         term: Option<u64>,
     ) -> OperationResult {
         if operation.stores() {
-            // Bypass `select!`, which may yield before polling: commands are admitted in the order of their first
-            // polls.
+            // Commands are admitted in the order in which their futures are first polled. Avoid `select!`, which
+            // may yield before it polls the future, and so could reorder them.
             return self.here(stream, operation, term).await;
         }
         tokio::select! {
@@ -513,9 +514,9 @@ impl Cluster {
         is_quorum.unwrap_or_else(reaches_any)
     }
 
-    /// Whether this node can answer as a shard's leader. A lease outlasts the connections on which it was
-    /// granted, which is enough for reads. A command also needs a connected majority: otherwise it would enter
-    /// the log without a chance to commit, and its outcome would be unknown.
+    /// Whether this node can answer as a shard's leader. A read needs only the lease, which stays valid for a while
+    /// after the voters have disconnected. A command (`stores`) also needs a connected majority: otherwise it would
+    /// enter the log without a chance to commit, and its outcome would be unknown.
     fn can_answer(&self, me: NodeId, shard: ShardId, stores: bool) -> bool {
         !self.leaders.is_cut_off(shard) && (!stores || self.reaches_majority(me, shard))
     }
@@ -550,8 +551,8 @@ fn expect_answer(reply: Reply) -> Result<Answer, RequestError> {
     }
 }
 
-/// Truncates a page to [`PAGE_BYTES`], but never between the parts of one stored event, which share a sequence
-/// number.
+/// Truncates a page to [`PAGE_BYTES`]. Events that share a sequence number are parts of one stored event, and are
+/// never separated.
 fn truncate_page(mut page: HistoryPage) -> HistoryPage {
     let mut bytes = 0;
     let too_many = page.events.iter().find(|event| {

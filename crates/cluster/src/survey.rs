@@ -1,7 +1,7 @@
 //! Reads which aggregate types have shared a transaction, for `phalanx cluster plan`.
 //!
-//! The leaders read their pending effects and their whole logs, in pages of limited time. They keep nothing between
-//! pages, so a survey goes on across an election.
+//! Each shard's leader scans its pending effects and its whole log. It returns the results in pages, and spends a
+//! limited time on each. Leaders keep no state between pages, so a survey can continue after an election.
 
 mod summary;
 
@@ -24,13 +24,13 @@ pub use self::summary::TypeSummary;
 use super::routing::calls::{Bincode, Reply, Replying, ServiceCall, internal};
 use super::routing::{LeaderService, Router};
 
-/// How long a leader reads for one page, at most. It checks the time after each step.
+/// How long a leader may read for one page. It checks the time only between steps, so the last step may overrun.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 const STEP_BYTES: usize = 1 << 20;
 /// Effects per step. Small, because each may run module code.
 const STEP_EFFECTS: usize = 16;
 
-/// Where a survey resumes. The default is its start.
+/// Where a survey resumes. The default cursor starts a survey from the beginning.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Cursor {
     pub shard: ShardId,
@@ -97,7 +97,7 @@ pub fn serve(router: &Router, journal: Journal) -> impl Future<Output = ()> + us
     }
 }
 
-/// Reads one page, and returns the cursor of the next unless it was the last.
+/// Reads one page of the survey. Returns its summary and the next page's cursor, which is `None` after the last page.
 pub async fn page(
     router: &Router,
     cursor: &Cursor,

@@ -21,7 +21,7 @@ pub(crate) trait Answering: Debug + Send + Sync + 'static {
         false
     }
 
-    /// How long it has been unreachable.
+    /// How long the peer has been unreachable.
     fn away_for(&self, _peer: NodeId) -> Duration {
         Duration::ZERO
     }

@@ -33,8 +33,8 @@ use crate::routing::{LeaderService, Router};
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
 /// Values that one command claims concurrently.
 const CONCURRENT_CLAIMS: usize = 32;
-/// How often a command that waits for the unique values of existing aggregates to be indexed checks whether the
-/// indexing has begun.
+/// How often a waiting command checks whether the backfill has begun. The backfill claims the unique values of the
+/// aggregates that already exist.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sent as bincode since protocol 10. Add new variants only at the end.
@@ -89,8 +89,8 @@ pub fn start(
 }
 
 impl Service {
-    /// Fails unless the backfill has claimed the values of all existing aggregates. Waits for the backfill's first
-    /// step, which is all that a type with few aggregates needs.
+    /// Fails unless the backfill has claimed the values of all existing aggregates. If the backfill is only starting,
+    /// waits for its first step, because that step completes it for a type with few aggregates.
     async fn require_coverage(&self, gain: &Gain) -> Result<(), Failure> {
         if self
             .progress
@@ -115,7 +115,8 @@ impl Service {
         participants: &[StreamName],
         is_dry_run: bool,
     ) -> Result<Verdict, Failure> {
-        // Claim the lowest value first, so that two commands wanting the same values cannot each win one.
+        // Claim the lowest value first and alone. Otherwise two commands that want the same values could each win
+        // some of them, and both be rejected.
         let mut order = Vec::from_iter(0..gains.len());
         order.sort_by_key(|index| &gains[*index].value);
         let mut positions: Vec<Option<Position>> = vec![None; gains.len()];

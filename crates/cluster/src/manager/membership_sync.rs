@@ -1,9 +1,8 @@
 //! Polls the cluster membership and applies it to this node.
 //!
-//! Every second a node reads the membership, connects to exactly those members, announces its own
-//! attributes, drains if it is leaving, and lets `rebalancer` move replicas. A step that gets no
-//! answer is left to the next poll. Invariant: a node acts on the membership it read last, so all
-//! nodes converge.
+//! Every second a node reads the membership, connects to the listed members and no others, announces its own
+//! attributes, drains if it is leaving, and lets `rebalancer` move replicas. A step that gets no answer is
+//! retried at the next poll. Invariant: a node acts on the membership it read last, so all nodes converge.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +77,8 @@ impl MembershipSync {
                 settled = None;
                 let round = self.rebalancer.rebalance(&router).await;
                 if matches!(round, Round::Progress | Round::Stuck) {
-                    // The next steps rely on the cached leaders and voters.
+                    // A replica move can change a shard's leader and voters. Expire the cached ones, because the
+                    // next step of the move depends on them.
                     self.discovery.expire();
                 }
                 match round {
@@ -197,7 +197,8 @@ impl MembershipSync {
             address,
             zone: zone.clone(),
             incarnation: incarnation.clone(),
-            // Send an empty set for the default of all roles, because older releases do not know this field.
+            // All roles (the default) are sent as an empty set, which is not serialized, because older releases
+            // do not know this field.
             roles: if *roles == roles::all() {
                 BTreeSet::new()
             } else {

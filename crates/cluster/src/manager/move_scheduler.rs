@@ -19,14 +19,15 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct MoveScheduler {
     newest: u64,
-    /// The order in which the shards' moves were last refused. Numbers start at 1, and higher means more recent.
+    /// For each shard whose move was refused or stalled, the serial number of its last refusal. Numbers start
+    /// at 1, and higher means more recent.
     refused: BTreeMap<ShardId, u64>,
     /// The lowest learner lag of each shard, and when it was reached.
     lowest_lag: BTreeMap<ShardId, (u64, Instant)>,
 }
 
 impl MoveScheduler {
-    /// How many steps are at the back of the queue.
+    /// How many shards have a move that was refused or stalled, and so waits at the back of the queue.
     pub(super) fn refused_count(&self) -> usize {
         self.refused.len()
     }

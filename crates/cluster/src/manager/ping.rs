@@ -2,8 +2,8 @@
 //! updates and compare clocks.
 //!
 //! Pings detect a broken connection sooner than its keepalive does. They also tell a node about members that joined
-//! while it was down. It cannot always learn that from the membership shard's leader, because there may be no leader
-//! until it votes for the new member.
+//! while it was down. The node cannot always learn of them from the membership shard's leader, because that shard may
+//! need this node's vote for a new member before it has a leader.
 //!
 //! Missed rounds are counted instead of elapsed time, so a node that was itself paused does not
 //! suspect its peers. Invariant: only committed membership is passed on.
@@ -31,7 +31,7 @@ use crate::protocol::{self, WireError};
 
 /// Unanswered ping rounds after which a peer counts as silent.
 const MAX_MISSED_PINGS: u32 = 3;
-/// Longer than any keepalive: a ping ends with its answer or with its connection.
+/// Longer than any keepalive timeout, so that a ping stays pending until it is answered or its connection closes.
 const PING_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a node waits for a majority of clocks to agree before it first serves as a leader.
 const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,8 +96,8 @@ impl Pinger {
         }
     }
 
-    /// Fetches every member's status, and refreshes the cached leaders and membership. An operator may just have
-    /// changed either through another node.
+    /// Fetches every member's status, and refreshes the cached leaders and membership. Both caches may be stale,
+    /// because an operator may just have made a change through another node.
     pub(super) async fn refresh_views(&self) -> Vec<NodeView> {
         let (views, ()) = tokio::join!(self.node.views(), self.ask_for_members());
         for view in views.iter().filter(|view| view.node != self.node.me()) {
@@ -140,8 +140,8 @@ impl Pinger {
             self.node.leaders.set_silent(silent);
             self.update_reachability(&histories, silence);
             self.compare_clocks(&mut clocks);
-            // A peer treats pings as proof that requests reach it, so ping only if the request connection is up
-            // too.
+            // Pings and requests use separate connections. A peer takes our ping as proof that our requests can
+            // reach it, so ping only peers to which the request connection is up too.
             let peers = self.node.peers.peers().into_iter();
             for peer in peers.filter(|peer| self.node.peers.is_connected(*peer)) {
                 pings
@@ -199,8 +199,8 @@ impl Pinger {
         let began = tokio::time::Instant::now();
         while !clock.is_synchronized() {
             self.ping_once(self.node.peers.peers().into_iter()).await;
-            // After the timeout, use the best clock estimate so far. If no peer has replied, keep waiting instead,
-            // because this node could not reach a quorum anyway. That does not apply if it is a shard's only voter.
+            // After the timeout, accept the best clock estimate so far, provided that a peer has replied or this
+            // node is a shard's only voter. Otherwise keep waiting: this node could not reach a quorum anyway.
             let mut shards = self.node.groups.shards().into_iter();
             let is_sole_voter = shards.any(|it| it.voters == [self.node.me()]);
             if began.elapsed() >= CLOCK_SYNC_TIMEOUT && (is_sole_voter || clock.has_heard_a_peer())
@@ -248,7 +248,7 @@ impl Pinger {
         time
     }
 
-    /// Replies with the time, and with the membership if the peer's is older.
+    /// Replies with this node's time, and with its membership if that is newer than the peer's.
     pub(super) fn answer_ping(&self, from: NodeId, request: &[u8]) -> Result<Bytes, WireError> {
         self.pinged_by.lock().insert(from);
         let known: u64 = protocol::read_housekeeping(request)?;

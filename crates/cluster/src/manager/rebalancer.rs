@@ -1,10 +1,9 @@
 //! Moves replicas until their placement matches the membership.
 //!
-//! It runs only on the leader of the shard that stores the membership, and keeps no state except
-//! the [order of moves](super::move_scheduler). Each round collects the status of all nodes, plans,
-//! and asks the leaders of the affected shards to take one step. Invariant: two rebalancers, which
-//! can briefly coexist, are harmless, because each shard's leader decides a step against its own
-//! membership.
+//! The rebalancer runs only on the leader of the shard that stores the membership, and keeps no state except the
+//! [order of moves](super::move_scheduler). Each round collects the status of all nodes, plans, and asks the leaders
+//! of the affected shards to take one step. Invariant: two rebalancers, which can briefly coexist, are harmless,
+//! because each shard's leader checks a step against the shard's current Raft membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +36,7 @@ const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
 pub(super) struct Survey {
     pub(super) members: Vec<Member>,
     pub(super) copies: Vec<ReplicaSet>,
-    /// The learners' lag in entries, by shard.
+    /// For each shard with learners, the lag of its slowest learner, in log entries. `u64::MAX` if unknown.
     building: BTreeMap<ShardId, u64>,
     /// Every shard's leader responded, and none is changing its voters.
     pub(super) complete: bool,
@@ -116,7 +115,8 @@ impl Rebalancer {
             self.scheduler.lock().record_result(shard, true);
         }
         let waiting = self.confirm(router, &survey, planned, &mut progress).await;
-        // A damaged replica counts as pending work: it may be discarded by the next round, and can then be rebuilt.
+        // A damaged replica counts as pending work: it may have been discarded by the time of the next round,
+        // which can then rebuild it.
         let damaged = survey.copies.iter().any(|found| !found.damaged.is_empty());
         match (progress, planned || waiting || damaged || !survey.complete) {
             (true, _) => Round::Progress,
@@ -125,8 +125,8 @@ impl Rebalancer {
         }
     }
 
-    /// The members' most common replication factor, the larger on a tie. One misconfigured node must not reduce
-    /// everyone's replicas.
+    /// The replication factor that the most members have configured, the larger on a tie. The local setting alone
+    /// is not used, so that one misconfigured node cannot reduce every shard's replica count.
     pub(super) fn agreed_replication_factor(&self, views: &[NodeView]) -> usize {
         let own = self.node.membership.replication_factor;
         let others = views.iter().map(|view| view.node);
@@ -278,9 +278,11 @@ impl Rebalancer {
 }
 
 impl Survey {
-    /// Returns the joins and removals to confirm, and whether any is still pending. Uses the membership from the time
-    /// of this snapshot. With a newer membership, a leaving node could appear empty although it received a replica
-    /// after the snapshot.
+    /// Returns the joins and removals to confirm, and whether any other is still pending. `planned` says whether
+    /// this round has planned replica moves.
+    ///
+    /// Uses the membership from the time of the survey. A newer one could list a node as leaving that received a
+    /// replica after the survey, and that node would wrongly appear to hold none.
     pub(super) fn confirmations(&self, planned: bool) -> (Vec<MembersCommand>, bool) {
         let holds = |id: NodeId| {
             let mut copies = self.copies.iter();
@@ -323,7 +325,7 @@ pub(super) fn most_common<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Opt
     most.map(|(value, _)| value)
 }
 
-/// A shard as its leader sees it.
+/// The shard's status as its serving leader reports it, or `None` if no node in `views` serves as its leader.
 pub(super) fn leader_view(views: &[NodeView], shard: ShardId) -> Option<&ShardView> {
     let leads = views.iter().filter_map(|view| {
         let at = view.shards.iter().find(|found| found.shard == shard)?;
@@ -332,8 +334,8 @@ pub(super) fn leader_view(views: &[NodeView], shard: ShardId) -> Option<&ShardVi
     leads.max_by_key(|at| at.term)
 }
 
-/// Returns the damaged replicas to remove. A damaged replica that can still vote is kept while the quorum needs it,
-/// so that a dead voter can be replaced first.
+/// Returns the nodes whose damaged replica of the shard should be removed. A damaged replica that can still vote is
+/// kept while the quorum needs it, so that a dead voter can be replaced first.
 fn to_replace(views: &[NodeView], shard: ShardId) -> BTreeSet<NodeId> {
     let mut damaged = damaged(views, shard);
     let Some(leads) = leader_view(views, shard).filter(|_| !damaged.is_empty()) else {

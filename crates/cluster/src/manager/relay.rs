@@ -64,7 +64,7 @@ impl Relay {
         })
     }
 
-    /// A peer that reaches `node`, if this node does not.
+    /// Finds a peer that can relay to `node`. `None` if this node reaches `node` directly, or if no peer reaches it.
     async fn find_relay(&self, node: NodeId) -> Option<NodeId> {
         if self.node.reaches(node) {
             return None;

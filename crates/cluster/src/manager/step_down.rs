@@ -5,7 +5,7 @@
 //! accepted, the shard would lose its quorum, and even reads would fail. A full node does not hand over to another
 //! full node. It still takes part in elections, because a shard with a full leader can at least be read.
 //!
-//! Invariant: a node without space receives a shard only if the current leader must go.
+//! Invariant: leadership is transferred to a node with a full disk only if the current leader must step down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,7 +57,8 @@ impl StepDown {
                 self.transfers.hand_over_damaged().await;
                 self.hand_over_if_unfit().await;
                 if self.node.groups.is_full() {
-                    // Poll now: a shard may stall until this node learns that the quorum needs its replica.
+                    // Poll the peers now: a shard may stall until this full node learns that its replica is needed
+                    // for the quorum.
                     break;
                 }
             }
@@ -66,10 +67,10 @@ impl StepDown {
     }
 
     /// Records for each shard whether a majority of its voters has disk space, and whether it has a quorum without the
-    /// local replica. An unreachable voter counts as having no space, unless it went down recently. Such a voter may
-    /// just be restarting, and the others can use their disk reserve until it is back.
+    /// local replica. An unreachable voter counts as having no space. The exception is a voter that went down only
+    /// recently: it may just be restarting, and the others can use their disk reserve until it is back.
     ///
-    /// Shards without a local replica are queried only if their leader is in doubt, or this node is full.
+    /// A shard without a local replica is queried only if it may have no leader, or if this node's disk is full.
     pub(super) async fn check_voter_space(&self) {
         let mut asked = BTreeMap::new();
         for own in self.node.groups.shards() {

@@ -52,13 +52,13 @@ fn describe_zone(schema: &mut Schema) {
     }
 }
 
-/// Returns advice if there are too few shards for every member to lead one. A cluster that is no larger than the
-/// replication factor gets none, since it needs all its members anyway.
+/// Returns advice if there are too few shards for every member to lead one. There is no advice if the member count is
+/// at most the replication factor, since each member is then needed to hold replicas.
 ///
-/// Members that are down do not count: a joining node may be replacing one.
+/// Members that are down are not counted, because a joining node may be replacing one.
 pub fn too_few_shards(cluster: &ClusterView, replication_factor: usize) -> Option<String> {
-    // A joining node is listed with all roles until it announces its own. If it already holds a replica, it must
-    // have the `command` role.
+    // A joining node is listed with all roles until it announces its own, so its `command` role is only assumed
+    // (`is_expected`). Once it holds a replica, that role is certain.
     let is_expected = |m: &MemberView| m.role == MemberRole::Joining && m.leads + m.follows == 0;
     let is_up = |m: &MemberView| matches!(m.state, MemberState::This | MemberState::Connected);
     let can_lead = |m: &&MemberView| {

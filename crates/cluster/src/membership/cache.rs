@@ -1,11 +1,11 @@
 //! Caches the cluster membership and the initial members in `data_dir/members`.
 //!
-//! The initial members are written once, before bootstrap, and later edits of the config file do
-//! not change them. Updates older than the cached membership are ignored. A node that has been
-//! allowed to join never bootstraps, whatever its configuration said at its first start.
+//! The initial members are written before bootstrap. Once a log or a membership is stored, edits of the config file
+//! no longer change them. Updates older than the cached membership are ignored. A node that has been allowed to join
+//! never bootstraps, whatever its configuration said at its first start.
 //!
-//! Invariant: the cache is never ahead of `_members/cluster`. It may lag, and a node that was away
-//! starts from what it last knew.
+//! Invariant: the cache is never ahead of the membership aggregate, `_members/cluster`. It may lag, and a node that
+//! was down starts from the membership that it cached last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,7 +27,8 @@ use super::members::{InitialMember, MemberState, MembersState};
 const FILE: &str = "members";
 /// The members that `phalanx recover` declared lost. They count as removed even before `_members/cluster` says so.
 const LOST_FILE: &str = "lost";
-/// The schema from before roles. Still written while every member has all roles, so that a downgrade can read it.
+/// The schema version without members' roles. It is written while every member has all roles, so that an older
+/// release can read the file after a downgrade.
 const SCHEMA_WITHOUT_ROLES: u16 = 1;
 const SCHEMA: u16 = 2;
 
@@ -93,7 +94,8 @@ pub struct MembershipCache {
     founders: Mutex<BTreeSet<NodeId>>,
     heard: watch::Sender<Option<Arc<MembershipSnapshot>>>,
     lost: BTreeSet<NodeId>,
-    /// The directory held a cluster of one until this start.
+    /// This node was the only initial member until this start, but had stored no log or membership. Its initial
+    /// members were therefore taken from the settings again.
     has_started_over: bool,
     dir: Option<PathBuf>,
     /// Serializes updates: held while one is compared, persisted and published.
@@ -168,7 +170,8 @@ impl MembershipCache {
         dir.join(LOST_FILE).exists() && Self::cached_in(dir).is_none()
     }
 
-    /// Whether this node ran alone until this start, and has stored nothing.
+    /// Whether this start took the initial members from the settings again, after this node had been the only
+    /// initial member without storing a log or a membership.
     pub(crate) fn has_started_over(&self) -> bool {
         self.has_started_over
     }
@@ -253,10 +256,10 @@ impl MembershipCache {
         self.heard.subscribe()
     }
 
-    /// Stores a newer membership. Returns whether it was newer.
+    /// Stores `heard` if it is newer than the cached membership, and returns whether it was.
     ///
     /// # Errors
-    /// When it cannot be persisted; the cached membership then stays.
+    /// When it cannot be persisted. The cached membership is then unchanged.
     pub fn hear(&self, heard: MembershipSnapshot) -> io::Result<bool> {
         let _one = self.update_lock.lock();
         let old = self.heard();
@@ -292,8 +295,8 @@ impl MembershipCache {
         founders.filter(|id| self.standing(*id).is_none()).collect()
     }
 
-    /// Every member with its address, including this node, by id. Until a membership is cached, the configured
-    /// nodes.
+    /// The id and address of every member, including this node, sorted by id. Until a membership is cached, returns
+    /// the configured nodes instead.
     #[must_use]
     pub fn members(&self) -> Vec<(NodeId, String)> {
         let Some(heard) = self.heard() else {
@@ -318,9 +321,9 @@ impl MembershipCache {
         let heard = self.heard();
         let incarnation = |id: &NodeId| {
             let members = &heard.as_ref()?.members;
-            // Do not record the ids of the peers' data directories until this node is a member. Recording them
-            // would also bind this node to its current timeline, and it may still need to adopt that of a restored
-            // cluster.
+            // Leave out the peers' incarnations (the ids of their data directories) until this node is a member.
+            // Recording them would also bind this node to its current timeline, but if it joins a restored cluster,
+            // it must still be able to adopt that cluster's timeline.
             members.standing(self.me)?;
             let member = members.nodes.get(id)?;
             Uuid::parse_str(&member.incarnation).ok()

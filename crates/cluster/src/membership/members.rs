@@ -1,9 +1,9 @@
 //! The cluster membership, as the single instance of a hidden aggregate type.
 //!
-//! Ids and addresses are unique, a removed id is never reused, and at least one member always
-//! remains. The aggregate does not know where replicas are: the caller checks that before it sends
-//! `ConfirmRemoved` or `ConfirmJoined`. Invariant: its events are the only durable source of truth
-//! about members; everything else on a node is derived from them.
+//! Ids and addresses are unique, a removed id is never reused, and at least one member always remains. The aggregate
+//! does not know where replicas are, so the caller checks that a node's replicas have moved before it sends
+//! `ConfirmRemoved` or `ConfirmJoined`. Invariant: the aggregate's events are the only durable source of truth about
+//! members; everything else that a node knows about members is derived from them.
 //!
 //! ```text
 //! AddNode -> joining --ConfirmJoined--> member --RemoveNode--> leaving --ConfirmRemoved--> removed
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub struct Members;
 
 impl Members {
-    /// The one instance.
+    /// The id of the only aggregate of this type.
     const ID: &'static str = "cluster";
 
     /// The membership's stream.

@@ -12,10 +12,11 @@ use phalanx_actors::names::ShardId;
 pub use self::moves::{MAX_CONCURRENT_MOVES, Member, Move, ReplicaSet, next_moves, pending};
 use phalanx_net::NodeId;
 
-/// The replicas of every shard, by shard. The first of each is the node that should lead it.
+/// Returns the nodes that should hold each shard's replicas, indexed by shard. The first node of each list should
+/// lead the shard.
 ///
 /// `members` may be in any order and must not be empty; `factor` is capped at their number. Each shard in turn
-/// takes the least loaded members. Ties rotate, so that both replicas and leaders are spread.
+/// takes the least loaded members. Ties are broken round-robin, so that both replicas and leaders are spread.
 #[must_use]
 pub fn place(shards: u32, members: &[NodeId], factor: usize) -> Vec<Vec<NodeId>> {
     let mut members = members.to_vec();

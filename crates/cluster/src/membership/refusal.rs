@@ -8,13 +8,13 @@ use phalanx_base::util::files::{remove_if_present, replace_synced};
 use phalanx_net::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Hidden, so that the directory still counts as empty for a restore.
+/// A dotfile, so that a restore still regards the data directory as empty.
 const FILE: &str = ".founding-refused";
 
 /// Why a node has refused to bootstrap a cluster. Empty by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingRefusal {
-    /// The URL of the backup, if it was found to hold a cluster's history.
+    /// The URL of the backup, if the node refused because that backup already holds a cluster's history.
     pub backup: Option<String>,
     /// The initial members that, when last asked, already belonged to a cluster that does not know this data
     /// directory.

@@ -5,7 +5,7 @@
 
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 
-/// Marks a [`FailureKind::Internal`] failure as [`RequestError::StateTooLarge`].
+/// The `pointer` that marks a [`FailureKind::Internal`] failure as a [`RequestError::StateTooLarge`].
 const STATE_POINTER: &str = "/state";
 
 /// Why a request has no answer.

@@ -44,7 +44,8 @@ pub struct RecordsRequest {
 /// The first protocol version with [`StreamRequest`]. Every release of that version supports it.
 pub const STREAMS_SINCE: u32 = 2;
 
-/// Requests one aggregate's records. In the [`RecordsResponse`], `committed` is the responder's indexed position.
+/// Requests one aggregate's records. In the [`RecordsResponse`] to this request, `committed` is the position up to
+/// which the responder has indexed the shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamRequest {
     /// The shard.
@@ -53,7 +54,7 @@ pub struct StreamRequest {
     pub stream: String,
     /// The first event that is wanted.
     pub from_sequence: u64,
-    /// The position that the index must have reached.
+    /// The responder must have indexed the shard up to this position before it reads the records.
     pub until: u64,
 }
 
@@ -66,10 +67,10 @@ pub struct RecordsResponse {
     pub records: Vec<Record>,
 }
 
-/// Writes records.
+/// Encodes a `RecordsResponse`.
 ///
 /// # Errors
-/// When they are longer than a message can be.
+/// When the result would exceed the message size limit.
 pub fn records(answer: &RecordsResponse) -> Result<Bytes, WireError> {
     let bytes: usize = answer.records.iter().map(|r| 4 + r.bytes.len()).sum();
     seal(ValueType::Records, 64 + bytes, |out| {
@@ -83,7 +84,7 @@ pub fn records(answer: &RecordsResponse) -> Result<Bytes, WireError> {
     })
 }
 
-/// Reads records; they share the memory of the message.
+/// Decodes a `RecordsResponse`. Its records share the memory of `message`.
 ///
 /// # Errors
 /// See [`WireError`].

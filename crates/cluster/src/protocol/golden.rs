@@ -1,8 +1,8 @@
-//! The bytes of every message between nodes, as each version of the protocol has them.
+//! Golden tests for the bytes of every message between nodes, in each protocol version.
 //!
-//! `tests/golden/protocol_<version>.txt` holds a line for each form. A line of a version that was
-//! released is never edited: a node of that release writes and reads exactly these bytes. A message that
-//! changes gets a new version of the protocol, and lines in that version's file.
+//! `tests/golden/protocol_<version>.txt` has a line for each message variant. Never edit the lines of a released
+//! version: a node of that release writes and reads exactly these bytes. To change a message, add a protocol version
+//! and put the new lines in that version's file.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -61,8 +61,8 @@ fn recorded() -> RecordedEvent {
     }
 }
 
-/// The golden lines that pin each call's request and response. A new kind of call does not compile until it is
-/// named here, and fails until its lines are in a file.
+/// The names of the golden lines that pin a call's request and response. A new `CallKind` does not compile until it is
+/// listed here, and `every_kind_of_call_is_pinned` fails until its lines are in a golden file.
 fn pins(kind: CallKind) -> &'static [&'static str] {
     match kind {
         CallKind::Command | CallKind::Read | CallKind::History | CallKind::Past => {
@@ -113,7 +113,7 @@ fn every_kind_of_call_is_pinned() {
 #[test]
 fn every_form_of_a_question_and_of_an_answer_is_pinned() {
     let mut questions = BTreeSet::new();
-    // The retired variant, which no supported version sends.
+    // Response variant 7 is retired. No supported version sends it, so it has no golden line.
     let mut said = BTreeSet::from([7]);
     for (_, name, bytes) in lines() {
         if name.starts_with("question.") {

@@ -42,7 +42,7 @@ pub(crate) fn is_call(message: &[u8]) -> bool {
     message.first() == Some(&MARKER) || is_member_call(message)
 }
 
-/// Whether a call is for the receiver itself, whichever node leads the shard.
+/// Whether the call is to be handled by the member that receives it, even if that member does not lead the shard.
 pub(crate) fn is_member_call(message: &[u8]) -> bool {
     message.first() == Some(&MEMBER_MARKER)
 }

@@ -57,8 +57,8 @@ impl OperationRef<'_> {
         }
     }
 
-    /// Downgrades the operation for a peer's protocol version. Older releases have no `present` functions, so they
-    /// are not told who is reading.
+    /// Downgrades the operation for a peer's protocol version. Older releases have no `present` functions, which
+    /// adapt a state to its reader, so a `ClientRead` that needs none becomes a plain read without the reader.
     pub(crate) fn for_protocol(self, version: u32) -> Self {
         match self {
             Self::ClientRead(audience, sequence)

@@ -17,7 +17,7 @@ use super::{WireError, open, seal};
 /// The first protocol version with [`QueryRequest`]. Every release of that version supports it.
 pub const QUERIES_SINCE: u32 = 2;
 
-/// A name and its value, which may be any bytes.
+/// An HTTP header's name and value. The value may be any bytes.
 pub type Header = (String, Vec<u8>);
 
 /// A client's read-model request.
@@ -27,7 +27,7 @@ pub struct QueryRequest {
     pub posts: bool,
     /// Path and query.
     pub target: String,
-    /// The relevant headers.
+    /// The HTTP headers that are forwarded with the request.
     pub headers: Vec<Header>,
     /// How long the client has already waited.
     pub waited_ms: u32,
@@ -40,7 +40,7 @@ pub struct QueryRequest {
 pub struct QueryResponse {
     /// The HTTP status code.
     pub status: u16,
-    /// The relevant headers.
+    /// The HTTP headers that are passed back to the client.
     pub headers: Vec<Header>,
     /// The HTTP body.
     pub body: Bytes,
@@ -52,10 +52,10 @@ struct Head {
     headers: Vec<Header>,
 }
 
-/// Writes an answer.
+/// Encodes a `QueryResponse`.
 ///
 /// # Errors
-/// When it is longer than a message can be.
+/// When the result would exceed the message size limit.
 pub fn query_answer(answer: &QueryResponse) -> Result<Bytes, WireError> {
     let head = Head {
         status: answer.status,
@@ -68,7 +68,7 @@ pub fn query_answer(answer: &QueryResponse) -> Result<Bytes, WireError> {
     })
 }
 
-/// Reads an answer. Its body shares the memory of the message.
+/// Decodes a `QueryResponse`. Its body shares the memory of `message`.
 ///
 /// # Errors
 /// See [`WireError`].

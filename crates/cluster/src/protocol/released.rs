@@ -171,7 +171,7 @@ pub fn said(node: NodeId, said: &Response, _protocol: u32) -> Result<Bytes, Wire
     responses::encode_released(node, said)
 }
 
-/// Decodes a response about `stream`, with the responding node.
+/// Decodes a response about `stream`. Returns the id of the responding node and the response.
 ///
 /// # Errors
 /// See [`WireError`].

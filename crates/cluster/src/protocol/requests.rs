@@ -44,14 +44,14 @@ enum What<'a> {
     },
     /// A comparison with the state that hypothetical events would produce. The events follow in the body.
     Hypothetical,
-    /// A command with its origin, followed by its body.
+    /// A command with its origin (principal and occurrence time). The command's body follows the header.
     CommandWith {
         #[serde(borrow)]
         command: Command<'a>,
         principal: Option<&'a str>,
         occurred_at_us: Option<i64>,
     },
-    /// Like `CommandWith`, plus the id shared by a request's attempts.
+    /// Like `CommandWith`, plus `request_id`, which is the same in every retry of a request.
     Attempt {
         #[serde(borrow)]
         command: Command<'a>,
@@ -69,7 +69,7 @@ enum What<'a> {
         is_internal: bool,
         request_digest: Option<[u8; 16]>,
     },
-    /// The command name holds the transaction's name, and the body follows. Since protocol 8.
+    /// A transaction. `command.command` holds its name, and its body follows the header. Since protocol 8.
     Transaction {
         #[serde(borrow)]
         command: Command<'a>,
@@ -78,8 +78,8 @@ enum What<'a> {
         request_id: Option<u64>,
         request_digest: Option<[u8; 16]>,
     },
-    /// Reads the state at this sequence number, or the current state. The audience follows as JSON.
-    /// Since protocol 10.
+    /// Reads the state at this sequence number, or the current state if `None`. The `Audience`, which says who is
+    /// reading, follows the header as JSON. Since protocol 10.
     ClientRead(Option<u64>),
 }
 
@@ -255,7 +255,7 @@ fn transaction(envelope: &TransactionEnvelope) -> What<'_> {
     }
 }
 
-/// The principal, and the real-world time in microseconds.
+/// The request's principal, and its `occurred_at` time in microseconds since the Unix epoch.
 fn of_origin(request: &CommandRequest) -> (Option<&str>, Option<i64>) {
     let origin = request.origin.as_deref();
     let principal = origin.and_then(|origin| origin.principal.as_deref());

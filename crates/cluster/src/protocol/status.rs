@@ -14,7 +14,8 @@ use crate::membership::cache::MembershipSnapshot;
 pub const WITH_DAMAGE: Bytes = Bytes::from_static(b"damaged");
 /// A status request for the node only, without its shards.
 pub const WITHOUT_SHARDS: Bytes = Bytes::from_static(b"brief");
-/// Begins a status request that names shards, each as a little-endian `u32`. Earlier releases answer it with all shards.
+/// The prefix of a status request for specific shards. The shard ids follow, each as a little-endian `u32`. Earlier
+/// releases ignore the ids and report all shards.
 const ABOUT_SHARDS: &[u8] = b"shards";
 
 /// Writes a status request about these shards only.
@@ -23,7 +24,7 @@ pub(crate) fn about_shards(shards: &[ShardId]) -> Bytes {
     ABOUT_SHARDS.iter().copied().chain(numbers).collect()
 }
 
-/// The shards that a status request names; `None` if it is about all.
+/// Decodes the shards that a status request asks about. `None` if it is not a request for specific shards.
 pub(crate) fn read_about_shards(request: &[u8]) -> Option<Vec<ShardId>> {
     let numbers = request.strip_prefix(ABOUT_SHARDS)?.chunks(4);
     numbers

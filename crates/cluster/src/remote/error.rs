@@ -6,7 +6,8 @@ use phalanx_net::rpc::transport::CallError;
 
 use crate::protocol::WireError;
 
-/// Why a remote read failed, on either side of the call. A peer receives the text.
+/// Why a remote read failed, on either side of the call. If the serving node fails, the caller receives only the
+/// error's message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RemoteError {
     #[error(transparent)]

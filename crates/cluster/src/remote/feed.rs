@@ -1,14 +1,13 @@
 //! Serves the committed events of all shards on any node: from the local replica if there is one,
 //! otherwise from a member that has one.
 //!
-//! It follows other members' replicas of the shards that are needed here, and caches a bounded number
-//! of pages of their records.
-//! It exposes only records that the source member has committed, and never serves cached records to
-//! other nodes.
+//! For each shard that is read here, the feed polls the commit positions (heads) of other members' replicas, and
+//! caches a bounded number of pages of their records. It exposes only records that the source member has committed,
+//! and never serves cached records to other nodes.
 //!
-//! Invariant: records are requested by the position they follow and accepted only if they continue
-//! from it. Positions are the same on all replicas and commits are permanent, so there are no gaps
-//! or duplicates, whatever the source.
+//! Invariant: a fetch asks for the records after a position, and its response is accepted only if it continues from
+//! that position. Positions are the same on all replicas and commits are permanent, so there are no gaps or
+//! duplicates, whatever the source.
 //!
 //! ```text
 //! reader --read_committed--> local replica
@@ -52,7 +51,7 @@ use crate::remote::error::RemoteError;
 const TOTAL_BYTES: usize = 64 << 20;
 /// The largest page that is asked for.
 const PAGE_BYTES: usize = 512 << 10;
-/// The minimum page size, reached with very many shards.
+/// The smallest page that is asked for. Pages shrink to this size when very many shards share the cache.
 const MIN_PAGE_BYTES: usize = 16 << 10;
 /// How long a shard still counts as readable after its local replica has moved away. This node needs a moment to
 /// notice the move and start polling peers.
@@ -146,7 +145,8 @@ struct Inner {
 #[derive(Debug)]
 struct Remote {
     state: Mutex<State>,
-    /// Wakes the waiting readers, which are its only receivers.
+    /// Wakes the readers that are waiting for this shard's records. Nothing else subscribes, so the receiver count is
+    /// the number of waiting readers.
     changed: watch::Sender<()>,
 }
 
@@ -158,8 +158,8 @@ struct State {
     /// The highest commit position that any member has reported.
     known: u64,
     pages: Pages,
-    /// A replica may be read only once it has committed this position, so that erased data stays hidden. A local
-    /// `Full` replica is exempt. See [`Feed::hides_through`].
+    /// The position of the newest known erasure. A replica may be read only once it has committed this position, so
+    /// that erased data stays hidden. A local `Full` replica is exempt. See [`Feed::hides_through`].
     floor: u64,
     /// The start positions of the fetches in flight.
     fetching: BTreeSet<u64>,
@@ -287,8 +287,7 @@ impl Inner {
         copy == ReplicaState::Full || (copy.is_readable() && has_more())
     }
 
-    /// The local replica can serve a reader at position `after` only if its commit position is greater than the
-    /// returned one.
+    /// Returns the position that the local replica must have committed past to serve a reader at `after`.
     fn must_exceed(&self, shard: ShardId, after: u64) -> u64 {
         match self.remote(shard) {
             Some(remote) if self.copies.copy(shard) != ReplicaState::Full => {
@@ -397,7 +396,7 @@ impl Feed for ClusterFeed {
                 let readable = self.0.copies.copy(shard).is_readable();
                 let needed = self.0.must_exceed(shard, beyond);
                 tokio::select! {
-                    // The sender lives as long as `self`.
+                    // The result can be ignored: the sender lives as long as `self`, so the channel never closes.
                     _ = changed.changed() => {}
                     () = self.0.local.wait_committed(shard, needed), if readable => {}
                 }

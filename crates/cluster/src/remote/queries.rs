@@ -1,11 +1,11 @@
 //! Forwards read-model requests from a node without read models to a member that has them.
 //!
-//! It chooses the member and decides on failover. Requests and responses are opaque, and a request
-//! from another member is never forwarded again. Invariants:
+//! The forwarder chooses the member and decides on failover. It treats requests and responses as opaque, and never
+//! forwards a request that came from another member. Invariants:
 //!
 //! - A mutating request fails over only if the previous member certainly did nothing.
-//! - A node sticks to one member per store while that is available, so its clients' reads do not go
-//!   back in time.
+//! - For each read-model store, a node keeps using one member while that member is available, so that the node's
+//!   clients do not see older data than they saw before.
 //! - The number of requests in flight is bounded per store; any more are rejected immediately.
 //!
 //! ```text
@@ -65,7 +65,7 @@ pub struct Query {
     pub posts: bool,
     /// Path and query.
     pub target: String,
-    /// The relevant headers.
+    /// The HTTP headers to forward.
     pub headers: Vec<Header>,
     /// Whether the answer may be large.
     pub is_large: bool,
@@ -110,7 +110,8 @@ pub enum Unanswered {
 #[derive(Debug, Clone)]
 pub struct Queries(Arc<Inner>, Arc<Channel>);
 
-/// Per-store state, so that a slow store cannot exhaust the others' request limits.
+/// The forwarding state of one read-model store. Each store has its own request limit, so that a slow store cannot
+/// block queries to the others.
 #[derive(Debug)]
 struct Channel {
     /// The member that answered last.
@@ -132,7 +133,7 @@ struct Inner {
     me: NodeId,
     peers: Arc<dyn Peers>,
     roles: Arc<dyn Roles>,
-    /// Absent during startup and shutdown.
+    /// Answers peers' requests. Unset during startup, and no longer upgradable during shutdown.
     handler: OnceLock<Weak<dyn QueryHandler>>,
     by_store: Mutex<BTreeMap<String, Arc<Channel>>>,
     at_once: usize,
@@ -199,7 +200,7 @@ impl Queries {
         self.ask_until(query, whom, &|_| true).await
     }
 
-    /// [`Self::ask`] for a read, skipping members whose responses fail `is_usable`.
+    /// Like [`Self::ask`], but tries the next member if `is_usable` rejects a response. Use it only for reads.
     pub async fn ask_until(
         &self,
         query: &Query,

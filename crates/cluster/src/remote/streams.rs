@@ -2,8 +2,8 @@
 //! otherwise from a member that has one.
 //!
 //! Records from other nodes are never passed on to a third node. Invariant: a record is accepted only if it belongs
-//! to the requested stream and continues from the previous one. The serving replica's index covers the requested
-//! range, so the newest records cannot be missing.
+//! to the requested stream and continues from the previous one. The serving replica first waits until its index has
+//! reached the requested position, so no record up to that position can be missing.
 
 use std::fmt::Debug;
 use std::sync::Arc;

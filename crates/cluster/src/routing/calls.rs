@@ -1,7 +1,7 @@
 //! Typed calls to the services of leaders and members.
 //!
-//! Each call holds a [`Reply`], through which the service encodes its result and the caller decodes it, so the two
-//! cannot disagree on its type. A call may run more than once, so it must be safe to repeat.
+//! Each call holds a [`Reply`] that names its result type. The service encodes the result through it and the caller
+//! decodes by it, so they cannot disagree on that type. A call may run more than once, so it must be safe to repeat.
 
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -64,7 +64,8 @@ pub trait ServiceCall: Serialize + DeserializeOwned {
     }
 }
 
-/// Declares that a call is answered by a `T`. It takes no bytes in bincode; in JSON, mark it `#[serde(skip)]`.
+/// A marker field that declares that a call is answered by a `T`. In bincode it takes no bytes. In a call that is sent
+/// as JSON, mark the field `#[serde(skip)]`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply<T, C = Bincode>(PhantomData<(T, C)>);
 

@@ -23,7 +23,7 @@ impl Router {
         compiled.or_else(|| self.current_types().presents(kind)) == Some(true)
     }
 
-    /// Like [`Self::read_past`], with the state presented for `audience`.
+    /// Like [`Self::read_past`], but returns the state as the type's `present` function shows it to `audience`.
     #[doc(hidden)]
     pub async fn read_past_for(
         &self,
@@ -58,7 +58,7 @@ impl Router {
         operation: &Operation,
     ) -> Result<(), RequestError> {
         let kind = stream.aggregate_type();
-        // A sender with no negotiated protocol version may run an older release.
+        // If the sender's protocol version is unknown, treat it as an older release (`None` is less than any `Some`).
         if matches!(
             operation,
             Operation::Read | Operation::Past(At::Sequence(_))

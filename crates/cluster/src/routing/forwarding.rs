@@ -1,9 +1,10 @@
 //! The retry loop of one forwarded request.
 //!
-//! It calls the known leader, waits if there is none, retries on "not here" or a missing response,
-//! and gives up at the deadline. Once an attempt has had an unknown outcome, "not applied" is reported only if two
-//! conditions hold. A later attempt must have looked up the idempotency key and found nothing applied. And the
-//! earlier attempt must no longer be able to arrive ([`Unresolved`]).
+//! The loop calls the known leader, waits if there is none, retries on "not here" or a missing response, and gives up
+//! at the deadline. After an attempt with an unknown outcome, it reports "not applied" only if both of these hold:
+//!
+//! - A later attempt looked up the idempotency key and found nothing applied.
+//! - The earlier attempt can no longer reach the leader (see [`Unresolved`]).
 
 use std::time::Duration;
 
@@ -28,8 +29,8 @@ use crate::protocol::{self, OperationRef, OperationResult, Reply, RequestError, 
 /// The first pause between two attempts; each further one is twice as long.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
-/// The minimum time left for a retry. With less, it would probably time out and turn "not applied" into "outcome
-/// unknown".
+/// A retry starts only if at least this much time is left. A later one would probably time out, and so turn "not
+/// applied" into "outcome unknown".
 const MIN_ATTEMPT_DURATION: Duration = Duration::from_millis(10);
 /// How long a request waits for an elected leader to start serving before it retries.
 pub(crate) const TERM_START_TIMEOUT: Duration = Duration::from_secs(1);
@@ -84,9 +85,11 @@ struct Sent {
     indirect: bool,
 }
 
-/// Attempts of unknown outcome, which may still be in flight. A leader decides the requests of one connection
-/// in their order of arrival, and ignores a connection once its peer has opened a newer one. A new term ends
-/// all attempts of earlier terms. A relayed attempt takes another connection, so it may arrive in any order.
+/// The attempts with an unknown outcome, which may still be in flight.
+///
+/// A direct attempt cannot overtake an earlier direct one: a leader decides the requests of one connection in their
+/// order of arrival, and ignores a connection once its peer has opened a newer one. A relayed attempt uses another
+/// connection, so it may arrive before or after any other. No attempt can take effect once a later term has begun.
 #[derive(Debug, Default)]
 struct Unresolved {
     /// The newest term among the direct attempts.
@@ -245,8 +248,8 @@ impl<'a> ForwardingAttempts<'a> {
             }
             Some(led) if led.node == me => Box::pin(self.begin(led, leader_changes)).await,
             Some(led) if self.cluster.reaches(led.node) => {
-                // If a direct attempt found no leader, try a relay. The cached leader may have been replaced
-                // without knowing by whom, or one of the connections to it may be down.
+                // If a direct attempt found no leader, try a relay. The cached leader may have been deposed and not
+                // know its successor, or one of this node's connections to it may be down.
                 let is_stuck = self.leaderless_since.is_some() && !self.sent.indirect;
                 match is_stuck.then(|| self.pick_relay(Some(led.node))).flatten() {
                     Some(node) => {
@@ -371,7 +374,7 @@ impl<'a> ForwardingAttempts<'a> {
         let answered = tokio::select! {
             biased;
             answered = self.cluster.peers.call(to, lane, kind, message, left) => answered,
-            // A retry at the current leader can resolve the outcome.
+            // Stop waiting for this response: a retry at the current leader can resolve the outcome.
             () = until(leader_changes, should_abandon) => Err(CallError::Unknown {
                 to,
                 reason: "the called node is unresponsive, or the shard has a new leader".to_owned(),
@@ -528,7 +531,7 @@ impl<'a> ForwardingAttempts<'a> {
         tokio::select! {
             changed = leader_changes.changed() => {
                 self.backoff.reset();
-                // It cannot fail: the leader cache lives as long as the router.
+                // `changed` is never an error, because the leader cache lives as long as the router.
                 drop(changed);
             }
             () = tokio::time::sleep(pause) => {
@@ -547,8 +550,9 @@ impl<'a> ForwardingAttempts<'a> {
 
     /// Picks a connected peer other than the leader as a relay, round-robin.
     ///
-    /// A relay helps if only this node is cut off from the leader, but not during an election. So one is tried on
-    /// the first attempt, and then not again until the backoff reaches its maximum.
+    /// A relay helps if only this node is cut off from the leader, but not during an election. So a relay is tried
+    /// on the first attempt, and then not again until the backoff reaches its maximum. A voter that knows no leader
+    /// skips even that first try.
     fn pick_relay(&mut self, leader: Option<NodeId>) -> Option<NodeId> {
         let me = self.router.node_id();
         let first = self.attempts == 1 && (leader.is_some() || !self.is_voter(me));

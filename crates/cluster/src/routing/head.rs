@@ -19,8 +19,8 @@ use crate::membership::members::Members;
 use crate::protocol::{self, ReplicasRequest, ReplicasResponse};
 
 impl Router {
-    /// The last position of a shard according to its leader. It is at least every position that any
-    /// node has shown to a client before this call.
+    /// The last position of a shard according to its leader. No node has shown a higher position to a client before
+    /// this call.
     ///
     /// # Errors
     /// When no leader is reachable.
@@ -33,8 +33,8 @@ impl Router {
             Failure::new(FailureKind::NoLeader, detail)
         };
         let probe = probe_stream(shard, self.shards()).ok_or_else(unavailable)?;
-        // Use a historical read as a barrier: it confirms the leadership and waits for the proposals in flight. A
-        // follower may have streamed their events to a client before the leader has replied to their commands.
+        // Use a historical read as a barrier: it confirms the leadership and waits for the proposals in flight. The
+        // head must include those, because a follower may already have streamed their events to a client.
         let barrier = At::Time(Timestamp::UNIX_EPOCH);
         let (_, leader) = self.read_past(&probe, barrier, within).await?;
         let head = if leader == self.node_id() {
@@ -46,7 +46,8 @@ impl Router {
         head.ok_or_else(unavailable)
     }
 
-    /// The last acknowledged position; `None` after stepping down, when `released_position` returns 0.
+    /// The last position that this node has acknowledged as the shard's leader. `None` if it does not serve the
+    /// shard or steps down during the call, because `released_position` then returns 0.
     fn own_head(&self, shard: ShardId) -> Option<u64> {
         let term = self.0.model.serving_term(shard)?;
         let head = self.released_position(shard);

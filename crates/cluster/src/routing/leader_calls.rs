@@ -26,10 +26,10 @@ use super::{Cluster, Router};
 use crate::protocol::leader_calls::{self, LeaderCall};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
-/// The pause before restarting leader work. Without a quorum, a refused proposal ends the `Leadership` and another
-/// begins at once, so work that starts with a proposal would spin.
+/// The pause before restarting a leader's background work. Without a quorum, a refused proposal ends the `Leadership`,
+/// and a new one begins at once. Work that starts with a proposal would therefore spin without this pause.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
-/// How long a leader transfer waits for the services. The shard is served meanwhile.
+/// How long a leader transfer waits for the services' `prepare_transfer` calls. The shard is served meanwhile.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers calls on a shard's leader.
@@ -38,7 +38,7 @@ pub trait LeaderService: Debug + Send + Sync + 'static {
     /// caller retry.
     fn call(&self, leadership: Leadership, request: Bytes) -> Replying<'_>;
 
-    /// Answers a call about a shard to this member, whether or not it leads the shard.
+    /// Answers a call that is addressed to this member, whether or not it leads the shard that the call is about.
     fn call_member(&self, _shard: ShardId, _request: Bytes) -> Replying<'_> {
         let failure = internal("this service only accepts calls to a shard's leader");
         Box::pin(std::future::ready(Err(failure)))
@@ -106,7 +106,7 @@ impl Router {
         }
     }
 
-    /// Lets `service` answer the calls for `name` until it is dropped.
+    /// Routes the calls for `name` to `service`, for as long as the service is alive.
     #[doc(hidden)]
     pub fn serve_leader_calls(&self, name: &'static str, service: Weak<dyn LeaderService>) {
         self.0.leader_services.write().insert(name, service);

@@ -1,4 +1,5 @@
-//! Tells which revision of the modules a shard's leader has, which may be behind this node's.
+//! Reads a shard's marker, its minimum module revision, from the shard's leader. It may be older than this node's
+//! revision.
 
 use std::time::Duration;
 

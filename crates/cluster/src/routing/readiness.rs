@@ -1,20 +1,23 @@
 //! Readiness: whether each shard of this node has a known leader that is presumably still leading.
 //!
-//! Transient states do not make a node unready: an election or a member's restart is no reason to
-//! send traffic elsewhere, since the other nodes see the same. Invariant: a shard that was healthy
-//! within the last `lapse` is ready, and one that never was healthy is not.
+//! Transient faults do not make a node unready. An election or a member's restart affects the other nodes equally, so
+//! sending traffic to them would not help. Invariant: despite a transient fault, a shard is ready if it was healthy
+//! within the grace period `lapse`. A shard that never was healthy is not ready.
 //!
-//! Shards without a local replica are ignored. Otherwise one failed shard would make every node unready. For the same
-//! reason, a shard that has lost its quorum is ignored as long as another shard works. It stays ignored for one
-//! `lapse` after its quorum returns, so that it can elect a leader. There are two exceptions. A node with no replicas
-//! at all also checks the shards that it lacks. A node that reaches only a minority of the members ignores no shard.
+//! So that one failed shard does not make every node unready, the check ignores:
+//!
+//! - shards without a local replica, unless this node has no replicas at all;
+//! - a shard that has lost its quorum, as long as another shard works. It stays ignored for one `lapse` after its
+//!   quorum returns, so that it can elect a leader.
+//!
+//! A node that reaches only a minority of the members ignores no shard.
 //!
 //! After a start, a node is not ready until its replicas have nearly caught up. A rolling restart
 //! waits for that, because these replicas are needed for quorum once the next node stops.
 //!
-//! The leader cache names the last known leader even if this node has since been cut off. So the
-//! node must also reach a majority of the voters, since only then can one of them lead. Even a connected voter may be
-//! unable to vote, so the check also fails if the members report that nobody serves the shard.
+//! The leader cache names the last known leader even if this node has since been cut off, so a cached leader is not
+//! enough. The node must also reach a majority of the shard's voters. Even a connected voter may be unable to vote, so
+//! the check also fails if the members report that nobody serves the shard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -81,8 +84,8 @@ impl Router {
         cluster.map_or(Ok(()), |at| at.readiness.caught_up(&at.leaders))
     }
 
-    /// How long this node has been unable to reach some shard's quorum, which may have committed anything
-    /// meanwhile. Zero while it reaches every quorum.
+    /// How long this node has been unable to reach some shard's quorum. That shard may have committed events
+    /// meanwhile that this node does not know of. Zero while the node reaches every quorum.
     #[must_use]
     pub fn isolated_for(&self) -> Duration {
         let cluster = self.0.cluster.as_ref();
@@ -152,7 +155,8 @@ impl Readiness {
         }
     }
 
-    /// Returns the current health of each shard that affects this node's readiness.
+    /// Samples and records the health of all shards. Returns it only for those that count towards this node's
+    /// readiness.
     fn sample(
         &self,
         model: &CommandModel,
@@ -284,8 +288,8 @@ impl<'a> Reachability<'a> {
         ))
     }
 
-    /// Whether this node cannot reach a quorum of the shard, which could then commit without its knowledge. If the
-    /// voters are unknown, checks for a majority of all members instead.
+    /// Whether this node cannot reach a quorum of the shard, so that the shard could commit without this node's
+    /// knowledge. If the voters are unknown, checks for a majority of all members instead.
     fn is_isolated(&self, shard: ShardId) -> bool {
         !self
             .reaches_quorum(shard)
@@ -304,8 +308,8 @@ impl<'a> Reachability<'a> {
         self.reached.len() * 2 > self.cluster.peers.peers().len() + 1
     }
 
-    /// Whether the shard has a local replica. A group that is still starting has not reported its voters, so it is
-    /// recognized by being marked as lagging.
+    /// Whether the shard has a local replica. A local Raft group that is still starting has not reported its voters
+    /// yet. In that case the replica is recognized by its `is_behind` flag in the leader cache.
     fn is_own(&self, shard: ShardId) -> bool {
         let may_be = || self.cluster.leaders.is_behind(shard);
         self.is_voter(shard).unwrap_or_else(may_be) || self.model.refusal(shard).is_some()

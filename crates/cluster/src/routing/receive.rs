@@ -1,8 +1,8 @@
 //! Handles requests that other nodes forward to this one.
 //!
-//! It serves those it can in the requested term, forwards those that may be forwarded, and answers
-//! "not here" to the rest. It never retries: that is up to the node that received the request from
-//! the client.
+//! This node serves a request if it leads the shard (for a write, in the requested term). Otherwise it relays the
+//! request to the leader if that is allowed, or else answers "not here". It never retries: that is up to the node that
+//! received the request from the client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::versions::too_old;
 use super::{Cluster, Router};
 use crate::protocol::{self, Operation, OperationResult, Reply, RequestError, RequestHeader};
 
-/// Why a forwarded request gets no response. The peer receives the text.
+/// Why a forwarded request is refused instead of answered. The sender receives the error's message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub(crate) enum ReceiveError {
     Refused(String),
 }
 
-/// A large response, charged to this node's memory until the connection has taken it.
+/// A large response, which counts against this node's memory budget until the connection drops it.
 struct Charged {
     message: Bytes,
     _charge: Arc<Charge>,
@@ -77,8 +77,8 @@ impl Router {
         let mut route = self.route(cluster, from, shard, &header, &received);
         if matches!(route, Route::Soon) {
             Box::pin(self.wait_until_serving(cluster, shard, &header, &received)).await;
-            // A later attempt at this command may have been decided during the wait. To keep their order, this
-            // one is refused and its sender retries.
+            // A later attempt at the same write may have been decided during the wait, and attempts must be
+            // decided in order. So refuse a write, and let its sender retry.
             route = if received.borrowed().stores() {
                 Route::None
             } else {

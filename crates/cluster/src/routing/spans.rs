@@ -1,7 +1,7 @@
-//! The spans of a command or a transaction: `forward` at the node that received it, and `commit` at the leader.
+//! The tracing spans of a command or a transaction: `forward` at the node that received it, and `commit` at the leader.
 //!
-//! Each span becomes the request's `traceparent`, so events store the `commit` span. A request without a
-//! `traceparent`, such as an internal one, starts no trace.
+//! Each span replaces the request's `traceparent` with its own context, so stored events refer to the `commit` span.
+//! A request without a `traceparent`, such as an internal one, starts no trace.
 
 use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::names::{Position, StreamName};
@@ -27,7 +27,8 @@ impl Router {
         self.0.tracer.get()
     }
 
-    /// Starts the span of a step, and makes it the parent of what follows.
+    /// Starts the span named by `step` (`forward` or `commit`), and sets it as the write's `traceparent`, so that
+    /// later spans are its children. `None` if the write is not traced.
     pub(super) fn start_span(
         &self,
         step: &str,

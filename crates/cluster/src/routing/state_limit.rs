@@ -8,8 +8,8 @@ use phalanx_actors::request::Answer;
 use super::Cluster;
 use crate::protocol::{OperationResult, Reply, RequestError};
 
-/// The bytes allowed for everything in a reply other than aggregate states, when estimating its size. The same amount
-/// is allowed for each event in `Reply::Compared`.
+/// When a reply's size is estimated, this many bytes are added for everything other than aggregate states, and as many
+/// again for each event in a `Reply::Compared`.
 const ENVELOPE_BYTES: usize = 1024;
 
 impl Cluster {

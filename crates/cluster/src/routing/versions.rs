@@ -106,7 +106,8 @@ impl Router {
     }
 }
 
-/// Why node `to` cannot serve the operation, if its release predates it or the stream's id syntax.
+/// Returns an error message if node `to` runs a release that is too old for the operation, or for a stream id with a
+/// partition.
 pub(crate) fn too_old(
     cluster: &Cluster,
     to: NodeId,

@@ -1,4 +1,5 @@
-//! Routes commands and transactions on one path, which assigns the idempotency key, request id and term.
+//! Routes commands and transactions. Both take the same code path, which assigns the idempotency key, request id and
+//! term.
 
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ impl Write {
     }
 }
 
-/// The request for a command of a hidden aggregate. Its variant must have named fields.
+/// Builds the request for a command of a hidden aggregate. `command` must be an enum variant with named fields.
 pub fn command_request(command: &impl Serialize) -> Result<CommandRequest, Failure> {
     let tagged = serde_json::to_value(command).map_err(internal)?;
     let variant = tagged.as_object().and_then(|all| all.iter().next());
@@ -198,7 +199,8 @@ impl Router {
         let may_be_stored = unknown_in.is_some();
         let (mut result, node) = self.follow(attempts, operation, may_be_stored).await;
         spans::end_forward(forward, &result, node);
-        // The key was generated here, so any replay is of this request's own attempt.
+        // If the key was generated here, a reply marked `replayed` repeats an earlier attempt of this same request.
+        // To the client, it is the first reply.
         if !has_own_key && let Ok(reply) = &mut result {
             mark_as_original(reply);
         }

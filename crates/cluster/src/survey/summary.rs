@@ -87,7 +87,7 @@ impl TypeSummary {
             .collect()
     }
 
-    /// The share of these types in the recent events, from 0 to 1.
+    /// The fraction of the recent events that belong to these aggregate types, from 0 to 1.
     pub fn share(&self, types: &BTreeSet<String>) -> f64 {
         let (mut own, mut all) = (0_u64, 0_u64);
         for (kind, count) in self.hours.values().flatten() {

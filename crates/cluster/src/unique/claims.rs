@@ -1,9 +1,9 @@
-//! Reserves a unique value. The value's claim lists the aggregates that may have it, called holders. Each is asked
-//! whether it still does.
+//! Reserves a unique value. The value's claim lists the aggregates that may have it, called holders. Before the value
+//! is granted to another aggregate, each holder is asked whether it still has the value.
 //!
-//! Invariant: the claim's generation is read before a holder is asked, and the holder is removed only by
-//! compare-and-set on that generation. If the holder claims the value again meanwhile, the generation rises and the
-//! removal fails.
+//! Invariant: the claim's generation (its sequence number) is read before a holder is asked, and the holder is removed
+//! only by compare-and-set on that generation. If the holder claims the value again meanwhile, the generation rises
+//! and the removal fails.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use super::{CLAIM_TIMEOUT, Call, unavailable};
 use crate::routing::Router;
 use crate::routing::calls::internal;
 
-/// How long to wait for a holder's current command, which may itself be waiting for the requester.
+/// How long to wait for a holder's current command to be decided. The wait is bounded because that command may itself
+/// be waiting for the command that wants the value.
 const DECISION_WAIT: Duration = Duration::from_millis(500);
 /// The maximum number of holders that a claim lists. Without a limit, a placeholder value such as the empty string
 /// could list every aggregate.
@@ -30,7 +31,8 @@ const MAX_HOLDERS: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Holding {
     Has,
-    /// The aggregate does not have the value. Holds the position of its last record, or 0 if it has no records.
+    /// The aggregate does not have the value. The field is the position of the aggregate's last record, or 0 if it
+    /// has no records.
     Lacks(u64),
     /// The aggregate lacks the value, but a command in progress may add it.
     Undecided,
@@ -86,7 +88,7 @@ async fn committed(
     })
 }
 
-/// A claim as it was read, and the edits to it.
+/// A value's claim as it was read, with the changes made to it in memory since.
 #[derive(Debug, Default)]
 struct Claim {
     generation: u64,
@@ -113,8 +115,10 @@ impl Claim {
     }
 
     /// Asks each listed aggregate whether it still has the value. Removes those that do not, and returns the ids of
-    /// those that do. Aggregates in `exempt` stay listed without being asked: the current command may never be stored,
-    /// and they would then keep their values.
+    /// those that do.
+    ///
+    /// Aggregates in `exempt` are not asked, and stay listed. Even if the current command takes the value from them,
+    /// it may never be stored, and they would then still have the value.
     async fn ask_holders(
         &mut self,
         router: &Router,
@@ -183,8 +187,8 @@ impl Claim {
 }
 
 pub(super) enum Claimed {
-    /// The value was claimed. If a position is given, the command's events depend on the record there: a restore that
-    /// lacks that record drops them.
+    /// The value was claimed. A position names the claim's record, on which the command's events then depend: a
+    /// restore that lacks that record also drops those events.
     Granted(Option<Position>),
     Taken,
 }
@@ -197,9 +201,9 @@ pub(super) async fn take(
     is_dry_run: bool,
 ) -> Result<Claimed, Failure> {
     let (stream, holder) = (&gain.value.claim, &gain.holder);
-    // Most values are new, so try to create the claim without reading it first. A restore may keep the command's
-    // events even if it loses this new claim, because the backfill after the restore recreates the claim. So no
-    // position is returned.
+    // Most values are new, so try to create the claim without reading it first. No position is returned, because
+    // the command's events do not depend on a new claim: if a restore keeps the events but loses the claim, the
+    // backfill after the restore recreates it.
     if !is_dry_run
         && Claim::default()
             .store_with(router, stream, holder)
@@ -233,8 +237,8 @@ pub(super) struct Registered {
     pub(super) duplicates: Vec<String>,
 }
 
-/// Lists an aggregate that already has the value as a holder of the claim. With `trusts_full_list`, the existing
-/// holders are not checked once there are `MAX_HOLDERS` of them.
+/// Adds `holder`, an aggregate that already has the value, to the value's claim. If `trusts_full_list` is set and the
+/// claim already lists `MAX_HOLDERS` other aggregates, they are reported as duplicates without being asked.
 pub(super) async fn register(
     router: &Router,
     stream: &StreamName,

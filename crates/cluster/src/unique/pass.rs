@@ -213,7 +213,7 @@ impl Runner<'_> {
             streams
                 .insert(StreamName::new(self.code.aggregate_type, &finding.id).map_err(internal)?);
         }
-        // Check one aggregate at a time, since each check may query many others.
+        // Check one aggregate at a time, since each check may query many other holders of the same value.
         for stream in streams {
             let checked = self.check_all(&[stream], false).await?;
             keep_findings(pass, checked.findings);

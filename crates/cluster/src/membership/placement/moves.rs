@@ -1,16 +1,16 @@
 //! Plans the next few steps from the current replica placement towards the target.
 //!
-//! The plan depends only on the members and replicas, not on history: a node that takes over in the
-//! middle of a move sees it as a learner and continues. The planner never:
+//! The plan depends only on the members and replicas, not on history: a node that takes over planning in the middle
+//! of a move recognizes the move by its learner, and continues it. The planner never:
 //!
 //! - takes a step that leaves a shard without a reachable majority of voters with intact replicas;
-//! - drops a healthy replica before the incoming members have theirs;
-//! - relies on a corrupt replica. That is removed before any other step for its shard, and no
-//!   replacement is built in its place while it exists.
+//! - drops a healthy replica before the joining members have received their replicas;
+//! - relies on a corrupt replica. Such a replica is removed before any other step for its shard, and no new replica
+//!   of the shard is built on its node while it exists.
 //!
-//! Invariants: a step adds at most one replica of a shard and removes at most one. Each step
-//! reduces the number of misplaced replicas, or else zone crowding, or else load imbalance, and
-//! never increases an earlier one of these, so planning terminates.
+//! Invariants: a step adds at most one replica of a shard and removes at most one. Each step reduces one of three
+//! measures, in order of priority: misplaced replicas, zone crowding and load imbalance. It never increases a measure
+//! of higher priority, so planning terminates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +80,7 @@ pub fn next_moves(
         if moves.len() >= most || found.learners.is_empty() && !found.changing {
             continue;
         }
-        // An unwanted learner is removed by a step that changes no voter.
+        // If no learner should become a voter, the step keeps the current voters, which removes the learners.
         let voters = plan.continued(shard, &found.learners);
         moves.extend(plan.take(shard, voters));
     }
@@ -203,7 +203,7 @@ impl<'a> Plan<'a> {
         member.is_some_and(|member| member.reachable)
     }
 
-    /// How concentrated the voters are in zones; 0 is best.
+    /// A score for how many of the voters share a zone. 0, the best, means that no two do.
     fn crowding(&self, voters: &BTreeSet<NodeId>) -> usize {
         if !self.zones {
             return 0;
@@ -282,7 +282,7 @@ impl<'a> Plan<'a> {
             return self.without_damaged(found, *damaged_voter);
         }
         let gone = voters.iter().filter(|voter| !self.stays(**voter));
-        // Remove the leader last, when a remaining voter can take over.
+        // Remove unreachable voters first and the leader last, so that by then another voter can take over.
         let order = |node: &&NodeId| {
             (
                 self.is_reachable(**node),
@@ -323,8 +323,8 @@ impl<'a> Plan<'a> {
         (safe(found.voters) && safe(&rest)).then_some(rest)
     }
 
-    /// Lists the ways to improve the placement by replacing one voter. Each has a score, in which zone spread
-    /// counts before load.
+    /// Lists the voter sets that improve the placement by replacing one voter, each with a score. Higher is better,
+    /// and spreading over zones outranks balancing the load.
     fn exchanges<'b>(
         &'b self,
         found: Found<'b>,

@@ -1,4 +1,4 @@
-//! The messages that manage the cluster and read from other replicas.
+//! Golden tests for the messages that manage the cluster or read from other replicas.
 
 use std::collections::BTreeSet;
 

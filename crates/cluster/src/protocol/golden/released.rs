@@ -1,4 +1,4 @@
-//! The node's internal types keep release 0.2.0's wire format.
+//! Tests that the node's internal types keep release 0.2.0's wire format.
 
 use std::time::Duration;
 

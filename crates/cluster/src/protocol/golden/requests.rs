@@ -1,4 +1,4 @@
-//! Every form of a forwarded request.
+//! Golden tests for every variant of a forwarded request.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Every form of a response to a forwarded request.
+//! Golden tests for every variant of a response to a forwarded request.
 
 use std::time::Duration;
 

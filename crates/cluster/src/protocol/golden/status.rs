@@ -1,4 +1,4 @@
-//! Node status, in every protocol version.
+//! Golden tests for the node status messages, in every protocol version.
 
 use phalanx_net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
 use phalanx_net::status::{FollowerView, NodeView, ShardView};

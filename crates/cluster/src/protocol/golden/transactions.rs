@@ -1,4 +1,4 @@
-//! A forwarded transaction, and every form of its answer.
+//! Golden tests for a forwarded transaction and every variant of its response.
 
 use std::time::Duration;
 

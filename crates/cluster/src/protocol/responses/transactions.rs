@@ -11,8 +11,8 @@ use super::{
 };
 use crate::protocol::WireError;
 
-/// The outcome of a transaction. A failure of the whole request is not a variant here: it is encoded like a failed
-/// command, so that a relaying node can return it too.
+/// The outcome of a transaction. A failure of the whole request is not a variant here. It is sent as `What::Failed`,
+/// like a command's failure, so that a relaying node can report failures of both kinds of request in the same way.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Outcome<'a> {
     Accepted {
@@ -47,7 +47,8 @@ pub(super) enum Outcome<'a> {
     },
 }
 
-/// One item's result. Its position and `replayed` flag are the transaction's.
+/// The result of one item of a transaction. It has no position or `replayed` flag, because all items share those
+/// of the transaction.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ItemResult<'a> {
     stream: &'a str,

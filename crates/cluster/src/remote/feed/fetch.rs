@@ -22,7 +22,8 @@ use crate::remote::error::RemoteError;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member is avoided after a fetch from it has failed.
 const FAILED_PEER_BACKOFF: Duration = Duration::from_secs(1);
-/// Concurrent fetches per shard. Readers waiting for another position are woken when one ends.
+/// The maximum number of concurrent fetches per shard. A reader that cannot start its fetch is woken when another
+/// fetch ends, and tries again.
 const MAX_CONCURRENT_FETCHES: usize = 16;
 
 enum Choice {
@@ -151,7 +152,8 @@ impl State {
         after.max(self.floor.saturating_sub(1))
     }
 
-    /// Prefers the previous source if it has the records, else the most advanced member.
+    /// Chooses the member from which to fetch the records after `after`: the previous source if it has them, or else
+    /// the member with the highest commit position. Members in backoff are skipped.
     fn choose(&mut self, shard: ShardId, after: u64) -> Choice {
         let now = Instant::now();
         self.backoff_until.retain(|_, until| *until > now);
@@ -162,7 +164,7 @@ impl State {
             .filter(|(member, _)| !self.backoff_until.contains_key(member));
         let fit: Vec<(NodeId, u64)> = fit.map(|(member, head)| (*member, *head)).collect();
         let before = self.source.filter(|s| fit.iter().any(|(id, _)| id == s));
-        // Break ties differently for each shard.
+        // Break ties differently for each shard, to spread the fetches over the members.
         let turned = |id: NodeId| id.wrapping_add(u64::from(shard)) % 7;
         let furthest = fit.iter().max_by_key(|(id, head)| (*head, turned(*id)));
         if let Some(member) = before.or(furthest.map(|(id, _)| *id)) {

@@ -1,7 +1,7 @@
 //! Polls peers for their replicas' commit positions, and serves their polls.
 //!
-//! A long poll makes a commit known here at once, while an idle cluster exchanges one message per
-//! poll every ten seconds. Invariant: the state of a member that does not answer is not relied on.
+//! The polls are long polls: this node learns of a commit at once, and in an idle cluster each poll is repeated only
+//! every ten seconds. Invariant: a member that does not answer counts as having no replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::protocol::{self, ReplicasRequest, ReplicasResponse};
 /// How often the local replicas' state is checked.
 pub(super) const REPLICA_POLL_INTERVAL: Duration = GRANULARITY;
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Extra time for a long poll's response.
+/// How much longer than `LONG_POLL_TIMEOUT` the caller waits, to give the response time to arrive.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
-/// The timeout of one refresh attempt, for which a client is waiting.
+/// The timeout of one attempt in `Inner::refresh`. It is short because a client is waiting.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a refresh retries a connected member.
+/// How long `Inner::look_around` keeps retrying connected members that do not answer.
 const REFRESH_LIMIT: Duration = Duration::from_secs(3);
 /// The pause between polls of a member that supplies events. It is multiplied by the number of such members, to
 /// keep the total rate constant.
@@ -48,7 +48,7 @@ pub(super) enum PollRole {
 }
 
 impl Inner {
-    /// Polls one member about the `wanted` shards, until their sender is dropped.
+    /// Polls one member about the shards in the `wanted` channel, until that channel's sender is dropped.
     pub(super) async fn follow(
         self: Arc<Self>,
         member: NodeId,
@@ -103,7 +103,7 @@ impl Inner {
     }
 
     /// Fetches each shard's commit position from its leader and voters. If the voters are unknown, or some do not
-    /// report a replica, the leader may be elsewhere, so the remaining members are asked too.
+    /// report a replica, the shard's leader may be on another member, so the remaining members are asked too.
     pub(super) async fn look_around(&self, shards: &[ShardId]) {
         let deadline = Instant::now() + REFRESH_LIMIT;
         let mut first: BTreeMap<NodeId, BTreeSet<ShardId>> = BTreeMap::new();
@@ -236,8 +236,8 @@ pub(crate) async fn serve_replicas(
         .iter()
         .filter_map(|(shard, head)| Some((*shard, (*head)?)))
         .collect();
-    // A one-off request (zero wait) must see every position that was acknowledged to a client. A long poll must see
-    // only positions whose records can already be fetched.
+    // A one-off request (zero wait) must be told every position that was acknowledged to a client. A long poll must
+    // be told only positions whose records can already be fetched.
     let head = |shard| {
         let released = wait
             .is_zero()

@@ -1,10 +1,9 @@
 //! A bounded cache of one shard's records fetched from other nodes.
 //!
-//! Records with a gap between them are rejected. Invariant: a read after a position starts at the
-//! very next position.
+//! Invariant: a read of the records after a position returns them from the very next position, without gaps.
 //!
-//! A cached page may hold an aggregate erased since the fetch. So a page is kept only as long as this node also
-//! fetches every later record, and would therefore see the tombstone.
+//! A cached page may hold an aggregate that was erased after the fetch. So a page is kept only as long as this node
+//! also fetches every later record, and would therefore see the erasure's tombstone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,11 +11,13 @@ use std::time::Duration;
 use phalanx_actors::format::record::Record;
 use tokio::time::Instant;
 
-/// The maximum number of pages cached per shard. Pages at the log's end are small.
+/// The maximum number of pages cached per shard. The byte limit alone would allow very many, because pages fetched at
+/// the end of the log are small.
 const MAX_PAGES: usize = 64;
 /// The memory overhead of a record.
 const RECORD_BYTES: usize = 160;
-/// The time that readers have to fetch newly committed records, before older pages expire.
+/// The interval between expiry checks. A page is evicted unless, within this time, readers fetch the later records up
+/// to the commit position that was known at the previous check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
@@ -41,7 +42,8 @@ struct Page {
 }
 
 impl Pages {
-    /// About `max_bytes` of the records after a position, and their last position; `None` if none is cached.
+    /// Returns about `max_bytes` of the records after position `after`, and the last position that they cover. `None`
+    /// if the next record is not cached.
     pub(super) fn read(&self, after: u64, max_bytes: usize) -> Option<(Vec<Record>, u64)> {
         let page = self.covering(after)?;
         let mut bytes = 0_usize;

@@ -1,9 +1,9 @@
 //! Chooses which shards this node reads from other members, and which members it polls for them.
 //!
-//! A shard without a full replica here is followed while it is needed: a reader waits for it, or has
-//! recently read it or asked for its position. One replica is its *source*, preferably the leader,
-//! which knows of a commit first. The other voters are *standbys*, which are polled slowly. Their positions show when
-//! the source has stalled, and they supply records until a new source is chosen.
+//! A shard without a healthy local voter is *followed*, meaning that its remote replicas are polled, while a reader
+//! waits for it, or has recently read it or asked for its position. One replica is its *source*, preferably the
+//! leader, which knows of a commit first. The other voters are fallbacks (`PollRole::Standby`), and are polled slowly.
+//! Their positions show when the source has stalled, and they supply records until a new source is chosen.
 //!
 //! Invariant: an unfollowed shard has no `heads` and counts as unreadable, so its stale position is never
 //! mistaken for current.
@@ -64,8 +64,8 @@ impl Following {
         };
     }
 
-    /// Chooses the replica to follow. Prefers the leader, then the current source. If both lag, picks the most
-    /// advanced replica.
+    /// Chooses the source: the leader, or else the current source, unless they lag. Otherwise picks the replica with
+    /// the highest commit position.
     fn choose(&mut self, heads: &BTreeMap<NodeId, u64>, leader: Option<NodeId>) {
         let keeps_up = |member: &NodeId| {
             let head = heads.get(member);
@@ -135,7 +135,8 @@ fn report_followed_shards((member, role): (NodeId, PollRole), shards: usize) {
 }
 
 impl Inner {
-    /// Reads the local replicas' states, and wakes the readers of those that changed.
+    /// Returns the state of each shard's local replica, and wakes a shard's readers if its state differs from
+    /// `before`. Also updates which shards are needed, and expires cached pages.
     fn refresh_local_states(&self, before: &[ReplicaState], needs_all: bool) -> Vec<ReplicaState> {
         let mut copies = Vec::with_capacity(self.shards.len());
         let mut informed = None;
