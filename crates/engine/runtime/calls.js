@@ -1,18 +1,18 @@
-// Runs `request` and `response` of a module's calls, and checks what they return.
+// Runs the `request` and `response` functions of a module's calls to other services, and validates what they return.
 
 import { withClock } from "./clock.js";
 import { ContractError, fields, isPlain, kindOf, parseExactly, seal, sealObject, text } from "./json.js";
 import { conform } from "./schema.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-/** Mirrors `crates/outbox/src/endpoints.rs`, which checks again. */
+/** The headers that a call may not set. `crates/outbox/src/endpoints.rs` enforces the same list. */
 const RESERVED_HEADER = /^(host|content-length|transfer-encoding|connection|upgrade|te|trailer|expect|accept-encoding|proxy-authorization)$/;
 const MAX_CODE_BYTES = 200;
 const MAX_OUTPUT_BYTES = 65_536;
 
 /**
  * @param {Record<string, any>} call
- * @param {unknown} body Its input, as it is stored.
+ * @param {unknown} body The call's input, in its stored form.
  * @param {string} key
  * @returns {{method: string, target: string, headers: Record<string, string>, body: string | null}}
  */
@@ -35,7 +35,8 @@ export function buildRequest(call, body, key, time = 0) {
 }
 
 /**
- * Whether a status leaves the call's outcome unknown. As in `crates/outbox/src/endpoints.rs`.
+ * Whether an HTTP status leaves the call's outcome unknown, so that the call is retried. Must match the statuses in
+ * `crates/outbox/src/endpoints.rs`.
  * @param {number} status
  */
 export function isRetried(status) {
@@ -44,7 +45,7 @@ export function isRetried(status) {
 
 /**
  * @param {Record<string, any>} call
- * @param {unknown} body Its input, as it is stored.
+ * @param {unknown} body The call's input, in its stored form.
  * @param {{status: number, headers: Record<string, string>, text: string}} reply
  * @returns {{output: unknown} | {rejection: string} | {retry: string}}
  */

@@ -1,4 +1,4 @@
-// The running function's access to the clock and time zones under `api: 2`. Unused under `api: 1`.
+// Controls whether the running module function may read the clock and use time zones. Only `api: 2` modules use this.
 
 /**
  * Epoch milliseconds, or `null` where the clock is forbidden. It is 0 while a module loads.
@@ -8,7 +8,7 @@ let time = 0;
 let hasZones = true;
 let readings = 0;
 /**
- * The error from a forbidden clock or zone access. Libraries swallow it, so `withClock` rethrows it.
+ * The error from a forbidden use of the clock or of time zones. A library may swallow it, so `withClock` rethrows it.
  * @type {Error | undefined}
  */
 let refusal;
@@ -61,7 +61,8 @@ export function clockReadings() {
 }
 
 /**
- * Passes the time to `action`. If the clock is forbidden, the error is deferred to `withClock`.
+ * Calls `action` with the current time. If reading the clock is forbidden, `action` gets 0 instead, and the enclosing
+ * `withClock` throws the error when it ends.
  * @template T
  * @param {(time: number) => T} action
  */

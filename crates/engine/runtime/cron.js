@@ -8,7 +8,7 @@ const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 const MONTH_DAYS = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 /**
- * The values of each field, in order. `days` is null for the last day of the month.
+ * Returns the values that each field of the expression matches. `days` is null for `L`, the last day of the month.
  * @param {string} expression
  */
 export function parseCron(expression) {

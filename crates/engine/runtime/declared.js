@@ -3,11 +3,11 @@
 
 import { ContractError, isPlain } from "./json.js";
 
-/** A schema without these keywords, such as `{}`, keeps all fields. */
+/** An object keeps all its fields if its schema (`{}`, for example) has none of these keywords. */
 const OBJECT_KEYWORDS = ["type", "properties", "patternProperties", "additionalProperties", "unevaluatedProperties", "required", "dependentSchemas", "if"];
 
 /**
- * Refuses the references that `declaredPart` cannot follow.
+ * Throws if the schema `root` has a reference that `declaredPart` cannot resolve.
  * @param {object} root
  * @param {string} path
  */
@@ -52,7 +52,7 @@ export function declaredPart(root, value, schemas = [root]) {
 }
 
 /**
- * A schema, and those of its subschemas that describe the same value.
+ * Returns `schema` and those of its subschemas (under `$ref`, `allOf`, `anyOf` etc.) that apply to `value` itself.
  * @type {(root: object, schema: any, value: object) => Record<string, any>[]}
  */
 function applicable(root, schema, value) {
@@ -65,7 +65,8 @@ function applicable(root, schema, value) {
 }
 
 /**
- * Whether a value meets a schema's `type`, `const`, `enum` and `required`, at any depth. Every valid value does.
+ * A partial validation: checks only `type`, `const`, `enum` and `required`, at any depth. It never rejects a valid
+ * value, but may accept an invalid one.
  * @type {(root: object, schema: any, value: any) => boolean}
  */
 function fits(root, schema, value) {

@@ -32,8 +32,8 @@ const KINDS = {
 const KIND_NAMES = Object.keys(KINDS);
 
 /**
- * @param {unknown} returned What `effects` or `erase` has returned.
- * @param {number} event The index of their event in its command.
+ * @param {unknown} returned What the module's `effects` or `erase` function has returned.
+ * @param {number} event The index, among its command's events, of the event that sets off these effects.
  * @returns {{event: number, action: Record<string, any>}[]}
  */
 export function readEffects(returned, event) {
@@ -100,7 +100,7 @@ function reply(value, key) {
 }
 
 /**
- * Rounded up, so that a timer never fires early.
+ * Validates a time in epoch milliseconds. Rounds it up, so that a timer never fires early.
  * @param {unknown} value
  * @param {string} subject
  */

@@ -1,4 +1,4 @@
-// The globals that a module sees: nothing that differs between two runs, and the few web APIs that schema
+// Sets up the globals that a module sees. Removes everything nondeterministic, and adds the few web APIs that schema
 // libraries expect.
 
 /**
@@ -42,7 +42,8 @@ function dateWithoutClock() {
   const noClock = unavailable("the current time", "use `context.now` or `meta.time`");
   /** @this {unknown} */
   Date.now = function now() {
-    // lodash calls this function unbound while it loads. The globals are frozen once loading has ended.
+    // lodash calls `Date.now` without a `this` while it loads, so return NaN then instead of throwing. The module is
+    // still loading as long as the globals are not frozen.
     return this === undefined && !Object.isFrozen(globalThis) ? NaN : noClock();
   };
   const guarded = new Proxy(Date, {

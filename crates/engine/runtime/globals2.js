@@ -115,7 +115,7 @@ function installSort(prototype, sortWith, copy) {
 }
 
 /**
- * Whether a key is a symbol or cannot name a variable, like `~effect/Fiber/currentFiber`.
+ * Whether a global's key is a symbol, or a string that cannot be a variable name, like `~effect/Fiber/currentFiber`.
  * @param {string | symbol} key
  */
 function isLibraryKey(key) {

@@ -13,7 +13,8 @@ import { VALUE_TAKEN } from "./unique.js";
  * @param {string} json The request's body, or a CloudEvent.
  * @param {Record<string, string>} headers
  * @param {string} [defaultId] The broker message's id, which is used if the inbox's `id` function finds none.
- * @returns {{refusal: string} | {id: string | null, commands: InboxSend[]}} A CloudEvent has an id of its own.
+ * @returns {{refusal: string} | {id: string | null, commands: InboxSend[]}} `id` is null if the inbox has no `id`
+ * function. The CloudEvent's own id is then used.
  */
 export function receive(runner, name, json, headers, defaultId) {
   const inbox = runner.module.inboxes[name];
@@ -30,7 +31,7 @@ export function receive(runner, name, json, headers, defaultId) {
   runner.enter(`the inbox ${name}`, "", "map");
   const returned = inbox.map(body, headers);
   if (isPlain(returned) && returned.refuse !== undefined) return { refusal: text(returned.refuse, "`refuse`") };
-  // A forgotten `return` would lose events silently.
+  // Treating `undefined` as no commands would silently lose events if the author of `map` forgot a `return`.
   if (!Array.isArray(returned)) throw new ContractError(`the function must return an array of commands or {refuse}, but returned ${kindOf(returned)}`);
   return { id, commands: Array.from(returned, (it) => ({ ...readMapped(it), retryable: retryableCodes(runner, it) })) };
 }

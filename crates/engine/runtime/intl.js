@@ -5,14 +5,14 @@ import { checkZones, withNow } from "./clock.js";
 
 /**
  * @typedef {object} Zones
- * @property {(name: string) => string | undefined} zoneName Its spelling in the database.
+ * @property {(name: string) => string | undefined} zoneName The zone's name as the time zone database spells it.
  * @property {(name: string, time: number) => number} zoneOffset Seconds east of UTC.
  */
 /** @typedef {Record<string, any>} Options */
 
 const DIGITS = ["numeric", "2-digit"];
 const WORDS = ["long", "short"];
-/** The supported values of each option of the standard, apart from `timeZone` and `hour12`. */
+/** The values that this subset supports for each `DateTimeFormat` option, apart from `timeZone` and `hour12`. */
 const OPTIONS = {
   calendar: ["gregory", "iso8601"],
   numberingSystem: ["latn"],
@@ -35,7 +35,8 @@ export const DATE_FIELDS = ["weekday", "year", "month", "day"];
 export const TIME_FIELDS = ["hour", "minute", "second", "fractionalSecondDigits"];
 
 /**
- * Patterns for a numeric and a named month, keyed by the fields shown.
+ * Date patterns, keyed by the fields shown. In each entry, the first is for a numeric month and the second for a
+ * month name.
  * @type {Record<string, string[]>}
  */
 const DATE_PATTERNS = {
@@ -153,7 +154,7 @@ export function dateTimeFormatOf(zones) {
 
     /** @returns {(date?: unknown) => string} */
     get format() {
-      // V8 emits the narrow space only in `formatToParts`.
+      // Match V8, which puts a narrow space before AM or PM in `formatToParts`, but a plain space in `format`.
       return (date) => this.formatToParts(date).map((part) => part.value).join("").replace("\u202f", " ");
     }
 
@@ -216,16 +217,17 @@ function patternOf(options) {
   if (options.hour12) time += "\u202f{dayPeriod}";
   if (options.timeZoneName && time === "{hour}") refuse();
   if (options.timeZoneName) time += time ? " {timeZoneName}" : "{timeZoneName}";
-  // Supports only the format that temporal-polyfill requests. This calendar's era is empty.
+  // For the `iso8601` calendar, support only the format that temporal-polyfill requests. That format starts with the
+  // era, which is empty in this calendar, hence the leading space.
   if (options.calendar === "iso8601") return options.era && time === "{hour}:{minute}:{second}" ? ` {year}-{month}-{day}, ${time}` : refuse();
   if (!date || !time) return date + time;
   return options.year && options.day ? `${date}${options.month === "long" ? " at " : ", "}${time}` : refuse();
 }
 
 /**
- * The text of each type of part.
+ * Returns the formatted text of each date or time part, such as `year` or `hour`.
  * @param {number} time
- * @param {number} offset In seconds.
+ * @param {number} offset The time zone's offset from UTC, in seconds.
  * @param {Options} options
  * @returns {Record<string, unknown>}
  */

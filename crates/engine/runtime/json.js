@@ -4,7 +4,8 @@
 const MAX_DEPTH = 100;
 
 /**
- * Objects already checked and frozen, with their nesting depths. A state shares most objects with its predecessor.
+ * Objects that `seal` has already checked and frozen, with their nesting depths. This saves work, because an
+ * aggregate's new state shares most objects with its previous state.
  * @type {WeakMap<object, number>}
  */
 const sealed = new WeakMap();
@@ -28,7 +29,7 @@ export class ContractError extends Error {
   name = "ContractError";
 }
 
-/** A value that JSON cannot hold. Its path grows while the stack unwinds. */
+/** The error for a value that JSON cannot hold. While the stack unwinds, each level prepends its key to `path`. */
 class NotJson {
   path = "";
 
@@ -42,8 +43,8 @@ class NotJson {
  * Returns a deeply frozen copy without `undefined` properties, equal to a JSON round trip.
  * @param {unknown} value
  * @param {string} subject What the value is, for the error.
- * @param {boolean} isNew Whether a command produced the value. Only then do already sealed parts count toward the depth limit,
- *   because stored histories may exceed it and must still replay.
+ * @param {boolean} isNew Whether a command produced the value. If false, parts that were sealed earlier do not count
+ *   toward `MAX_DEPTH`, because stored events may build a deeper state and must still replay.
  * @returns {any}
  */
 export function seal(value, subject, isNew = false) {
@@ -75,7 +76,7 @@ export function visit(value, depth, isNew = false) {
     case "object": {
       if (value === null) return value;
       const height = sealed.get(value);
-      // Revisit an object nested too deeply, to find the error's path.
+      // Reuse a sealed object. If it would exceed `MAX_DEPTH` here, visit it again, so that the error gets a path.
       return height !== undefined && (!isNew || depth + height <= MAX_DEPTH) ? value : visitObject(value, depth + 1, isNew);
     }
     default:
@@ -107,13 +108,13 @@ function visitObject(object, depth, isNew) {
   } catch (error) {
     throw within(error, key);
   }
-  // The outermost object is rarely seen again, and caching it costs more than copying it.
+  // Do not add the outermost object to `sealed`: it is rarely seen again, and caching it costs more than copying it.
   if (depth > 1) sealed.set(copy, 1 + Object.values(copy).reduce((height, item) => Math.max(height, sealed.get(item) ?? 0), 0));
   return Object.freeze(copy);
 }
 
 /**
- * Copies before freezing, because the module may keep using the original.
+ * Returns a shallow copy for the caller to freeze. The original stays mutable, because the module may keep using it.
  * @param {any} object
  * @param {number} depth
  * @returns {any}
@@ -188,7 +189,8 @@ export function text(value, subject) {
 }
 
 /**
- * The data of an event or the body of a command: an object, which is empty if it is omitted.
+ * Like `seal`, for a value that must be an object, such as an event's data or a command's body. `undefined` becomes
+ * an empty object.
  * @param {unknown} value
  * @param {string} subject
  * @returns {Record<string, any>}
@@ -201,7 +203,7 @@ export function sealObject(value, subject, isNew = false) {
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
 /**
- * Unsafe integers become strings, because rounding could make two ids equal.
+ * Parses JSON. Integers outside the safe range become strings, because rounding could make two ids equal.
  * @param {string} json
  * @returns {unknown}
  */

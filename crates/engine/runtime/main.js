@@ -11,8 +11,8 @@ import { participants, transact } from "./transactions.js";
 import { uniqueValues } from "./unique.js";
 
 /**
- * Caches large states, so that commands need not serialize them. Keyed by a number from the node (the token), oldest
- * first.
+ * Caches large aggregate states, so that they need not be serialized for every command. The key is a token, which is a
+ * number that the node assigns. The oldest entry is evicted first.
  */
 class StateCache {
   /** @type {Map<number, {state: unknown, bytes: number}>} */
@@ -58,8 +58,8 @@ class StateCache {
 
 const NOT_CACHED = { notCached: true };
 
-// Save the built-in JSON functions, to detect whether a module overrides them. Such a module's past results depend on
-// its overrides, so the Rust implementations must not be used for it.
+// Save the built-in JSON functions, to detect whether a module overrides them. If it does, `native.read` and
+// `native.write` must not be used: they would bypass the overrides, and could change the results of a replay.
 const { parse, stringify } = JSON;
 
 /** @param {string} input */

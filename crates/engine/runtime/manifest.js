@@ -36,8 +36,8 @@ export function describe(definition) {
   const calls = each(module.calls, "calls", CALL, call);
   const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
-    // `format` must be the first key, because the log reads the start of the manifest's JSON to determine which
-    // releases can read it.
+    // `format` must be the first key. The shard's log reads only the start of the manifest's JSON to find out which
+    // releases can read the manifest.
     ...((views.some((it) => it.isScoped || it.store) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
     ...(views.some((it) => it.links || it.tables || "keepsErased" in it) && { format: 4 }),
     ...(module.api > 1 && { format: 4, api: module.api }),
@@ -92,8 +92,8 @@ function aggregate(value, path) {
     events: each(it.events, `${path}.events`, VARIANT, event),
     isErasable: it.erase !== undefined,
     ...(unique.length > 0 && { unique }),
-    // Use `in`, so that `present: undefined` (from a mistyped name) is an error. Ignoring it would expose the full
-    // state.
+    // Use `in`, so that `present: undefined` (from a mistyped name) is an error. Treating it as omitted would show
+    // clients the aggregate's full state.
     ...(("present" in it || it.presented !== undefined) && { presented: presented(it, path) }),
   };
 }
@@ -337,7 +337,7 @@ function publication(value, path) {
 }
 
 /**
- * What views and publications have in common.
+ * Describes the fields that views and publications share, mainly their `on` and `onErased` handlers.
  * @param {Record<string, any>} it
  * @param {string} path
  */

@@ -1,4 +1,4 @@
-// `context.uuid()` and `context.randomHex()`. Only `decide` has them, because it is never replayed.
+// Implements `context.uuid()` and `context.randomHex()`. Only `decide` may call them, since `decide` is never replayed.
 
 import { ContractError } from "./json.js";
 

@@ -3,14 +3,18 @@
 // After `put`, reading a row gives the same value as loading it from the store would. Results therefore do not depend
 // on how events are batched. With `api: 1` the store sorts object keys, and only the handler that wrote a row sees
 // their original order.
-// A row's *address* is its key, or `[table, key]` in a private table.
+//
+// A row's *address* is its key, or `[table, key]` if the row is in one of the view's private tables.
 
 import { ContractError, kindOf, native, seal, sealObject } from "./json.js";
 
 /** @typedef {Record<string, any>} Row */
 /** @typedef {{put?: Row, putIn?: [string, Row], delete?: unknown}} Change Exactly one key is set. `delete` is an address. */
 
-/** The most `get` and `getMany` calls per event that read a new row. Each may rerun the handler. */
+/**
+ * The limit, per event, on `get` and `getMany` calls that read a row which the handler has not read before. Each such
+ * call may make the handler run again.
+ */
 const MAX_READS = 250;
 /** The most rows read per event. */
 const MAX_ROWS_READ = 1000;
@@ -80,7 +84,7 @@ function copyKeys(object, keys, sorts) {
 }
 
 /**
- * A sort key that gives UTF-8 order, where surrogate pairs come last.
+ * Returns a sort key that orders strings by their UTF-8 bytes. Unlike in UTF-16 order, surrogate pairs come last.
  * @param {string} key
  */
 function utf8Rank(key) {
@@ -146,7 +150,8 @@ export class Tables {
    * Builds the `rows` argument for handlers, which may destructure it. The result is not stored on `this`, because
    * that reference cycle would keep all rows in memory until the next garbage collection.
    * @param {Record<string, any>} view
-   * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
+   * @param {[unknown, unknown][]} known The rows loaded so far, as `[address, row]`. `row` is `null` if the store has
+   *   no row at that address.
    */
   open(view, known) {
     /** @type {Map<string, object>} */
@@ -222,7 +227,7 @@ export class Tables {
     };
   }
 
-  /** @param {string} id The aggregate of the next event. */
+  /** @param {string} id The id of the aggregate whose event is about to be handled. */
   begin(id) {
     this.#id = id;
     this.changes = [];
@@ -231,7 +236,7 @@ export class Tables {
     this.#rowsRead.clear();
   }
 
-  /** Rethrows errors that the handler may have caught. */
+  /** Call after each handler. Throws again if it exceeded a read limit or needs a row, in case it caught that error. */
   endHandler() {
     this.#checkLimits();
     if (this.missing) throw ROW_NEEDED;
@@ -240,7 +245,7 @@ export class Tables {
     if (this.#sorts) this.#unsorted.clear();
   }
 
-  /** @param {number} before How many rows the handler had read before. */
+  /** @param {number} before The number of rows that the handler had read before this `get` or `getMany` call. */
   #countRead(before) {
     if (this.#rowsRead.size > before) this.#reads++;
     this.#checkLimits();
@@ -253,7 +258,7 @@ export class Tables {
     throw new ContractError(`it reads more than ${MAX_READS} rows for one event in separate calls; one \`getMany\` can read ${MAX_ROWS_READ}`);
   }
 
-  /** Rolls back the running event. */
+  /** Reverts the current event's changes to the cached rows. */
   undo() {
     for (const [cache, key, row] of this.#before.toReversed()) cache.set(key, row);
   }

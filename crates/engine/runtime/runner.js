@@ -1,5 +1,5 @@
-// Runs the functions of a module whose form has been checked. The node and the SDK's test kit both use it, so
-// that a test sees what a cluster does.
+// Runs the functions of a module that `manifest.js` has validated. The node and the SDK's test kit both use this file,
+// so that a module behaves the same in a test as in a cluster.
 
 import { withAnyClock, withClock } from "./clock.js";
 import { declaredPart } from "./declared.js";
@@ -12,7 +12,8 @@ import { uniqueChange } from "./unique.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
 /**
- * `pins` maps each retired event to the versions of the events that its `replace` function was written to return.
+ * A retired event type has a `replace` function, which turns it into other events. `pins[retired][replacement]` is the
+ * version of the replacement event that this function was written to return.
  * @typedef {Event & {meta?: Record<string, any>, pins?: Record<string, Record<string, number>>}} StoredEvent
  */
 /** @typedef {{id: string, sequence: number, now: number, principal: string | null, occurredAt: number | null}} Context */
@@ -39,9 +40,9 @@ export class Runner {
   step = 0;
 
   /**
-   * `replaysWithZones` lets `evolve` look up time zones when it replays stored events. Nodes set it, because stored
-   * events must always replay. The first `evolve` of an event may have avoided a forbidden lookup only because a
-   * library had cached the zone's offsets during `decide`.
+   * Time zone lookups are forbidden in `evolve`. `replaysWithZones` allows them while stored events are replayed.
+   * Nodes set it, because a replay must never fail: when the event was new, `evolve` may have succeeded only because a
+   * library had cached the zone's offsets during `decide`, and so needed no lookup.
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
    */
@@ -51,7 +52,7 @@ export class Runner {
     this.replaysWithZones = replaysWithZones;
   }
 
-  /** Names the function that has failed. */
+  /** Names the module function that ran last, for error messages. */
   get place() {
     return `\`${this.#hook}\` of ${this.#owner}${this.#subject && `.${this.#subject}`}`;
   }
@@ -86,7 +87,8 @@ export class Runner {
    * @param {string} name
    * @param {unknown} body
    * @param {Context} context
-   * @returns {Record<string, any>} `invalid`; or `rejection`; or `events`, `effects` and `state`, with `unique` if such values change.
+   * @returns {Record<string, any>} An object with `invalid`, with `rejection`, or with `events`, `effects` and `state`.
+   *   In the last case it also has `unique` if the command changes the aggregate's unique values.
    */
   decide(type, state, name, body, context) {
     return withClock(context.now, () => this.#decide(type, state, name, body, context));
@@ -227,8 +229,9 @@ export class Runner {
    * @param {string} type
    * @param {unknown} state Must have been frozen by `seal`.
    * @param {Event[]} events
-   * @param {boolean} reconsiders Whether each event is derived again from the state before it.
-   * @param {() => boolean} nextEvent Whether there is time for another event. `step` tells how many were folded.
+   * @param {boolean} reconsiders Whether to recompute each event's data with its `reconsider` function, if it has one.
+   * @param {() => boolean} nextEvent Returns whether there is time for another event. If not, the fold stops early, and
+   *   `this.step` is the number of events folded.
    */
   fold(type, state, events, reconsiders, nextEvent = () => true) {
     for (this.step = 0; this.step < events.length && (this.step === 0 || nextEvent()); this.step++) {
@@ -257,13 +260,13 @@ export class Runner {
     this.enter(type, "", "erase");
     const outcome = withClock(context.now, () => this.module.aggregates[type].erase(state, Object.freeze(context)));
     if (isPlain(outcome) && outcome.rejection !== undefined) return { refusal: text(outcome.detail ?? outcome.rejection, "`rejection`") };
-    // A forgotten `return` must not erase.
+    // Treating `undefined` as no effects would erase the aggregate if the author of `erase` forgot a `return`.
     if (outcome === undefined) throw new ContractError("the function must return an array of effects or {rejection}, but returned undefined");
     return { effects: readEffects(outcome, 0) };
   }
 
   /**
-   * The form of a state that a caller sees.
+   * Runs the aggregate type's `present` function, which returns the state as `caller` may see it.
    * @param {string} type
    * @param {unknown} state Must have been frozen by `seal`.
    * @param {object} caller
@@ -280,11 +283,13 @@ export class Runner {
   }
 
   /**
-   * Runs a view's handlers over the `known` rows. Once an event needs a missing row, later events run only to collect
-   * their missing rows. A handler's error is thrown only for single-event batches.
+   * Runs a view's handlers on a batch of events. Once an event reads a row that is not in `known`, later events run
+   * only to find more rows to load, which are returned in `needs`. If a handler throws, the error is rethrown only if
+   * the batch has a single event. Otherwise the result has `failed`, unless an earlier event already needs a row.
    * @param {string} name
    * @param {{type: string, parts: Event[], meta: Meta}[]} events `parts` is empty if the aggregate was erased.
-   * @param {[unknown, unknown][]} known Addresses with their rows, or with `null`.
+   * @param {[unknown, unknown][]} known The rows loaded so far, as `[address, row]`. `row` is `null` if the store has
+   *   no row at that address.
    * @param {() => boolean} nextEvent
    * @returns {{done: Change[][], needs: [number, unknown][], failed?: true}}
    */
@@ -333,7 +338,7 @@ export class Runner {
     this.enter(`the view ${name}`, "", "row");
     const row = withClock(meta.time, () => view.row(state, meta));
     if (row === null) return null;
-    // A forgotten `return` would empty the view silently.
+    // Treating `undefined` as null would silently empty the view if the author of `row` forgot a `return`.
     if (row === undefined) throw new ContractError("the function must return a row or null, but returned undefined");
     return { [view.key]: meta.id, ...storedRow(row, nullableColumns(view), this.module.api) };
   }
@@ -356,7 +361,7 @@ export class Runner {
     this.enter(`the publication ${name}`, "", event ? `on.${type}.${event.type}` : `onErased.${type}`);
     const result = event ? publication.on[type][event.type](event.data, meta, state) : publication.onErased[type](meta);
     if (result === null) return null;
-    // A forgotten `return` would lose messages silently.
+    // Treating `undefined` as null would silently lose messages if the author of the handler forgot a `return`.
     if (result === undefined) throw new ContractError("the function must return an event or null, but returned undefined");
     const mapped = fields(result, "a public event", EVENT_KEYS);
     const publicType = text(mapped.type, "`type` of a public event");

@@ -1,4 +1,5 @@
-// Schema handling. Standard Schemas are validated here, JSON Schemas by the node.
+// Describes a module's schemas and validates values against Standard Schemas, such as zod's. Validation against plain
+// JSON Schemas is left to the node.
 
 import { clockReadings, withAnyClock } from "./clock.js";
 import { ContractError, isPlain, kindOf } from "./json.js";
@@ -61,8 +62,8 @@ export function describeFields(schema, side, path) {
 export function validate(schema, value) {
   const standard = schema?.["~standard"];
   if (!standard) return { value };
-  // Always provide a clock, because luxon reads it while parsing. Validating a pending command would otherwise run
-  // without one.
+  // Always provide a clock, because luxon reads it while parsing. `certainMismatch`, for example, gets here while the
+  // clock is forbidden.
   const result = withAnyClock(() => standard.validate(value));
   if (result instanceof Promise) {
     // zod also returns a promise when a refinement throws.
@@ -78,8 +79,8 @@ export function validate(schema, value) {
 }
 
 /**
- * Returns the value's schema violation, if any, unless the schema read the clock. In that case the result may change
- * with time, so the value is checked when it is used.
+ * Returns the value's schema violation, if any. Returns `undefined` if the schema read the clock, because its verdict
+ * may then change with time. Such a value is validated later, when it is used.
  * @param {any} schema
  * @param {unknown} value
  */

@@ -1,4 +1,4 @@
-// `URLSearchParams`.
+// Implements `URLSearchParams` for modules.
 
 /** @typedef {[string, string]} Pair */
 

@@ -5,11 +5,14 @@ import { ContractError, fields, kindOf, sealObject, text } from "./json.js";
 /** @typedef {{type: string, id: string}} Target */
 /** @typedef {Target & {command: {name: string, body: string}}} Send */
 
-/** A transaction travels as a command with this prefix, as in `actors/src/format/effects/transactions.rs`. */
+/**
+ * A transaction is encoded as a command whose name has this prefix. Must match
+ * `actors/src/format/effects/transactions.rs`.
+ */
 const TRANSACTION = "transaction:";
 
 /**
- * Other systems often use numeric ids, so 7 stands for "7".
+ * Whether a value can be used as an id. Integers can, because other systems often use numeric ids: 7 stands for "7".
  * @param {unknown} value
  * @returns {value is string | number}
  */
@@ -40,7 +43,8 @@ export function readSend(returned, otherKeys = []) {
 }
 
 /**
- * @param {string} name The command's name. It may come from client data, so the transaction prefix is refused.
+ * @param {string} name The command's name. It must not start with `transaction:`, or a name taken from client data
+ *   could run a transaction.
  * @param {unknown} body
  */
 export function readCommand(name, body) {

@@ -4,9 +4,9 @@
 // Invariant: no comparison may be added, dropped or reordered, or replaying stored events could give different states.
 
 /** @typedef {(one: any, other: any) => boolean} Less */
-/** @typedef {{items: unknown[], low: number, high: number, wins: number}} Side What is left of a run in a merge. */
+/** @typedef {{items: unknown[], low: number, high: number, wins: number}} Side The unmerged part of a sorted run. */
 
-/** Galloping goes on while one side supplies this many items in a row. */
+/** A merge stays in galloping mode (exponential search) while either run supplies this many items in a row. */
 const MIN_GALLOP = 7;
 
 /**
@@ -78,7 +78,7 @@ class TimSort {
   }
 
   /**
-   * Returns the end of the run that starts here, and reverses one that descends.
+   * Finds the ascending or descending run that begins at `start`, and returns its end. Reverses a descending run.
    * @param {number} start
    */
   #naturalRun(start) {
@@ -92,7 +92,7 @@ class TimSort {
   }
 
   /**
-   * Moves an item into the run before it.
+   * Inserts the item at index `from` into the sorted run that extends from `start` up to that index.
    * @param {number} start
    * @param {number} from
    */
@@ -122,7 +122,8 @@ class TimSort {
   }
 
   /**
-   * Merges two runs from the shorter one's side, skipping end items already in place.
+   * Merges two adjacent runs, skipping the items at either end that are already in place. Merges forward if the left
+   * run is no longer than the right one, and backward otherwise.
    * @param {number} start
    * @param {number} middle
    * @param {number} end
@@ -145,7 +146,7 @@ class TimSort {
         if (isForward) items[to++] = side.items[side.low++];
         else items[--to] = side.items[--side.high];
       }
-      // The far end of the shorter run is known to come last.
+      // The shorter run's final item needs no comparison: after the trimming above, it is always merged last.
       return short.high - short.low > 1 && long.high > long.low;
     };
     /** @type {(side: Side, other: Side, isBefore: (item: unknown) => boolean) => boolean} */

@@ -40,7 +40,7 @@ function participantsOfInvalid(transaction, body) {
   try {
     return transaction.participants(body).filter((it) => isId(it.id)).map(readParticipant);
   } catch {
-    // `participants` need not handle invalid bodies; the client gets the schema violation.
+    // The module's `participants` function may throw on an invalid body. The client then gets the schema violation.
     return [];
   }
 }

@@ -17,7 +17,7 @@ use crate::server;
 /// How long a Tokio worker blocks before handing its other tasks to another thread.
 pub(crate) const SHORT_WAIT: Duration = Duration::from_millis(1);
 
-/// Runs something that may block for long, without holding up other tasks.
+/// Runs a closure that may block for a long time, without holding up other Tokio tasks.
 pub(crate) fn blocking<T>(wait: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(wait),
@@ -33,7 +33,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// An engine that is silent for `timeout` counts as dead.
+    /// Starts an engine. Reads and writes on its socket fail after `timeout`, and the engine then counts as dead.
     pub(crate) fn start(host: &Host, timeout: Duration) -> io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_read_timeout(Some(timeout))?;

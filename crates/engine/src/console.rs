@@ -7,10 +7,11 @@ use crate::protocol::{MAX_MESSAGE_CHARS, Printed};
 
 /// The output limit per call. It also bounds formatting time, which counts against the CPU limit.
 const MAX_CALL_BYTES: usize = 64 << 10;
-/// The overhead charged per line.
+/// The bytes that each line counts against `MAX_CALL_BYTES`, in addition to its text.
 const LINE_BYTES: usize = 128;
 
-/// Collects a module's console output. It is muted until the first call, because engines reload modules repeatedly.
+/// Collects a module's console output. Output from loading the module is dropped, because engines
+/// reload modules repeatedly and would print it each time.
 #[derive(Debug, Default)]
 pub(crate) struct Console {
     /// Levels, texts and stack traces.

@@ -18,7 +18,7 @@ use crate::random::Random;
 use crate::values;
 use crate::zones::{self, Zones};
 
-/// The files of `runtime/`, each after those that it imports.
+/// Embeds files from `runtime/` as `(module name, source)` pairs. List each file after those that it imports.
 macro_rules! runtime_files {
     ($($name:literal),*) => {
         &[$((concat!("phalanx:/", $name), include_str!(concat!("../runtime/", $name)))),*]
@@ -50,7 +50,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
 const MAX_STACK_BYTES: usize = 1 << 20;
 /// Cached states may use at most `1 / CACHE_SHARE` of the heap, by their estimated size.
 const CACHE_SHARE: usize = 4;
-/// A view call starts no new event after this time, to avoid delaying commands.
+/// A call that runs a batch of view events starts no new event after this time, to avoid delaying commands.
 const BATCH_TIME: Duration = Duration::from_millis(10);
 /// Replaying events may use this multiple of the heap limit, because the starting state and the remaining events are
 /// on the heap too.
@@ -64,7 +64,8 @@ pub(crate) fn cpu_time(clock: ClockId) -> Duration {
 #[derive(Debug, Default)]
 struct Budget {
     limit: Cell<Duration>,
-    /// Set at the first interrupt check, after a few thousand instructions, so most calls never read the clock.
+    /// The thread's CPU time at which the call is interrupted. It is set at the first interrupt check,
+    /// which comes after a few thousand instructions, so that most calls never read the CPU clock.
     deadline: Cell<Option<Duration>>,
     is_exceeded: Cell<bool>,
     /// The CPU limit per event, after input parsing.
@@ -82,8 +83,8 @@ impl Budget {
         self.is_exceeded.set(false);
     }
 
-    /// Starts the CPU budget of a call. Parsing the input always gets the higher limit that applies with `is_long`,
-    /// because the input may hold a state that grew large in the engine's cache.
+    /// Starts the CPU budget of a call. Parsing the input always gets the higher CPU limit of a long call,
+    /// even if `is_long` is false, because the input may hold a state that grew large while it was cached.
     fn begin_call(&self, limits: Limits, is_long: bool) {
         self.begin(limits.cpu_of(true));
         self.event_limit.set(limits.cpu_of(is_long));
@@ -138,7 +139,7 @@ pub(crate) struct Instance {
     context: Context,
     reporter: Reporter,
     pub(crate) random: Rc<Random>,
-    /// The instance must be reloaded: its heap is exhausted, perhaps by cached states.
+    /// Whether the instance must be reloaded because it ran out of memory, which cached states may have filled.
     pub(crate) needs_reload: bool,
 }
 
@@ -150,7 +151,7 @@ impl Instance {
         api: u8,
     ) -> Result<(Self, Loaded), LoadFailure> {
         let began = cpu_time(ClockId::ThreadCPUTime);
-        // Not the module's fault, so crash the engine.
+        // A failure to create the runtime is not the module's fault, so panic instead of returning `LoadFailure`.
         let runtime = Runtime::new().expect("failed to allocate memory for QuickJS");
         runtime.set_memory_limit(limits.heap_bytes);
         runtime.set_max_stack_size(MAX_STACK_BYTES);
@@ -296,7 +297,7 @@ fn start<'js>(
     Ok(exports)
 }
 
-/// Returns the exports of the last file.
+/// Evaluates the JavaScript `files` in order, and returns the exports of the last one.
 fn evaluate<'js>(ctx: &Ctx<'js>, files: &[(&str, &str)]) -> rquickjs::Result<Object<'js>> {
     let mut exports = Object::new(ctx.clone())?;
     for (name, source) in files {
@@ -307,7 +308,7 @@ fn evaluate<'js>(ctx: &Ctx<'js>, files: &[(&str, &str)]) -> rquickjs::Result<Obj
     Ok(exports)
 }
 
-/// Returns the `URL_PARTS` of `runtime/globals.js`.
+/// Parses a URL and returns its parts, in the order of `URL_PARTS` in `runtime/globals.js`.
 fn parse_url(text: String, base: Option<String>) -> Option<Vec<String>> {
     use url::{Url, quirks};
     let url = match base {
@@ -336,7 +337,7 @@ fn parse_query(query: String) -> Vec<Vec<String>> {
     pairs.map(|(name, value)| vec![name, value]).collect()
 }
 
-/// QuickJS throws `null` where it cannot even allocate the error.
+/// A thrown `null` counts too, because QuickJS throws it when it cannot even allocate the error object.
 fn is_out_of_memory(error: &CaughtError<'_>) -> bool {
     match error {
         CaughtError::Exception(error) => error.message().is_some_and(|it| it == "out of memory"),

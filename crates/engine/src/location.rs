@@ -11,8 +11,8 @@ const INLINE_MAP: &str = "//# sourceMappingURL=data:application/json;";
 #[derive(Debug)]
 pub(crate) struct SourceFile {
     pub(crate) name: String,
-    /// The encoded source map. Decoded on each cache miss, because the decoded form is larger than the
-    /// module.
+    /// The encoded source map. It is decoded again whenever a location is missing from `shown`, because
+    /// the decoded form is larger than the module and is not worth keeping.
     map_url: Option<String>,
     /// Resolved locations, by line and column.
     shown: RefCell<HashMap<(u32, u32), String>>,
@@ -29,7 +29,8 @@ impl SourceFile {
         }
     }
 
-    /// The frames within the module as `file:line`, innermost first. Library frames come last.
+    /// Returns the frames of `stack` that are in this module, as `file:line`, innermost first. Frames in
+    /// bundled libraries (`node_modules/`) are moved to the end.
     pub(crate) fn frames(&self, stack: &str) -> Vec<String> {
         let map = LazyCell::new(|| sourcemap::decode_data_url(self.map_url.as_deref()?).ok());
         let mut shown = self.shown.borrow_mut();
@@ -43,7 +44,8 @@ impl SourceFile {
         frames
     }
 
-    /// Reads `at decide (seats.js:12:7)`.
+    /// Extracts the line and column from a stack frame such as `at decide (seats.js:12:7)`. Returns `None`
+    /// if the frame is in another file.
     fn place_of(&self, frame: &str) -> Option<(u32, u32)> {
         let (_, place) = frame.trim_end_matches(')').rsplit_once(['(', ' '])?;
         let mut numbers = place.strip_prefix(&self.name)?.split(':').skip(1);

@@ -14,14 +14,15 @@ use parking_lot::{Condvar, Mutex};
 use crate::connection::{Connection, SHORT_WAIT, blocking};
 use crate::protocol::{Limits, Loaded, Printed, Reply, Request, ScriptFailure};
 
-/// Each waiting call holds a thread, so commands are refused beyond this number.
+/// Commands are refused while this many calls are waiting for an engine, because each waiting call
+/// holds a thread.
 const MAX_WAITING: usize = 128;
 /// An unresponsive engine is replaced after this time, or after [`TIMEOUT_FACTOR`] times the CPU limit for long calls,
 /// whichever is longer.
 const MIN_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT_FACTOR: u32 = 10;
-/// How long a call waits for its preferred engine while that engine runs a view. This is twice the
-/// duration of a view call.
+/// How long a call waits for its preferred engine while that engine runs a view. This is twice
+/// `BATCH_TIME`, after which a view call starts no new event.
 const AFFINITY_WAIT: Duration = Duration::from_millis(20);
 
 /// Where engines run.
@@ -34,7 +35,8 @@ pub enum Host {
         /// The command-line arguments.
         arguments: Vec<OsString>,
     },
-    /// Engines run in threads, where a loop around slow built-in functions can far exceed the CPU limit.
+    /// Engines run in threads. A thread cannot be killed, so a module that calls slow built-in functions
+    /// in a loop can far exceed the CPU limit.
     Threads,
 }
 
@@ -59,7 +61,8 @@ impl Program {
         }
     }
 
-    /// Sets the `api` from the manifest. Otherwise an engine detects it by trial.
+    /// Sets the module's `api` version, as its manifest states it. Without this, an engine finds the
+    /// version by trying to load the module with each one.
     #[must_use]
     pub fn with_api(mut self, api: u8) -> Self {
         self.api = Some(api);
@@ -127,7 +130,7 @@ struct Slots {
 }
 
 impl Slots {
-    /// Prefers an engine that runs already.
+    /// Returns the index of a free engine, preferring an idle one to one that must be started first.
     fn any_free(&self) -> Option<usize> {
         let idle = self.all.iter().position(|it| matches!(it, Slot::Idle(_)));
         idle.or_else(|| self.all.iter().position(|it| matches!(it, Slot::Stopped)))
@@ -164,7 +167,7 @@ impl Engines {
         }
     }
 
-    /// Evaluates a module and checks its form.
+    /// Evaluates a module and validates its default export.
     ///
     /// # Errors
     /// See [`EngineError`].
@@ -184,7 +187,8 @@ impl Engines {
             is_command: call.is_command,
         };
         let mut lease = self.lease(call.engine, call.is_command)?;
-        // Calls have no side effects, so retry once if the engine dies. Loading the module also takes an iteration.
+        // Calls have no side effects, so retry once if the engine dies. The loop allows more attempts than
+        // that, because an attempt is also used up when the engine must load the module first.
         for _ in 0..4 {
             match self.round_trip(&mut lease, program, &request, call.is_long)? {
                 Some(Reply::Output(text, printed)) => {
@@ -306,8 +310,8 @@ impl Engines {
             self.freed
                 .wait_while_until(&mut slots, |slots| wanted(slots).is_none(), until);
         }
-        // If the preferred engine is running a view, wait for it. Switching engines costs a cache miss, which pays off
-        // only when the engine is busy with other commands.
+        // If the preferred engine is running a view, wait for it. Another engine would not have the state
+        // cached, so switching is worthwhile only when the preferred engine is busy with other commands.
         if preferred.is_some_and(|it| slots.has_background_call(it)) {
             let is_taken = |slots: &mut Slots| wanted(slots).is_none();
             blocking(|| {

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 /// An engine exits with this code when a call exceeds its CPU limit and cannot be interrupted.
 pub(crate) const EXIT_CPU_LIMIT: i32 = 70;
 
-/// Loading a module and folding one event may take this many times as long as another call.
+/// The CPU limit is multiplied by this factor for loading a module, and for each event of a replay.
 const LONG_CALL_FACTOR: u32 = 10;
 
-/// Messages are truncated, since one may quote a whole state.
+/// Error messages and console lines are truncated to this length, since one may quote a whole state.
 pub(crate) const MAX_MESSAGE_CHARS: usize = 1000;
 
 /// A module's resource limits.
@@ -40,7 +40,7 @@ pub(crate) enum Request<'a> {
         name: Cow<'a, str>,
         source: Cow<'a, str>,
         limits: Limits,
-        /// `None` if not yet known.
+        /// The module's `api` version, or `None` if the engine must detect it.
         api: Option<u8>,
     },
     Call {
@@ -49,7 +49,7 @@ pub(crate) enum Request<'a> {
         is_long: bool,
         is_command: bool,
     },
-    /// Several commands, each with the limits of a call.
+    /// Several commands. The limits apply to each one separately, as if it were a `Call`.
     Batch { id: u64, inputs: Cow<'a, [String]> },
 }
 

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 
-/// The OS generator. Development mode records values, so that a command's second run gets the same
-/// ones.
+/// Reads random bytes from the OS. In development mode each command runs twice, so the values of the
+/// first run are recorded for the second.
 #[derive(Debug, Default)]
 pub(crate) struct Random {
     recorded: RefCell<VecDeque<String>>,

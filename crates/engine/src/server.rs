@@ -17,7 +17,8 @@ const STACK_BYTES: usize = 8 << 20;
 /// How many versions of a module stay loaded: the active one, the previous one, one that still updates old view rows,
 /// and one being deployed.
 const MAX_VERSIONS: usize = 4;
-/// Total loaded modules. An evicted module is reloaded on its next call.
+/// The limit on modules loaded in one engine, counting each version. An evicted module is reloaded on
+/// its next call.
 const MAX_LOADED: usize = 256;
 /// The watchdog gives a call extra time to read an input of at least this size.
 const LARGE_INPUT_BYTES: usize = 64 << 10;
@@ -54,10 +55,12 @@ pub(crate) fn spawn(socket: UnixStream, watchdog: Option<Watchdog>) -> io::Resul
     thread.stack_size(STACK_BYTES).spawn(serve)
 }
 
-/// Ends the process when a call has used twice its CPU limit. Only loops around slow built-ins get that far.
+/// Ends the process when a call has used twice its CPU limit. QuickJS normally interrupts a call at the
+/// limit, but checks too rarely in a loop that calls slow built-in functions.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
-    /// The running call's number in the upper half, and its limit in milliseconds in the lower. 0 between calls.
+    /// The running call's number in the upper 32 bits, and its CPU limit in milliseconds in the lower 32
+    /// bits. 0 between calls.
     call: Arc<AtomicU64>,
     calls: u32,
     thread: Thread,
@@ -116,7 +119,7 @@ struct Module {
     api: u8,
     instance: Instance,
     was_called: bool,
-    /// Kept in development, to reload the module.
+    /// The module's source. Kept only in development mode, which reruns each command in a fresh instance.
     source: Option<String>,
 }
 
@@ -217,7 +220,8 @@ impl Server {
         let call = || module.instance.call(input, is_long);
         let mut output = Watchdog::watch(&mut self.watchdog, limit, call);
         if std::mem::replace(&mut module.was_called, true) && module.instance.needs_reload {
-            // Cached states may have filled the heap, so the call is repeated in a fresh instance.
+            // The call ran out of memory, perhaps because cached states filled the heap. Drop this instance:
+            // `NotLoaded` makes the node load a fresh one and repeat the call.
             return Ok(Reply::NotLoaded);
         }
         if let (Ok(first), Some(source), true) = (&output, &module.source, is_command) {

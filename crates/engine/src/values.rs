@@ -22,7 +22,8 @@ use self::keys::Keys;
 
 /// `Number.MAX_SAFE_INTEGER`.
 const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
-/// Must match `runtime/json.js`. It also bounds the recursion here.
+/// The maximum nesting depth of a value, which also bounds the recursion here. Must match `MAX_DEPTH` in
+/// `runtime/json.js`.
 const MAX_DEPTH: usize = 100;
 
 /// The heap size of an empty sealed object.
@@ -35,7 +36,8 @@ fn string_bytes(length: usize) -> usize {
     32 + 2 * length
 }
 
-/// Cached on a sealed object, so that it need not be visited again.
+/// A value's size. It is stored on each sealed (checked and frozen) object, so that the object need not
+/// be traversed again.
 #[derive(Clone, Copy, Default)]
 struct Size {
     /// Estimated heap usage.
@@ -49,7 +51,8 @@ impl Size {
         Self { bytes, height: 0 }
     }
 
-    /// Packs `bytes` and `height` into one exact integer, because a second field would enlarge every object.
+    /// Packs `bytes` and `height` into one integer that an `f64` holds exactly. Storing them in two fields
+    /// would enlarge every JavaScript object that is sealed.
     fn to_mark(self) -> f64 {
         let bytes = (self.bytes as u64).min(MAX_SAFE_INTEGER as u64 >> u8::BITS);
         ((bytes << u8::BITS) | u64::from(self.height)) as f64
@@ -77,7 +80,8 @@ impl From<Error> for NeedsFallback {
 
 type Attempt<T> = std::result::Result<T, NeedsFallback>;
 
-/// The `Function` fields come from `runtime/native.js`.
+/// The state shared by the Rust implementations of `read`, `seal`, `copyRow` and `write`. The `Function`
+/// fields are JavaScript helpers from `runtime/native.js`.
 struct Values<'js> {
     ctx: Ctx<'js>,
     keys: Keys<'js>,
@@ -96,7 +100,8 @@ struct Values<'js> {
 }
 
 impl<'js> Values<'js> {
-    /// Whether `object` is a plain object or array. Reading a proxy's prototype would run its trap.
+    /// Whether `object` is a plain object or array. Proxies are ruled out first, because reading a proxy's
+    /// prototype would run its trap.
     fn is_ordinary(&self, object: &Object<'js>) -> bool {
         let prototype = match object.is_array() {
             true => &self.array_prototype,

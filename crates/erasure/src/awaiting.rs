@@ -1,4 +1,4 @@
-//! Pages through a shard's erased streams that are not yet in a purge record.
+//! Pages through a shard's erased streams that still await a purge, meaning that no purge record lists them yet.
 
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::Failure;
@@ -25,7 +25,7 @@ impl<'a> Awaiting<'a> {
         }
     }
 
-    /// `None` at the end.
+    /// Returns the next page of streams, or `None` if there are no more.
     pub(super) async fn next_page(&mut self) -> Result<Option<Vec<ErasedStream>>, Failure> {
         let (shard, after) = (self.shard, self.after.clone());
         let read =

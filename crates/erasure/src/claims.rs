@@ -1,6 +1,7 @@
 //! Frees the values that erased aggregates had reserved (their *claims*), when an operator asks for it.
 //!
-//! Invariant: a release names its owner, so it never frees a value that another aggregate has claimed since.
+//! Invariant: each `Release` command names the erased aggregate as the claim's owner, so it never frees a value that
+//! another aggregate has claimed since.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,7 +33,7 @@ pub struct ClaimCursor {
 }
 
 impl ClaimCursor {
-    /// Reads the displayed form, `SHARD` or `SHARD.CLAIM`.
+    /// Parses a cursor in its `Display` form, `SHARD` or `SHARD.CLAIM`.
     pub fn parse(text: &str, shards: u32) -> Option<Self> {
         let (shard, after) = match text.split_once('.') {
             Some((shard, id)) => (shard, Some(StreamName::new(Claim::TYPE, id).ok()?)),
@@ -59,15 +60,15 @@ pub struct ReleaseBatch {
     pub released: BTreeMap<String, usize>,
     /// The claims that were not released, because their owner still has pending or parked effects.
     pub blocked: BTreeMap<String, usize>,
-    /// `None` once every claim has been read.
+    /// The cursor at which the next batch starts, or `None` once every claim has been read.
     pub next: Option<ClaimCursor>,
 }
 
 /// Releases the next batch of erased aggregates' claims. Stops paging after half of `within`.
 ///
 /// # Errors
-/// When a shard's leader cannot be reached or cannot store a release; other claims may have been released. Also
-/// while a member may not support data format 5.
+/// When a shard's leader cannot be reached or cannot store a release, in which case other claims may have been
+/// released. Also fails until all members are known to support data format 5.
 pub async fn release_claims(
     router: &Router,
     mut cursor: ClaimCursor,

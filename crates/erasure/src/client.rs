@@ -16,10 +16,11 @@ use super::completion::ANSWER_TIMEOUT;
 use super::protocol::{CONCURRENT_SHARDS, Call, Located};
 use super::{Obstacle, Progress, Status};
 
-/// An aggregate's purge status; `None` if it is not erased.
+/// Returns an aggregate's purge status, or `None` if the aggregate is not erased.
 ///
 /// # Errors
-/// When the leader of its shard or of the membership is unreachable, or a member may not support data format 3.
+/// When the leader of the aggregate's shard, or of the shard that stores the cluster's membership, is unreachable.
+/// Also fails until all members are known to support data format 3.
 pub async fn status(
     router: &Router,
     stream: &StreamName,
@@ -51,8 +52,8 @@ pub async fn status(
 /// survives restarts and failovers.
 ///
 /// # Errors
-/// When a shard's leader cannot store the request; other shards may have started. Also while a member may be
-/// unable to read data format 3.
+/// When a shard's leader cannot store the request, in which case other shards may have started their purges. Also
+/// fails until all members are known to support data format 3.
 pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure> {
     let deadline = Instant::now() + within;
     router.require_format(3, "this request").await?;
@@ -98,7 +99,8 @@ pub async fn is_purged(router: &Router, within: Duration) -> bool {
     shards.is_ok_and(|shards| shards.iter().all(Vec::is_empty))
 }
 
-/// The replies of all leaders, by shard. Every shard is called even if one fails.
+/// Sends `call` to the leader of every shard, and returns the replies in shard order. Every shard is called
+/// even if one fails.
 pub(super) async fn gather<T: DeserializeOwned>(
     router: &Router,
     call: impl FnOnce(Reply<T>) -> Call,
@@ -113,8 +115,8 @@ pub(super) fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// How long a leader waits for a member. It ends well before `deadline`, so that the leader has time to report an
-/// unresponsive member.
+/// How long a shard's leader waits for a member's purge state. The wait ends well before `deadline`, so that
+/// the leader has time to report an unresponsive member.
 fn answer_timeout(deadline: Instant) -> Duration {
     ANSWER_TIMEOUT.min(left(deadline) / 2)
 }

@@ -1,7 +1,8 @@
 //! Checks whether any member or the backup may still hold a shard's purged data.
 //!
-//! Invariant: a member that has no log yet counts as purged only if it is outside the shard's Raft group after all
-//! members have replied. Otherwise, entries from before the purge may be in flight to it.
+//! Invariant: a member without a log for the shard counts as purged only if it is not in the shard's Raft group. The
+//! group is read after all members have replied. A member of the group could still receive log entries that were sent
+//! before the purge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,7 +48,8 @@ pub(super) async fn obstacles(
     let group = service.manager.group_members(shard);
     let mut obstacles = member_obstacles(&answers.into_iter().collect(), &group);
     obstacles.extend(of_backup);
-    // Checked last, because `is_shared` writes to the store.
+    // Check that all members use the same backup store. This comes last, because `is_shared` writes a
+    // probe to that store.
     if obstacles.is_empty()
         && let Some(backup) = &service.backup
     {
@@ -63,7 +65,7 @@ fn backup_url(service: &Service) -> Option<&str> {
     service.backup.as_ref()?.url()
 }
 
-/// The members that may hold data, those that are joining or leaving included.
+/// The cluster members that may hold data, including those that are joining or leaving.
 async fn members(service: &Service) -> Result<Vec<NodeId>, Failure> {
     let (router, manager) = (&service.router, &service.manager);
     if !router.has_peers() {
@@ -117,7 +119,7 @@ async fn backup_obstacles(
         .collect()
 }
 
-/// This member's purge state.
+/// Answers a leader's `Question`: whether this member has purged the shard's erased data.
 pub(super) async fn own_state(
     service: &Service,
     shard: ShardId,

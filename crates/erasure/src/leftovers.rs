@@ -1,7 +1,7 @@
 //! Finds incomplete erasures: aggregates that refused erasure, and unique values that erased aggregates still claim.
 //!
-//! Neither is indexed, so leaders read their logs and claims page by page. The calling node keeps the
-//! progress, so each log is read once and a search can span several requests.
+//! There is no index for either, so each shard's leader scans its log and its claims page by page. The node that
+//! started the search keeps the progress, so each log is read only once and a search can span several requests.
 
 pub(crate) mod pages;
 
@@ -22,7 +22,8 @@ use super::protocol::Call;
 /// A search that has been paused for longer than this starts over, because its results may be stale.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
-/// The result of a search. Each set may be incomplete, but is empty only if nothing matches.
+/// The result of a search for incomplete erasures. Each set may list only some of the matching aggregates, but
+/// is empty only if there are none.
 #[derive(Debug, Default)]
 pub struct Leftovers {
     /// Aggregates that still exist because they refused an erasure that an effect requested.

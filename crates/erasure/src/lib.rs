@@ -1,7 +1,7 @@
 //! Starts the purge of erased aggregates, and reports its progress.
 //!
-//! A shard's leader decides what is purged, and writes that into its log. Replicas, views and the backup find
-//! those records by themselves.
+//! A shard's leader decides which aggregates to purge, and lists them in *purge records* in the shard's log. Replicas,
+//! views and the backup each read those records from the log, and remove their own copies of the data.
 //!
 //! ```text
 //! tombstone --interval, or purge_now--> request --schedules erased, effects settled--> purge record
@@ -46,9 +46,10 @@ pub use self::request::PurgeRequest;
 pub use self::service::{ErasureDeps, PurgeMemory, start};
 use phalanx_net::NodeId;
 
-/// A node's current and former view stores.
+/// The stores that hold a node's views, including stores that the node no longer uses.
 pub trait ViewStores: fmt::Debug + Send + Sync {
-    /// Whether all stores have completed the shard's purge records up to `position`. Deletes abandoned files.
+    /// Whether all stores have carried out the shard's purge records up to `position`. As a side effect,
+    /// deletes the files of read models that this node no longer uses.
     fn are_purged(&self, shard: ShardId, position: u64) -> BoxFuture<'_, io::Result<bool>>;
 
     /// The views that this node must still rebuild for a purge.
@@ -59,12 +60,12 @@ pub trait ViewStores: fmt::Debug + Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// Sorted; empty once the aggregate is purged.
+    /// What the aggregate's purge still waits for, sorted. Empty once the aggregate is purged.
     pub waiting_for: Vec<Obstacle>,
 }
 
 /// What a purge waits for.
-// It travels between nodes in bincode: never reorder its variants.
+// `Obstacle` is sent between nodes in bincode: never reorder its variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Obstacle {
@@ -76,7 +77,7 @@ pub enum Obstacle {
     Node(NodeId),
     /// The backup may still hold data, or cannot be reached.
     Backup,
-    /// The backup still holds this other timeline, which only an operator can delete.
+    /// The backup still holds this timeline besides the current one. Only an operator can delete it.
     Timeline(u64),
     /// The standby with this timeline has not confirmed the purge. Only used with data format 5 or later.
     Standby(u64),
@@ -107,6 +108,6 @@ pub struct Progress {
     pub shards: u32,
     /// Shards in which no purge is running.
     pub shards_purged: u32,
-    /// Sorted; empty once every started purge is complete.
+    /// What the started purges still wait for, sorted. Empty once all of them are complete.
     pub waiting_for: Vec<Obstacle>,
 }

@@ -19,8 +19,8 @@ use super::service::Service;
 pub(super) struct Listing<'a> {
     service: &'a Service,
     leadership: &'a Leadership,
-    /// The positions of purge records in other shards. Those records purge the commands that were scheduled for these
-    /// streams.
+    /// The positions of the purge records in other shards that cover the commands scheduled for the
+    /// aggregates listed here.
     dependencies: Vec<Position>,
     streams: Vec<StreamName>,
     /// The number of streams written so far.
@@ -42,8 +42,8 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Adds all erased schedules. There is no need to wait for their effects, because the target aggregates are erased
-    /// too.
+    /// Adds all erased schedules (the aggregates that store scheduled commands). There is no need to wait
+    /// for their effects, because the aggregates that those commands would go to are erased too.
     pub(super) async fn add_schedules(&mut self) -> Result<(), Failure> {
         self.leadership.barrier().await?;
         let mut awaiting = Awaiting::new(&self.service.journal, self.leadership.shard());
@@ -57,7 +57,8 @@ impl<'a> Listing<'a> {
         Ok(())
     }
 
-    /// Adds the purge's aggregates. Returns how many were skipped for unfinished effects.
+    /// Adds the erased aggregates that `request` covers. Returns how many were skipped because they have
+    /// unfinished effects.
     pub(super) async fn add_aggregates(&mut self, request: &RequestState) -> Result<u64, Failure> {
         let (service, shard) = (self.service, self.leadership.shard());
         let (mut awaiting, mut blocked) = (Awaiting::new(&service.journal, shard), 0);

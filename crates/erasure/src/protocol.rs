@@ -26,9 +26,11 @@ pub enum Call {
     },
     /// Returns the shard's purge progress. The duration is the timeout for each member.
     Progress(Duration, Reply<ShardProgress>),
-    /// Erases and purges the scheduled commands for `targets` that are stored in data format 2. If this shard may have
-    /// any, returns the position of the purge record that covers them. `age` is the time since the caller learned of
-    /// the purge. A cached scan for schedules is discarded if it is older than that.
+    /// Erases and purges the scheduled commands for `targets` that are stored in data format 2. If this
+    /// shard may have such commands, returns the position of the purge record that covers them.
+    ///
+    /// `age` is the time since the caller learned of the purge. If the leader's cached scan for schedules
+    /// is older than `age`, it predates the purge, and the leader scans again.
     PurgeSchedules {
         targets: Vec<StreamName>,
         age: Duration,
@@ -55,7 +57,8 @@ pub enum Located {
     /// The aggregate is erased, but the log record that orders the purge of its data has not been written yet. Holds
     /// what the purge is waiting for.
     Unlisted(Vec<Obstacle>),
-    /// The positions of the purge records that cover the aggregate, and its scheduled commands in other shards.
+    /// The aggregate is listed in a purge record. Holds the position of that record, and of the purge
+    /// records in other shards that cover the commands scheduled for the aggregate.
     Listed(Vec<Position>),
 }
 
@@ -73,7 +76,7 @@ pub struct ShardProgress {
 pub(super) struct Question {
     /// The query concerns all purge records up to this position.
     pub(super) position: u64,
-    /// The backup that the leader purges.
+    /// The leader's `backup.url`, which is the only backup that its purge reaches.
     pub(super) backup_url: Option<String>,
     pub(super) reply: Reply<MemberState>,
 }

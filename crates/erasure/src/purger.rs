@@ -97,7 +97,7 @@ struct Purger<'a> {
     leadership: &'a Leadership,
     shard: ShardId,
     run: Run,
-    /// The shard's committed position and its last purge record when the request was read.
+    /// The shard's committed position and its last purge record at the time `run.request` was last loaded.
     read_at: (u64, Option<LastPurge>),
 }
 
@@ -163,7 +163,7 @@ impl Purger<'_> {
 
     async fn read_request(&mut self) -> Result<(), Failure> {
         let (journal, shard) = (&self.service.journal, self.shard);
-        // Read `last_purge` first, so that the position covers it.
+        // Read `last_purge` first, so that the committed position read next is at or after that purge record.
         let last_purge = journal.last_purge(shard);
         let now_at = (journal.committed_position(shard), last_purge);
         if now_at == self.read_at {

@@ -1,8 +1,8 @@
 //! Records a shard's running purge as an internal aggregate in that shard. Requires data format 3.
 //!
 //! This aggregate lets the next leader resume a requested purge, and defines which erasures the purge covers. The
-//! reported erasure status does not rely on this aggregate, because a member may come back with unpurged data after a
-//! purge has ended.
+//! status of an erased aggregate is not read from here, but queried from the members, because a member may come back
+//! with unpurged data after a purge has ended.
 
 use phalanx_actors::format::erasure::PURGE_REQUEST_TYPE;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
@@ -58,7 +58,8 @@ pub enum RequestCommand {
 }
 
 /// Stored: never reorder its variants or fields.
-// A standby reads and writes the same bytes: `crates/backup/src/follower/purge_request.rs`.
+// Keep the encoding in sync with `crates/backup/src/follower/purge_request.rs`, where a standby reads and writes these
+// events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RequestEvent {
     Started {
@@ -124,7 +125,7 @@ fn stream_of(service: &Service, shard: ShardId) -> Result<StreamName, Failure> {
     StreamName::in_shard(PURGE_REQUEST_TYPE, "request", shard, shards).map_err(internal)
 }
 
-/// Loads the state from the indexed events.
+/// Loads the shard's `PurgeRequest` state from the events that the journal has indexed so far.
 pub(super) async fn load(service: &Service, shard: ShardId) -> Result<RequestState, Failure> {
     let stream = stream_of(service, shard)?;
     let loading = fold::load::<PurgeRequest>(&service.journal, shard, &stream, Bound::NEWEST);

@@ -1,8 +1,10 @@
-//! Erases the schedules of erased aggregates, because schedules hold the bodies of commands and their outcomes.
+//! Erases the schedules of erased aggregates. A *schedule* is a hidden aggregate that holds a command scheduled for
+//! a *target* aggregate, including the command's body and its outcome.
 //!
-//! In data format 3, a schedule is found by its id prefix, normally in its target's shard. It can be in another shard
-//! if it was stored in data format 2 or `cluster.boundaries` is set, so every leader is called. A leader that has such
-//! schedules returns the position of its purge record, which becomes a dependency of the target's purge record.
+//! A schedule stored in data format 3 is found by its id prefix, and is normally in its target's shard. It can be in
+//! another shard if it was stored in data format 2 or `cluster.boundaries` is set, so every shard's leader is called.
+//! A leader that has such schedules purges them, and returns the position of its purge record. The target's own purge
+//! record lists that position as a dependency.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +32,8 @@ use super::service::{COMMAND_TIMEOUT, Service};
 
 const PAGE_SCHEDULES: usize = 256;
 const CONCURRENT_ERASURES: usize = 32;
-/// The timeout for all leaders together. An interrupted scan resumes with the next call.
+/// The timeout for sending `Call::PurgeSchedules` to all shards' leaders. If it interrupts a leader's scan for
+/// schedules, the next call resumes that scan.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an unused scan stays cached.
 pub(super) const SCAN_LIFETIME: Duration = Duration::from_secs(60);
@@ -133,8 +136,8 @@ pub(super) async fn purge_foreign(
     let (shard, requested) = (leadership.shard(), Instant::now().checked_sub(age));
     let mut schedules = {
         let mut kept = service.scan(shard)?.lock().await;
-        // Discard a cached scan that began before the purge, since it may be incomplete. A node that had not learned
-        // of the format upgrade may have stored more schedules in data format 2.
+        // Discard a cached scan that began before the purge. It may be incomplete, because a node that had
+        // not learned of the format upgrade may have stored more schedules in data format 2 since.
         kept.take_if(|scan| Some(scan.began) < requested);
         let scan = kept.get_or_insert_with(Scan::new);
         service.has_scans.notify_one();
@@ -169,7 +172,8 @@ pub(super) async fn purge_foreign(
     Ok(service.journal.last_purge(shard).map(|it| it.position))
 }
 
-/// The format 3 schedules of `target` in this shard that are not erased.
+/// Finds this shard's schedules for `target` by their id prefix. Omits erased schedules, and those stored in data
+/// format 2, whose ids lack that prefix.
 async fn find_by_id(
     journal: &Journal,
     shard: ShardId,
@@ -211,7 +215,7 @@ async fn list(
     Ok(found.into_iter().map(|(schedule, _)| schedule).collect())
 }
 
-/// `None` for a schedule that has been erased meanwhile.
+/// Returns the aggregate that a schedule's command is for, or `None` if the schedule has been erased meanwhile.
 async fn target_of(
     journal: &Journal,
     shard: ShardId,

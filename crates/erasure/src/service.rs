@@ -47,7 +47,8 @@ pub struct ErasureDeps {
     pub purge_memory: Option<PurgeMemory>,
 }
 
-/// Drops erased data held only in memory. Called whenever the node confirms a shard's purge.
+/// A callback that drops erased data which exists only in memory. It is called with the shard and the purge's
+/// position whenever this node confirms that it has completed a purge.
 pub struct PurgeMemory(pub Box<dyn Fn(ShardId, u64) + Send + Sync>);
 
 impl std::fmt::Debug for PurgeMemory {
@@ -67,9 +68,9 @@ pub(super) struct Service {
     pub(super) views: Option<Arc<dyn ViewStores>>,
     pub(super) purge_memory: Option<PurgeMemory>,
     pub(super) interval_us: i64,
-    /// Each purger has a clone, so that they wake together.
+    /// The timer that paces the purgers. Each purger has a clone, so that they all wake at the same time.
     pub(super) ticks: AlignedInterval,
-    /// Keeps the service alive: the router's reference is weak.
+    /// Keeps the `Rebuilds` service alive, since the router holds only a weak reference to it.
     rebuilds: Option<Arc<Rebuilds>>,
     scans: Vec<Mutex<Option<Scan>>>,
     /// Notified when a scan is cached.
@@ -218,8 +219,8 @@ impl Service {
         }))
     }
 
-    /// Returns a shard's purge progress. Purge records are checked last, so that a stream is not missed if it is added
-    /// to one during this call.
+    /// Returns a shard's purge progress. Checks the purge records after the streams that await a purge, so
+    /// that a stream which a purge record lists during this call is seen by at least one of the two checks.
     async fn progress(&self, shard: ShardId, timeout: Duration) -> Result<ShardProgress, Failure> {
         let request = request::load(self, shard).await?;
         let mut progress = ShardProgress::default();

@@ -61,7 +61,7 @@ pub struct TypePasses {
 }
 
 impl TypePasses {
-    /// Whether every shard has a backfill pass in this timeline.
+    /// Whether each of the cluster's `shards` shards has backfill progress that was made in `timeline`.
     fn is_of(&self, timeline: u64, shards: u32) -> bool {
         let has_pass = |shard: ShardId| {
             self.shards
@@ -71,7 +71,8 @@ impl TypePasses {
         shards > 0 && (0..shards).all(has_pass)
     }
 
-    /// Copies each shard's backfill progress from its parent shard in the source cluster.
+    /// Carries the backfill progress over from the source cluster, which has `from_shards` shards. Each
+    /// shard copies the progress of its parent there, which is shard `shard % from_shards`.
     fn inherit(&mut self, from_shards: u32, timeline: u64, shards: u32) {
         let parents = std::mem::take(&mut self.shards);
         for shard in 0..shards {
@@ -81,8 +82,8 @@ impl TypePasses {
             // Repeat the backfill if it found duplicates or unreadable aggregates, because those aggregates may
             // belong to another shard now.
             let is_done = parent.is_done && parent.findings.is_empty() && !parent.has_more;
-            // The status adds up `checked` over all shards. So when a shard is split, only one of the new shards
-            // inherits its count.
+            // The status report sums `checked` over all shards. When a shard is split, only one of the new
+            // shards inherits the count, so that no aggregate is counted twice.
             let keeps_count = is_done && shard < from_shards;
             let pass = Pass {
                 timeline,
@@ -212,7 +213,7 @@ impl Aggregate for PassLog {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Coverage {
     Complete,
-    /// Some shard has reported no backfill progress for this code yet.
+    /// At least one shard has not yet reported backfill progress for this version of the type's code.
     Starting,
     Incomplete,
 }
@@ -286,8 +287,9 @@ impl Progress {
     /// Adopts the source cluster's backfill progress after a planned switch. Safe to repeat.
     pub(super) async fn inherit(&self, promotion: &Promotion) -> Result<(), Failure> {
         let timeline = self.timeline.start();
-        // A timeline that starts after the end of the copied log means that this cluster went through a recovery after
-        // its promotion. The recovery may have lost claims on unique values, so the backfill must run again.
+        // If the current timeline starts after the end of the log copied from the source cluster, this
+        // cluster went through a recovery after its promotion. The recovery may have lost claims on unique
+        // values, so the backfill must run again.
         let may_lack_claims =
             promotion.predecessors.is_empty() || promotion.ends.iter().any(|end| *end < timeline);
         if may_lack_claims || !self.exists().await? {
@@ -332,7 +334,8 @@ impl Progress {
             match self.pass(passes, code, shard) {
                 Some(pass) if !pass.is_covered => return Coverage::Incomplete,
                 Some(pass) if code.is_module => is_starting |= pass.version < code.version,
-                // Compare only shards led here: other nodes may run another binary during an upgrade.
+                // Compare code versions only for shards that this node leads, because other nodes may run a
+                // different binary during an upgrade.
                 Some(pass) => is_starting |= pass.version != code.version && is_led_here(),
                 None => is_starting = true,
             }

@@ -43,7 +43,8 @@ pub struct Duplicate {
     pub ids: [String; 2],
 }
 
-/// The status of each type that has unique values. Empty while a member may lack data format 5.
+/// Returns the status of each aggregate type that has unique values. The list is empty until all
+/// cluster members are known to support data format 5.
 pub async fn status(router: &Router, within: Duration) -> Result<Vec<UniqueStatus>, Failure> {
     if !router.accepts_format_now(5) {
         return Ok(Vec::new());
@@ -57,7 +58,8 @@ pub async fn status(router: &Router, within: Duration) -> Result<Vec<UniqueStatu
         .await
 }
 
-/// Answers [`Call::Status`], using this leader's code.
+/// Answers [`Call::Status`]. The backfill progress is compared with the unique-value functions that
+/// this node runs.
 pub(super) async fn collect(
     progress: &Progress,
     leadership: &Leadership,

@@ -1,5 +1,5 @@
-//! Property descriptors that can be inlined. The descriptors in rquickjs are not inlined, so building one costs more
-//! than defining the property.
+//! Property descriptors whose construction the compiler can inline. That of rquickjs's own descriptors is not inlined,
+//! and costs more than defining the property.
 
 use rquickjs::object::{AsProperty, PropertyFlags};
 use rquickjs::{Ctx, Result, Value, qjs};
@@ -18,7 +18,7 @@ impl<'js> Descriptor<'js> {
         Self(COMPLETE | qjs::JS_PROP_C_W_E, value)
     }
 
-    /// As in a frozen object.
+    /// Defines a property as a frozen object has it: enumerable, but neither writable nor configurable.
     pub(super) fn frozen(value: Value<'js>) -> Self {
         Self(COMPLETE | qjs::JS_PROP_ENUMERABLE, value)
     }

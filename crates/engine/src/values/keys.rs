@@ -8,7 +8,7 @@ use rquickjs::{Atom, CString, Utf8};
 use super::{Attempt, NeedsFallback};
 
 const SLOTS: usize = 512;
-/// Longer keys are not cached, so that the slots pin little heap.
+/// Longer keys are not cached, so that the cache keeps little of the JavaScript heap alive.
 const MAX_KEY_BYTES: usize = 256;
 
 pub(super) struct Key<'js> {
@@ -35,7 +35,8 @@ impl<'js> Keys<'js> {
         matches!(&*self.slot(atom).borrow(), Some(key) if key.atom == *atom)
     }
 
-    /// Fails for symbols and malformed strings. Drop the result before the next call.
+    /// Returns the key's cache entry, and creates it on a miss. Fails for symbols, malformed strings and keys
+    /// over `MAX_KEY_BYTES`. Drop the result before calling `get` again, which may replace the entry.
     pub(super) fn get(&self, atom: &Atom<'js>) -> Attempt<Ref<'_, Key<'js>>> {
         let slot = self.slot(atom);
         if !self.contains(atom) {

@@ -35,7 +35,8 @@ struct Reader<'a, 'js> {
 }
 
 impl<'a, 'js> Reader<'a, 'js> {
-    /// The first byte of the next token. Separators carry no meaning in valid JSON.
+    /// Returns the first byte of the next token. Skips `,` and `:` like white space, which is safe because
+    /// the JSON is known to be valid.
     fn peek(&mut self) -> Attempt<u8> {
         loop {
             match *self.text.as_bytes().get(self.at).ok_or(NeedsFallback)? {
@@ -126,7 +127,8 @@ impl<'a, 'js> Reader<'a, 'js> {
 
     fn key(&mut self) -> Attempt<Atom<'js>> {
         let (ctx, start) = (self.values.ctx.clone(), self.at);
-        // ASCII only: QuickJS looks atoms up as Latin-1, confusing "é" with "Ã©".
+        // Take this fast path only for ASCII keys. QuickJS would read other UTF-8 bytes as Latin-1 when it
+        // looks up the atom, and confuse "é" with "Ã©".
         if let (text, false) = self.quoted()?
             && text.is_ascii()
         {

@@ -1,7 +1,8 @@
-//! Implements `visit` of `runtime/json.js`, and estimates the result's size.
+//! Implements `visit` of `runtime/json.js`, which returns a checked and deeply frozen copy of a value. Also estimates
+//! the copy's size.
 //!
-//! Properties are read-only from the start. `Object.freeze` would give each object a shape of its own, which takes
-//! time and heap.
+//! Properties are defined as read-only, instead of calling `Object.freeze` afterwards. That call would give each object
+//! a QuickJS shape (hidden class) of its own, which takes time and heap.
 
 use rquickjs::atom::PredefinedAtom;
 use rquickjs::{Array, Atom, Error, Filter, Object, Result, Value};
@@ -85,7 +86,8 @@ impl<'js> Values<'js> {
         depth: usize,
         is_new: bool,
     ) -> Result<SizedValue<'js>> {
-        // As in a spread, all getters run before any value is checked.
+        // Read all properties first, so that every getter runs before any value is checked. The JavaScript
+        // implementation does the same with `{ ...object }`.
         let properties = source.own_props::<Atom<'js>, Value<'js>>(Filter::default().symbol());
         let mut entries = Vec::with_capacity(properties.len());
         for entry in properties {
@@ -169,7 +171,8 @@ pub(super) fn add_entry<'js>(
     (item, size): SizedValue<'js>,
     sum: &mut Size,
 ) -> Result<()> {
-    // Saturating, because shared subtrees count repeatedly, so the size can double with each event.
+    // The sum can overflow, so saturate. An object is counted once per reference to it, so a state's
+    // estimated size can double with each event.
     sum.bytes = sum
         .bytes
         .saturating_add(size.bytes)

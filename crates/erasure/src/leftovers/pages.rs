@@ -30,7 +30,7 @@ pub struct LogSummary {
     position: u64,
     pub(super) is_at_end: bool,
     pub(super) refused: BTreeSet<StreamName>,
-    /// Whether `refused` overflowed.
+    /// Whether there were more refused erasures than the `MAX_NAMED` that `refused` can hold.
     has_more: bool,
     pub(super) erased_types: BTreeSet<String>,
 }
@@ -47,8 +47,8 @@ pub struct OrphanedClaim {
     pub(crate) held: HeldClaim,
     /// Whether an effect of the owner is pending or parked.
     pub(crate) has_effects: bool,
-    /// The record that erased the aggregate that owns this unique value. `None` if all of that aggregate's records have
-    /// been redacted, in which case the erasure cannot be undone.
+    /// The tombstone record that erased the claim's owner. `None` if all of the owner's records have been
+    /// redacted, in which case the erasure cannot be undone.
     pub(crate) tombstone: Option<Cause>,
 }
 
@@ -126,8 +126,8 @@ impl Pages<'_> {
     ) -> Result<Vec<OrphanedClaim>, Failure> {
         let mut kept = Vec::new();
         for held in all {
-            // Look the erasure up in the index. Once it is indexed, so are its effects, and `has_effects` cannot miss
-            // them.
+            // Look the erasure up in the journal's index. If it is there, the effects that it set off are
+            // indexed too, so the `has_effects` call below cannot miss them.
             let (shard, owner) = (self.shard, held.owner.clone());
             let erasure = self.journal.read(move |it| it.erasure(shard, &owner)).await;
             let Some(erasure) = erasure.map_err(unreadable)? else {

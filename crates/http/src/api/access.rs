@@ -89,12 +89,15 @@ pub(crate) fn caller(parts: &request::Parts) -> Option<&Arc<Caller>> {
     parts.extensions.get()
 }
 
-/// Admits a client's request and attaches its caller to it. Without `[auth]` it checks nothing.
+/// Authenticates and authorizes a client's request, and adds the verified `Caller` to its extensions. Without
+/// `[auth]` it checks nothing.
 ///
-/// `OPTIONS` passes, because browsers send preflights without credentials; it reaches no handler.
+/// An `OPTIONS` request is not checked, because browsers send CORS preflights without credentials. Such a request
+/// reaches no handler.
 ///
 /// # Errors
-/// 401 `unauthenticated`, 403 `forbidden`, 429 `rate-limited`; 503 while an issuer's keys or a claim are missing.
+/// 401 `unauthenticated`, 403 `forbidden` or 429 `rate-limited`. 503 while the token issuer's keys are unavailable, or
+/// one of the caller's claims cannot be looked up.
 pub(crate) async fn admit(
     app: &App,
     connection: &ConnectionState,
@@ -117,8 +120,8 @@ pub(crate) async fn admit(
         (None, None) => Err(Denial::NoToken),
     };
     if inbox::checks_signature(app, rules, parts) {
-        // A request with a valid webhook signature needs no token. A token that does not permit this inbox is
-        // ignored, since it may be meant for a proxy.
+        // This inbox's handler verifies a webhook signature, so the request needs no token. A token that does
+        // not permit this inbox is ignored, since it may be meant for a proxy.
         let [name] = rules.parameters(parts.uri.path());
         let name = percent_decode_str(name).decode_utf8_lossy();
         if !(authenticated.as_ref()).is_ok_and(|caller| caller.may(Need::Inbox(&name))) {
@@ -138,7 +141,7 @@ pub(crate) async fn admit(
     Ok(())
 }
 
-/// Checks a permission that only the handler can name, such as that of a batch's item.
+/// Checks a permission that is known only to the handler, such as the one that an item of a batch needs.
 ///
 /// # Errors
 /// 403 `forbidden`.
@@ -184,7 +187,7 @@ pub(crate) fn recheck(app: &App, parts: &request::Parts) -> Result<(), Box<Probl
     }
 }
 
-/// The token of the only `Authorization` header.
+/// The request's bearer token. `None` unless there is exactly one `Authorization` header, with the `Bearer` scheme.
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let value = values.next().filter(|_| values.next().is_none())?;
@@ -199,7 +202,8 @@ pub(crate) fn authorize(
     rules: &Rules,
     parts: &mut request::Parts,
 ) -> Result<(), Box<Problem>> {
-    // Decode the path parameters as the handlers do. Invalid UTF-8 matches only `*`, and the handlers refuse it.
+    // Decode the path parameters as the handlers do. A parameter with invalid UTF-8 matches only a `*` in
+    // a permission, and the handlers then refuse it.
     let [first, second, third] = rules
         .parameters(parts.uri.path())
         .map(|segment| percent_decode_str(segment).decode_utf8_lossy());
@@ -368,7 +372,8 @@ fn record_unauthenticated(
     }
 }
 
-/// Logs once a minute for each principal and outcome, so that one caller cannot crowd out the others.
+/// Counts and logs a denial. Logging is limited to once a minute for each principal and outcome, so that one
+/// caller's denials cannot crowd out the others'.
 fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
     denials(outcome).increment(1);
     if app.denial_log.should_log(&format!("{outcome} {principal}")) {
@@ -376,8 +381,8 @@ fn denied(app: &App, outcome: &'static str, principal: &str, reason: &str) {
     }
 }
 
-/// Marks a response stream as a download. If it is cut short, it must end with an error, or the client would consider
-/// it complete.
+/// Marks a streamed response as a download. If a download is cut short, its body must end with an error, or the
+/// client would consider it complete.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Download;
 

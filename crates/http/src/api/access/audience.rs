@@ -31,7 +31,7 @@ fn identity(app: &App, parts: &request::Parts) -> Option<Arc<Identity>> {
     if let Some(caller) = caller(parts) {
         return Some(caller.identity());
     }
-    // An invalid principal header means anonymous here; only `http.require_principal` refuses it.
+    // Treat an invalid principal header as anonymous. It is refused only if `http.require_principal` is set.
     let principal = app.callers.principal(parts).ok()??;
     Some(Arc::new(Identity::named(&principal)))
 }
@@ -60,7 +60,7 @@ impl Recipient {
     }
 }
 
-/// The state at a sequence number, or the newest if the stream is shorter.
+/// Reads an aggregate's state as of the event `sequence`, or its newest state if it has fewer events.
 pub(crate) async fn state_at(
     app: &App,
     stream: &StreamName,

@@ -34,7 +34,7 @@ use crate::routes::operation::{
 };
 use crate::routes::{NodeRole, Permission};
 
-/// The most entries waiting for a quorum. Further entries are only logged.
+/// The maximum number of audit entries that may wait for a quorum to store them. Further entries are only logged.
 const MAX_PENDING: usize = 1024;
 /// How long an entry waits for a quorum.
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -108,7 +108,8 @@ impl Default for Auditor {
     }
 }
 
-/// An action in progress. If dropped unfinished, as on a client disconnect, it is recorded without a status.
+/// An operator action in progress. If it is dropped before `finish`, as when the client disconnects, its audit
+/// entry has no response status.
 #[derive(Debug)]
 pub(crate) struct Action {
     app: Arc<App>,
@@ -132,8 +133,8 @@ pub(crate) fn begin(
     let caller =
         caller(parts).filter(|it| erases || deploys || (takes_operate && it.may(Need::Operate)))?;
     let (time, method) = (Timestamp::now().to_string(), parts.method.as_str());
-    // Omit an erasure's body, which could name the person: the trail is never purged. Module sources are stored
-    // elsewhere.
+    // Omit an erasure's body, because it could name the erased person and the audit trail is never purged.
+    // Also omit a deployed module's source, which is stored elsewhere.
     let is_source =
         permission == Permission::SomeDeploy || (deploys && parts.method == http::Method::PUT);
     let text = std::str::from_utf8(body)
@@ -172,7 +173,7 @@ impl Action {
     fn record(&mut self, status: Option<StatusCode>) -> Option<JoinHandle<()>> {
         let mut entry = self.entry.take()?;
         entry.status = status.map(|status| status.as_u16());
-        // A refused request's body and query may hold anything, such as a misplaced secret.
+        // Do not record the body or query of a refused request: they may hold anything, such as a misplaced secret.
         if status.is_some_and(|status| status.is_client_error()) {
             entry.body = None;
         } else if let Some(query) = &self.query {

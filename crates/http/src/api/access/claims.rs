@@ -1,8 +1,11 @@
-//! Looks up the view-backed claims that a request's authorization depends on.
+//! Looks up the claims that a request's authorization depends on. These claims are facts about the caller that are read
+//! from a view, such as the teams that the caller belongs to.
 //!
-//! A check that lacks a claim fails with a problem that names it. The check is then repeated: first with recently
-//! cached values and, before refusing, with values that reflect all committed events. Invariant: a claim's values were
-//! read less than [`MAX_AGE`] before the request or the data that they authorize.
+//! An authorization check that needs a claim's values fails with a `Problem` that names the claim. The claim is then
+//! looked up and the check repeated: first with recently cached values and, before the request is refused, with values
+//! that reflect all committed events.
+//!
+//! Invariant: a claim's values authorize a request, or data sent in response, only while younger than [`MAX_AGE`].
 
 pub(crate) mod lookup;
 pub(crate) mod watch;
@@ -25,9 +28,10 @@ use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::{Permission, Rules};
 
-/// How long cached claims may be used to admit new requests. The rest of [`MAX_AGE`] leaves time to answer them.
+/// The maximum age of a cached claim that may admit a new request. It is below [`MAX_AGE`], to leave time for
+/// answering the request before the claim expires.
 const REUSE_FOR: Duration = Duration::from_millis(1500);
-/// The problem field that names the claim.
+/// The field of a `Problem` that names the claim which made an authorization check fail.
 const CLAIM: &str = "claim";
 
 /// The claims that the policy takes from views.
@@ -100,7 +104,8 @@ pub(crate) fn require_decided(
     fail_for(claims.filter(|it| it.is_pending() && it.could_allow(need) && !is_allowed()))
 }
 
-/// The positions in `after`. The handler refuses those that are malformed or cannot be translated.
+/// The log positions in the request's `after` query parameter. Positions that are malformed, or cannot be
+/// translated to this cluster's log, are ignored here, because the handler refuses such a request.
 fn after(app: &App, parts: &Parts) -> Vec<Position> {
     let pairs = query::pairs(parts.uri.query()).unwrap_or_default();
     let lists = pairs.iter().filter(|(name, _)| name == "after");
@@ -116,20 +121,21 @@ fn covers(reading: &Reading, after: &[Position]) -> bool {
         .all(|it| head(it).is_none_or(|head| head.number >= it.number))
 }
 
-/// The pending claim that a problem names.
+/// The caller's claim that `problem` names, if that claim still needs a lookup.
 fn pending<'c>(caller: &'c Caller, problem: &Problem) -> Option<&'c ViewClaim> {
     let name = problem.member(CLAIM)?.as_str()?;
     let mut claims = caller.view_claims().iter();
     claims.find(|it| it.source.name == name && it.is_pending())
 }
 
-/// Looks the claim up against all committed events, and returns the updated caller.
+/// Looks up a claim's values so that they reflect all committed events, and returns the caller with those values.
 pub(super) async fn confirm(app: &App, caller: &Arc<Caller>, claim: &ViewClaim) -> Arc<Caller> {
     let state = app.claims.read(caller, claim, Recency::Now).await;
     caller.with_claim(&claim.source.name, state)
 }
 
-/// Looks up a pending claim. The first lookup may use recent values; the second reflects all committed events.
+/// Looks up a pending claim, and returns the caller with its values. The first call for a claim may use recently
+/// cached values. A second call gets values that reflect all committed events.
 async fn advance(
     app: &App,
     caller: &Arc<Caller>,
@@ -198,8 +204,8 @@ pub(super) async fn admit(
     Ok(caller)
 }
 
-/// Runs a handler's check, looking up claims as needed. After a lookup it also returns the request with the
-/// updated caller.
+/// Runs a handler's authorization `check`, looking up claims as needed. Returns the check's result and, if a claim
+/// was looked up, a copy of `parts` that holds the updated caller.
 pub(crate) async fn decide<T>(
     app: &App,
     parts: &Parts,
@@ -223,10 +229,10 @@ pub(crate) async fn decide<T>(
     }
 }
 
-/// Fails if the caller lost a claim value while the request waited for its body or response.
+/// Fails if one of the caller's claims lost a value while the request waited for its body or response.
 ///
 /// # Errors
-/// 503 `not-ready`: the other values may still allow the request when it is repeated.
+/// 503 `not-ready` rather than 403, because the claim's remaining values may still allow a retry of the request.
 pub(crate) async fn recheck(app: &App, parts: &Parts) -> Result<(), Box<Problem>> {
     let Some(caller) = caller(parts) else {
         return Ok(());

@@ -113,7 +113,8 @@ pub(crate) fn require_body(
         checked.map_err(Problem::from)?;
     }
     let problem = unmet_conditions(app, parts, need, "command");
-    // Conditions depend on the command's schema, which a newer module may change.
+    // A grant's conditions are evaluated against the command's schema. If the type comes from a module, this
+    // node may have an outdated version of that schema, so mark the refusal as depending on its modules.
     match app.router.compiled_types().get(kind) {
         Some(_) => Err(problem),
         None => Err(Box::new(problem.by_local_modules())),
@@ -133,8 +134,8 @@ pub(crate) fn require_transaction(
     let need = Need::Transaction(name);
     let verdict = decide(app, parts, need, body);
     if matches!(verdict, Verdict::Allowed) {
-        // Only a cluster with one shard or with boundaries lets a transaction span partitions, so other clusters need
-        // no check here.
+        // A caller whose permission has conditions must stay within one partition. A transaction can span
+        // partitions only in a cluster with one shard or with boundaries, so other clusters need no check here.
         let layout = app.router.layout();
         if (layout.shards() == 1 || layout.has_boundaries()) && !may(app, parts, need) {
             return require_one_partition(app, parts, name, body);
@@ -151,8 +152,8 @@ pub(crate) fn require_transaction(
     Err(unmet_conditions(app, parts, need, "transaction"))
 }
 
-/// Requires all participants to share a partition, because a grant's conditions cannot restrict ids in nested
-/// fields.
+/// Requires all of a transaction's aggregates to share a partition. A grant's conditions cannot restrict ids in
+/// nested fields of the body, so such ids could otherwise reach aggregates in any partition.
 fn require_one_partition(
     app: &App,
     parts: &request::Parts,

@@ -21,7 +21,7 @@ pub(crate) enum Sender {
     NamedTransaction,
 }
 
-/// Removes the event data that the caller may not see, and says whether there was any.
+/// Removes the event data from `reply` if the caller may not see it. Returns whether any data was removed.
 pub(crate) fn withhold(
     app: &App,
     parts: &request::Parts,

@@ -12,10 +12,11 @@ use crate::api::app::App;
 use crate::request::query;
 use crate::response::problem::Problem;
 
-/// Admits a request for events.
+/// Authorizes a request for events.
 ///
-/// Only grants for specific ids filter the stream. Grants for whole types either admit the request or refuse it, so
-/// that no consumer silently misses events.
+/// If the caller's grants for a type name specific ids, the request is admitted and `EventFilter` drops the other
+/// ids' events. A requested type for which the caller has no grant is refused instead of filtered out, so that no
+/// consumer silently misses events.
 ///
 /// # Errors
 /// 403 for a type of which the caller may read nothing.
@@ -66,7 +67,8 @@ pub(crate) struct EventFilter {
 }
 
 impl EventFilter {
-    /// `None` if the caller may read all events of these types. An empty list stands for all types.
+    /// Returns `None` if no filter is needed, because the caller may read all events of `types`. An empty
+    /// `types` stands for all types.
     pub(crate) fn new(parts: &request::Parts, types: &[impl AsRef<str>]) -> Option<Self> {
         let caller = caller(parts)?;
         let reads_all = if types.is_empty() {

@@ -45,7 +45,7 @@ pub(crate) fn count_items(parts: &request::Parts, items: usize) {
     }
 }
 
-/// Refunds [`count_items`] if the reply is a replay.
+/// Undoes the charge of [`count_items`] if `reply` is a stored reply to a retried request.
 pub(crate) fn refund_items(parts: &request::Parts, reply: &Reply, items: usize) {
     for _ in 1..items {
         refund_replay(parts, reply);
@@ -105,21 +105,22 @@ fn over_rate(app: &App, caller: &Caller, (rate, wait): (u32, Duration)) -> Box<P
     Box::new(Problem::new(Code::RateLimited, detail).retry_after(Some(wait)))
 }
 
-/// The limits of the items of one batch.
+/// Applies the caller's rate limit and concurrency limit to the items of one batch.
 pub(crate) struct BatchLimits<'a> {
     app: &'a App,
     caller: Option<&'a Caller>,
     /// How many items may run at once.
     width: usize,
     _permits: Vec<Permit>,
-    /// Each running item holds a read lock. An item over the rate limit takes the write lock to wait for them,
-    /// because those that turn out to be idempotent replays do not count against the limit.
+    /// Each running item that has an idempotency key holds a read lock. An item that exceeds the rate limit takes
+    /// the write lock to wait for those items, because each one that turns out to be a replay is refunded.
     undecided: RwLock<()>,
     refunds: AtomicUsize,
 }
 
 impl<'a> BatchLimits<'a> {
-    /// Takes permits for up to `wanted` concurrent items from the caller's share. The request already holds one.
+    /// Takes permits from the caller's share of the node's capacity, so that up to `wanted` items can run at once.
+    /// The first item uses the permit that the request already holds.
     pub(crate) fn new(app: &'a App, parts: &'a request::Parts, wanted: usize) -> Self {
         let caller = caller(parts).map(|caller| &**caller);
         let take = |_| app.pools.take(Resource::Requests, caller?.holder()).ok();

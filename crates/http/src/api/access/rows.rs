@@ -1,8 +1,8 @@
 //! Restricts a caller to their own rows of a view (`view:NAME?COLUMN=VALUE`).
 //!
-//! Pages and change streams get a filter, which is forwarded with the query. One value in one column goes into
-//! the query string, which members of every release understand; anything else becomes a [`RowFilter`]. A
-//! single row is looked up first and then shown or hidden.
+//! A request for a page or a change stream gets a filter, which is forwarded with the query. A filter on a single value
+//! of a single column goes into the query string, which members of every release understand. Any other filter becomes a
+//! [`RowFilter`]. A request for a single row gets no filter: the row is read first, and then shown or hidden.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,11 +103,11 @@ pub(super) fn restrict(
     Ok(())
 }
 
-/// Attaches the caller's row filters for the views that the query links to. The member that runs the query follows
-/// links only into those views, even if it has a different definition of the links.
+/// Attaches to the request the linked views that the caller may read, each with the caller's row filter. The member
+/// that runs the query follows links only into those views, even if its own definition of the links differs.
 ///
 /// # Errors
-/// 403 when the caller may read no rows of such a view.
+/// 403 when the query follows a link into a view of which the caller may read no rows.
 pub(super) fn restrict_links(
     app: &App,
     caller: &Caller,
@@ -191,7 +191,8 @@ pub(crate) fn visible_rows(app: &App, caller: &Caller, view: &str) -> Option<Row
     (!caller.may(Need::View(view))).then(|| RowFilter(columns.collect()))
 }
 
-/// Replaces the error of an on-demand view, which may quote events.
+/// The generic error that a caller with a row filter gets when a view fails. The real error of an on-demand view
+/// may quote events that this caller may not read.
 pub(crate) fn hidden_failure() -> Box<Problem> {
     let detail = "the view has failed; only callers who may read all rows see the cause";
     Box::new(Problem::new(Code::Internal, detail))

@@ -17,8 +17,8 @@ use super::{caller, claims, refuse};
 use crate::api::app::App;
 use crate::response::problem::Problem;
 
-/// Checks that the caller may schedule a command. Returns the `Authority` to store if delivery must check the
-/// permission again.
+/// Checks that the caller may schedule a command. If the permission must be checked again when the command is due,
+/// returns the caller's `Authority`, which must be stored with the schedule for that check.
 ///
 /// # Errors
 /// 403 `forbidden`; 503 `not-ready` while a claim cannot be read.
@@ -50,8 +50,8 @@ pub(crate) async fn require(
     Err(refuse(app, parts, detail))
 }
 
-/// Checks the sender's permission. Claims that come from views must reflect all committed events. Fails if a needed
-/// claim cannot be read.
+/// Whether `sender` may send the command now. Any view-backed claim that could allow it is first looked up, so that
+/// it reflects all committed events. Fails if a needed claim cannot be read.
 async fn allows_now(
     app: &App,
     sender: &Arc<Caller>,
@@ -94,7 +94,8 @@ async fn may_deliver(
     if let Some(json) = authority {
         let authority: Authority = serde_json::from_str(json)
             .map_err(|error| Failure::new(FailureKind::Internal, error.to_string()))?;
-        // Use the stored roles, unless the sender is an API token that is still in the policy.
+        // If the sender is an API token that is still in the policy, use its current roles. Otherwise use the
+        // roles that were stored with the schedule.
         if !authority.is_api_token || senders.is_empty() {
             senders = Vec::from_iter(authenticator.caller_with(&effect.principal, &authority));
         }

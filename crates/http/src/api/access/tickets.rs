@@ -1,7 +1,8 @@
-//! `POST /v1/stream-tickets`, and `?ticket=` on streams.
+//! Stream tickets, which let a client open a stream without sending its token. `POST /v1/stream-tickets` issues a
+//! ticket, and the client passes it as `?ticket=`.
 //!
-//! A ticket is removed from the query first, so it is neither forwarded nor logged. Other nodes redeem it at
-//! the issuing node.
+//! The ticket is removed from the query string before the request is handled, so it is neither forwarded nor logged.
+//! Only the issuing node stores the ticket's token, so other nodes fetch it from there.
 
 use axum::extract::State;
 use http::header::CACHE_CONTROL;
@@ -25,10 +26,11 @@ use crate::response::{Answered, rendered};
 use crate::routes::operation::{Tag, integer, object, string};
 use crate::routes::{NodeRole, Permission, Rules};
 
-/// The internal path of a lookup, followed by the ticket's id. No route serves it to clients.
+/// The internal path at which another member looks up a ticket. The ticket's id is appended. No route serves this
+/// path to clients.
 const LOOKUP_PATH: &str = "/members/stream-tickets/";
-/// The limit on concurrent remote lookups. Unauthenticated clients can cause them, so they must not starve
-/// forwarded queries.
+/// The limit on concurrent ticket lookups at other members. Unauthenticated clients can trigger such lookups, which
+/// could otherwise starve forwarded queries.
 const MAX_LOOKUPS: usize = 256;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -83,7 +85,8 @@ impl Tickets {
     }
 }
 
-/// Without `[auth]` it issues a dummy ticket that streams ignore, so that the same client code works.
+/// Issues a stream ticket. Without `[auth]`, the ticket is a dummy that streams ignore, so that the same client code
+/// works with and without authentication.
 async fn issue(State(app): AppState, _: NoQuery, parts: request::Parts) -> Answered {
     let ticket = StreamTicket::generate(app.node_id);
     if let (Some(caller), Some(token)) = (caller(&parts), bearer_token(&parts.headers)) {

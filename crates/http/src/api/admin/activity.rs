@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/activity`: the few metrics of every member that the console draws.
+//! `GET /v1/cluster/activity`: collects from every member the few metrics that the web console charts.
 
 use std::time::Duration;
 
@@ -124,7 +124,8 @@ fn own(app: &App) -> NodeActivity {
     parse(app.node_id, &app.prometheus.render())
 }
 
-/// Parses Prometheus' text format, the metrics recorder's only output.
+/// Extracts a node's activity from its metrics in Prometheus' text format. The metrics recorder offers no other way
+/// to read them.
 fn parse(node: NodeId, text: &str) -> NodeActivity {
     let mut activity = NodeActivity {
         node,
@@ -163,7 +164,8 @@ fn parse(node: NodeId, text: &str) -> NodeActivity {
     activity
 }
 
-/// The label value after `start`; empty if absent.
+/// Returns a label's value from a Prometheus label list, or an empty string if the label is absent. `start` is the
+/// text before the value, such as `outcome="`.
 pub(super) fn label<'a>(labels: &'a str, start: &str) -> &'a str {
     let rest = labels.split_once(start).map_or("", |(_, rest)| rest);
     rest.split_once('"').map_or("", |(value, _)| value)

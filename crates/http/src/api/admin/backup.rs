@@ -54,7 +54,7 @@ impl RequestBody for NewPoint {
     const EXPECTED: &str = r#"{"name": "<the point's name>"}"#;
 }
 
-/// Answers with what the leaders of all shards report.
+/// Answers with the backup's status, as reported by the leaders of all shards.
 async fn status(State(app): AppState, _: NoQuery) -> Answered {
     let status = find(&app)?.status(app.limits.answer_within()).await;
     rendered(&status.map_err(Problem::from)?)

@@ -183,7 +183,7 @@ async fn remove_node(State(app): AppState, NodePath(node): NodePath, _: NoQuery)
     changed(&app, app.manager.remove_node(&app.router, node).await)
 }
 
-/// 202 while replicas are still moving.
+/// The response to a membership change: 202 while replicas are still moving, and otherwise 200.
 fn changed(app: &App, outcome: Result<MemberChange, ChangeError>) -> Answered {
     let change = outcome.map_err(|error| Box::new(membership_problem(app, error)))?;
     let mut reply = rendered(&change)?;

@@ -27,7 +27,7 @@ use crate::api::query_proxy::{self, Forwarded};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// How long looked-up claims stay valid, which bounds the delay of a revocation.
+/// How long looked-up claims stay valid. A value that is removed from a claim loses its effect within this time.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(2);
 /// How long lookups may reuse the latest log positions that were fetched from the shards' leaders.
 const REUSE_HEADS_FOR: Duration = Duration::from_millis(250);
@@ -35,7 +35,8 @@ const REUSE_HEADS_FOR: Duration = Duration::from_millis(250);
 const READ_AHEAD_AT: Duration = Duration::from_secs(1);
 /// The most principals in one query.
 const MAX_BATCH: usize = 128;
-/// The target of a forwarded lookup. It is not a valid URI, so no client can send it, and earlier releases refuse it.
+/// The request target (in place of a path) of a lookup that is forwarded to another member. It is not a valid URI,
+/// so no client can send it, and releases without claim lookups refuse it.
 pub(crate) const TARGET: &str = "<claims>";
 /// The header that holds the [`LookupRequest`].
 const REQUEST_HEADER: &str = "phalanx-claims";
@@ -68,7 +69,7 @@ struct LookupRequest {
     after: Vec<Position>,
 }
 
-/// The queues of a node's lookups.
+/// A node's queues of claim lookups, one for each claim.
 #[derive(Debug, Default)]
 pub(crate) struct ClaimLookups {
     app: OnceLock<Weak<App>>,
@@ -88,8 +89,8 @@ impl ClaimLookups {
         recency: Recency,
     ) -> ClaimState {
         let (reply, answer) = oneshot::channel();
-        // The queue needs no limit of its own, because requests, streams and tokens are limited. If the send fails,
-        // `reply` is dropped and `answer` returns an error.
+        // The queue can be unbounded, because the numbers of requests, streams and tokens are limited. A failed
+        // send needs no handling: it drops `reply`, so awaiting `answer` returns an error.
         let _sent = self
             .queue(&claim.source)
             .send(Waiter {
@@ -105,8 +106,8 @@ impl ClaimLookups {
         state.unwrap_or_else(|_| ClaimState::Unavailable("the lookup was interrupted".into()))
     }
 
-    /// Refreshes a cached claim in the background, so that an active caller never waits. Claims with the same
-    /// timestamp are refreshed in one query.
+    /// Schedules a background refresh of a cached claim, so that an active caller never waits for a lookup.
+    /// Claims that were read at the same time come due together, so one query refreshes them all.
     pub(super) fn read_ahead(&self, caller: &Arc<Caller>, name: &str) {
         if let Some(claim) = caller.view_claim(name)
             && let Some(reading) = claim.reading()
@@ -227,7 +228,8 @@ async fn fetch_heads(app: &App) -> Result<Heads, Problem> {
     Ok(Heads { as_of, positions })
 }
 
-/// Prefers a node whose view is current. Lagging local rows are the last resort, as they may catch up in time.
+/// Reads the claim's values from this node's view if that is current, and otherwise asks another member. If that
+/// fails too, reads this node's lagging view, if it has one, since it may catch up before `deadline`.
 async fn read_anywhere(
     app: &App,
     lookup: &LookupRequest,

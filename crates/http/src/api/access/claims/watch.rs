@@ -1,6 +1,7 @@
-//! Keeps the claims of an open stream current.
+//! Keeps refreshing the caller's view-backed claims while a streaming response is open.
 //!
-//! Invariant: a chunk is sent only if the claims are still valid after it was produced.
+//! Invariant: the claims are checked after each chunk of the response is produced, and the chunk is sent only if they
+//! are still valid.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::api::access::caller;
 use crate::api::app::App;
 use crate::routes::{Permission, Rules};
 
-/// Claims are refreshed at this age, which leaves time for a leader election within [`MAX_AGE`].
+/// Claims are refreshed at this age. The refresh can then wait out a leader election, and still finish before the
+/// claims expire at [`MAX_AGE`].
 const RENEW_AT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,7 +46,8 @@ fn oldest(caller: &Caller) -> Option<Instant> {
     readings.map(|it| it.as_of).min()
 }
 
-/// Retries the lookup until the cached claim expires, so that one failure does not end all streams.
+/// Looks up a claim. Retries until the claim's current values expire, so that one failed lookup does not end
+/// every open response stream.
 async fn read(app: &App, caller: &Arc<Caller>, claim: &ViewClaim) -> ClaimState {
     let mut cause = None;
     let attempts = async {
@@ -116,7 +119,8 @@ struct Guarded {
     watch: ClaimWatch,
     admitted: Arc<Caller>,
     pieces: BodyDataStream,
-    /// Whether a new claim value also ends the stream, so that the client reconnects with a wider filter.
+    /// Whether the stream's content is filtered by the caller's claims. If so, the stream also ends when a claim
+    /// gains a value, so that the client reconnects and gets the wider filter.
     is_filtered: bool,
     is_download: bool,
 }
