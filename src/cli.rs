@@ -1,10 +1,17 @@
 //! The command line: its commands, its help and its exit codes.
 //!
-//! The caller supplies the node, so a program with its own aggregates has the same command line. A new command needs
-//! a variant of `Command`, a module and an arm in `run_with`.
+//! The caller supplies the node's builder, so a program with its own aggregates has the same command line. A new
+//! command needs a variant of `Command`, a module and an arm in `run_with`.
 //!
-//! Exit codes: 0 done, 1 failed, 2 wrong arguments or settings. 3 means not found for `entity`, not yet purged for
-//! `erase` and `purge`, not all released for `claims`, findings for `doctor`, and failing or incomplete for `standby`.
+//! Exit codes: 0 done, 1 failed, 2 wrong arguments or settings. The meaning of 3 depends on the command:
+//!
+//! - `entity`: not found.
+//! - `erase` and `purge`: not yet purged.
+//! - `claims`: not all claims were released.
+//! - `doctor`: there are findings.
+//! - `standby`: failing or incomplete.
+//! - `export` and `restore`: events were left out.
+//!
 //! Invariant: results go to standard output and messages to standard error; a broken pipe is not an error.
 
 mod backup;
@@ -145,7 +152,8 @@ where
     run_with(arguments, node, NodeBuilder::run)
 }
 
-/// Like [`run`]. `serve` is called with valid settings once logging is set up, and returns the exit code.
+/// Like [`run`], but `phalanx serve` calls the `serve` argument to run the node. By then the settings are validated and
+/// logging is set up. `serve` returns the exit code.
 fn run_with<I, T>(
     arguments: I,
     node: impl FnOnce() -> NodeBuilder,

@@ -1,8 +1,8 @@
 //! One shard's Raft group on this node: notifies the shard's actor of leadership changes and
 //! commits its batches.
 //!
-//! A shard serves requests only while this node leads it, and only after an entry of the current term is applied, which
-//! commits all earlier entries.
+//! A shard serves requests only while this node leads it, and only after an entry of the current term has been applied.
+//! At that point, all earlier entries are committed too.
 
 mod candidacy;
 mod early_election;
@@ -52,10 +52,10 @@ use super::storage::responder::ProposalResponder;
 use super::storage::state_machine::ShardIndex;
 use super::storage::types::{CommandBatch, Committed, TypeConfig};
 
-/// The append timeout, in lease durations. A stalled disk is no reason to resend everything, and the keepalive detects
-/// dead connections.
+/// The timeout for a follower's response to an append, as a multiple of the lease duration. It is long because
+/// resending would not help a follower with a stalled disk, and the keepalive already detects dead connections.
 const APPEND_TIMEOUT_FACTOR: u32 = 5;
-/// How long a follower with a full disk delays its refusal, to slow the leader's retries.
+/// How long a follower with a full disk waits before it refuses an append, to slow the leader's retries.
 const FULL_DISK_BACKOFF: Duration = Duration::from_millis(500);
 /// The pause between attempts to confirm leadership.
 const READ_GATE_BACKOFF: Duration = Duration::from_millis(1);
@@ -81,8 +81,9 @@ pub struct GroupOptions {
     pub reads: ReadMode,
     /// Decides which follower's appends are batched; shared by a node's groups.
     pub pace: Arc<FollowerBatching>,
-    /// Signals when an empty log may be initialized. It is set only on the cluster's initial members that hold a
-    /// replica of the shard, and they must all agree on the voters. Other nodes wait for a leader's entries.
+    /// Becomes `true` when this node may bootstrap the group, if its log is empty. `Some` only on the cluster's initial
+    /// members that hold a replica of the shard; they must all agree on the voters. Other nodes wait for a leader's
+    /// entries.
     pub bootstrap: Option<watch::Receiver<bool>>,
 }
 
@@ -116,7 +117,7 @@ pub struct Group {
     journal: Journal,
     peers: Arc<dyn Peers>,
     leader_lease: Arc<LeaderLease>,
-    /// Until when a lease granted before the restart may still be valid; see [`Group::vote`].
+    /// The latest time at which a lease that this node granted before its restart can expire; see [`Group::vote`].
     promised_until: Instant,
     candidacy: Candidacy,
     /// Restricts votes and accepted leaders if the data directory was copied.
@@ -129,8 +130,8 @@ pub struct Group {
     reshaping: tokio::sync::Mutex<()>,
     /// The highest committed entry count reported by a leader.
     leader_commit: AtomicU64,
-    /// The first `leader_commit` received since the group started. It covers everything that was committed while
-    /// this node was down.
+    /// The first value of `leader_commit` received since the group started. It includes every entry that was
+    /// committed while this node was down.
     first_leader_commit: OnceLock<u64>,
     /// Whether a leader has sent an append since the last heartbeat round. Stale leaders do not count.
     heard: AtomicBool,
@@ -297,8 +298,8 @@ impl Group {
         Ok(())
     }
 
-    /// Bootstraps the group. Every voter does so with the same voter set, which makes it safe. A voter that
-    /// already has a log or a vote has nothing to do.
+    /// Bootstraps the group. It is safe for every voter to do so, because all use the same voter set. Does nothing if
+    /// this node already has a log or a vote.
     async fn initialize(&self) -> Result<(), GroupError> {
         // The first membership must be byte-identical on all voters, so it holds no addresses: members may know
         // each other under different ones.
@@ -336,7 +337,7 @@ impl Group {
         }
     }
 
-    /// Tells the shard about leadership until the group is shut down.
+    /// Notifies the shard's actor whenever this node gains or loses leadership, until the group is shut down.
     pub async fn watch(self: Arc<Self>, shard: ShardHandle) {
         let mut metrics = self.raft.server_metrics();
         // Exports the counter before any election is won.
@@ -385,8 +386,8 @@ impl Group {
     /// Resumes serving in the same Raft term after the shard has stopped serving on its own (its `ShardTerm` closed).
     /// Waiting for a new term would not work, because openraft starts no election while this node leads.
     ///
-    /// Every earlier proposal is in the log by now or was refused, so none can take effect after the log has been
-    /// applied.
+    /// This is safe because every earlier proposal is in the log by now or was refused. So once the whole log is
+    /// applied, no earlier proposal can still take effect.
     async fn resume(&self, shard: &ShardHandle) {
         let term = {
             let metrics = self.raft.server_metrics();
@@ -405,8 +406,8 @@ impl Group {
     /// Waits until the current log is fully applied, and returns its last position. `None` if this node no longer leads
     /// in `term`, or cannot serve.
     async fn wait_until_applied(&self, shard: &ShardHandle, term: u64) -> Option<u64> {
-        // This call queues behind the proposals, so it sees all of them. A leader's first entry is in its log
-        // before the metrics show it as leader.
+        // This call queues after all pending proposals, so `log_end` includes them. It also includes the first entry of
+        // this term, which openraft appends before its metrics show this node as leader.
         let log_end = self
             .raft
             .with_raft_state(|state| state.log_ids.last().copied())
@@ -452,7 +453,7 @@ impl Group {
         }
     }
 
-    /// Handles a leader's entries or heartbeat. The first poll hands them to openraft.
+    /// Handles a leader's entries or heartbeat. The request reaches openraft when this future is first polled.
     pub(crate) async fn append(&self, request: Bytes) -> Result<Bytes, RaftCallError> {
         let request = wire::append_from_bytes(request)?;
         if let Some(vote) = self.vote_floor.newer_than(&request.vote)? {
@@ -464,7 +465,8 @@ impl Group {
             tokio::time::sleep(FULL_DISK_BACKOFF).await;
             return Err(RaftCallError::DiskFull);
         }
-        // A new leader knows the commit index only after committing an entry of its own term.
+        // Trust the leader's commit index only if it refers to an entry of the leader's own term. Before such an entry
+        // is committed, a new leader's commit index may be out of date.
         let term = request.vote.leader_id.term;
         let known = request.leader_commit;
         if let Some(last) = known.filter(|last| **last.committed_leader_id() == term) {
@@ -484,7 +486,7 @@ impl Group {
         Ok(wire::append_answer_to_bytes(&answer)?)
     }
 
-    /// Whether openraft finds that this node leads in the term.
+    /// Whether openraft's lease or read-index check confirms that this node is the leader in `term`.
     async fn passes_read_gate(&self, term: u64) -> bool {
         let policy = match self.options.reads {
             ReadMode::Lease => ReadPolicy::LeaseRead,
@@ -499,9 +501,9 @@ impl Group {
         }
     }
 
-    /// Whether the followers' lease grants prove that no other leader existed when the check `began`. This
-    /// repeats openraft's check, which may credit a response to the wrong request; see [`LeaderLease`]. Both
-    /// are needed: only openraft knows whether a leader transfer has released the grants.
+    /// Whether the followers' lease grants prove that no other leader existed at the time `began`. Reads need both
+    /// this check and openraft's. openraft may credit a response to the wrong request (see [`LeaderLease`]), but only
+    /// openraft knows whether a leadership transfer has released the grants.
     fn has_quorum_of_grants(&self, term: u64, began: Instant) -> bool {
         let metrics = self.raft.server_metrics();
         let voters = metrics.borrow_watched();
@@ -553,7 +555,8 @@ impl Replicator for Group {
                 if self.has_quorum_of_grants(term, began) {
                     return true;
                 }
-                // openraft counted a response to an earlier request; this check's own response is still in flight.
+                // openraft's check passed on a response to an earlier request. In read-index mode, retry until the
+                // response to this check's own request arrives.
                 if self.options.reads == ReadMode::Lease || began.elapsed() >= lease {
                     break;
                 }
@@ -599,8 +602,8 @@ fn config(shard: ShardId, options: &GroupOptions) -> Config {
         enable_pre_vote: Some(true),
         // Elections stay off until any lease granted before the restart has expired; see `Group::begin`.
         enable_elect: false,
-        // Otherwise a follower that has lost entries would count as up to date, and never get them again from
-        // this leader.
+        // Let the leader accept that a follower's log has shrunk. Otherwise a follower that has lost entries would
+        // count as up to date, and never get them again from this leader.
         allow_log_reversion: Some(true),
         ..Config::default()
     }

@@ -1,8 +1,8 @@
 //! Consensus: one Raft group per shard.
 //!
-//! Only this module uses openraft. It gives the core a
-//! [`Replicator`](phalanx_actors::replay::ports::Replicator) and stores its log, votes and index in
-//! the journal.
+//! Only this crate uses openraft. It implements
+//! [`Replicator`](phalanx_actors::replay::ports::Replicator) for the shard actors, and stores the Raft log, the
+//! votes and the index of applied entries in the journal.
 
 #![allow(
     missing_docs,

@@ -2,8 +2,8 @@
 //!
 //! Nothing is retried here; openraft retries after `RETRY_BACKOFF`.
 //!
-//! Invariant: every call has its own timeout. openraft's enclosing timeouts are extended
-//! (`election/runtime.rs`).
+//! Invariant: every call sets its own timeout. The timeouts that openraft puts around the calls are lengthened in
+//! `election/runtime.rs`, so that those set here fire first.
 
 pub mod follower_batching;
 mod log_probe;
@@ -110,8 +110,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &BasicNode) -> Client {
-        // openraft creates the replication client next, which shares this `LogReversion`. Earlier terms'
-        // tasks keep their own.
+        // Start a new `LogReversion`, shared with the replication client that openraft creates next. Tasks from
+        // earlier terms keep the old one.
         self.reversions.insert(target, Arc::default());
         Client {
             is_for_heartbeats: true,
@@ -181,7 +181,8 @@ impl PeerLink {
             AppendEntriesResponse::Success
             | AppendEntriesResponse::PartialSuccess(_)
             | AppendEntriesResponse::Conflict => {
-                // An older release does not announce its lease; this node's own then applies.
+                // A peer on an older release does not announce its lease duration. With `Duration::MAX`, this
+                // node's own duration applies, because the lease check takes the shorter of the two.
                 let lease = self.peers.lease(self.target).unwrap_or(Duration::MAX);
                 let promise = LeaseGrant { sent, lease };
                 self.leader_lease.record_grant(term, self.target, promise);
@@ -269,7 +270,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let input = input.map(without_later_commit);
         let reversion = Arc::clone(&self.reversion);
         let answers = if self.is_for_heartbeats {
-            // The next heartbeat waits for this one, and must arrive within the lease.
+            // Use openraft's shorter timeout: the next heartbeat is not sent until this one ends, and must reach
+            // the follower before the lease expires.
             self.link.response_timeout = option.hard_ttl();
             let answers = self.answers(input).flatten_stream();
             answers.map(move |answer| reversion.divert(answer)).boxed()
@@ -344,7 +346,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             .await?;
         match wire::take_over_answer_from_bytes(&answer).map_err(unreadable)? {
             None => Ok(Ok(())),
-            // Text suffices: openraft only logs the failure and continues.
+            // An untyped error is enough: openraft only logs the failure and continues.
             Some(reason) => Err(RPCError::Network(NetworkError::new(&AnyError::error(
                 reason,
             )))),

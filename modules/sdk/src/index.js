@@ -1,4 +1,5 @@
-// The SDK's runtime code: identity functions that exist for their types in `types/`.
+// The SDK's runtime code. These functions return their argument unchanged, and exist only so that TypeScript checks it
+// against their declarations in `types/`.
 
 /** @type {<T>(aggregate: T) => T} */
 export const defineAggregate = (aggregate) => aggregate;

@@ -4,7 +4,7 @@ import type { Meta } from "./readers.js";
 import type { Fields, FieldsSchema, Frozen, Input, Json, JsonSchema, Literals } from "./schema.js";
 import type { OneEvent, Output, Outputs, Returns, StandardSchema } from "./schema.js";
 
-/** Times are epoch milliseconds. */
+/** The context in which an aggregate's functions run. Times are epoch milliseconds. */
 export interface Context {
   readonly id: string;
   /** In `decide`, the number of events so far. In `effects`, the sequence number of the event. */
@@ -23,7 +23,7 @@ export interface Random {
   randomHex(bytes: number): string;
 }
 
-/** Who reads a state. Without authentication, `principal` is `null` and the collections are empty. */
+/** The caller who reads a state. Without authentication, `principal` is `null`, and `roles` and `claims` are empty. */
 export interface Caller {
   /** The aggregate's id. */
   readonly id: string;
@@ -33,12 +33,12 @@ export interface Caller {
   readonly claims: { readonly [name: string]: readonly string[] | undefined };
 }
 
-/** The types of one aggregate. All but `state` are maps by name. */
+/** The types of one aggregate. `commands`, `events` and `rejections` each map names to types. */
 export interface AggregateTypes {
   state: unknown;
-  /** The bodies, as they are sent. */
+  /** Each command's body, as a client sends it. */
   commands: object;
-  /** The data, as it is stored. */
+  /** Each event's data, as it is stored. */
   events: object;
   rejections: object;
 }
@@ -56,29 +56,29 @@ export type TypesOf<A> = A extends Aggregate<infer T> ? T : { state: any; comman
 type Untyped = Record<string, Record<string, any>>;
 
 export type StateOf<A> = Frozen<TypesOf<A>["state"]>;
-/** The data of an aggregate's events by their names, as `ForeignEvents` takes it. */
+/** Maps an aggregate's event names to their data types. Use it for an entry of `ForeignEvents`. */
 export type EventsOf<A> = TypesOf<A>["events"];
-/** `{type, data}` */
+/** Any event of the aggregate `A`, as `{type, data}`. */
 export type EventOf<A> = OneEvent<EventsOf<A>>;
-/** `{command, body}` */
+/** Any command of the aggregate `A`, as `{command, body}`. */
 export type CommandOf<A> = OneCommand<TypesOf<A>["commands"]>;
 /** Checks a command for another aggregate: `{send: "seat", id, command: "Hold", body} satisfies Send<typeof seat>`. */
 export type Send<A> = { send: string; id: string; done?: Literals; rejected?: Literals } & CommandOf<A>;
 
 export type OneCommand<Bodies> = { [Name in keyof Bodies]: { command: Name } & Fields<"body", Bodies[Name]> }[keyof Bodies];
 
-/** A command whose body lacks the field that receives the code of the rejection. */
+/** A `rejected` reply. `field` names the body field that Phalanx fills with the rejection code, so `body` omits it. */
 type WithCode<Name, Body> = {
   [Field in keyof Body]-?: string extends Body[Field] ? { command: Name; field: Field } & Fields<"body", Omit<Body, Field>> : never;
 }[keyof Body];
 
-/** The commands that this aggregate gets when the target has answered. */
+/** The command that Phalanx sends back to this aggregate when an effect is done, or when it is rejected. */
 interface Replies<Bodies> {
   done?: OneCommand<Bodies>;
   rejected?: (OneCommand<Bodies> & { field?: never }) | { [Name in keyof Bodies]: WithCode<Name, Bodies[Name]> }[keyof Bodies];
 }
 
-/** A command whose body lacks the field that receives the output of a call. */
+/** A call's `done` reply. `field` names the body field that Phalanx fills with the output, so `body` omits it. */
 type WithOutput<Name, Body> = { [Field in keyof Body]-?: { command: Name; field: Field } & Fields<"body", Omit<Body, Field>> }[keyof Body];
 
 interface CallReplies<Bodies> {
@@ -109,7 +109,7 @@ interface Cron {
   at?: never;
 }
 
-/** A named transaction of any module, or one in Rust. */
+/** A request to run a named transaction, which may be defined in any module or in Rust. */
 export interface SentTransaction {
   transaction: string;
   body?: AnyBody;
@@ -117,15 +117,15 @@ export interface SentTransaction {
 }
 
 /**
- * Any effect except transactions. `Effect` is kept narrower, because existing code expects each of its timers to have
- * `at`.
+ * Any effect except transactions. This is separate from `Effect` because existing code expects every timer in an
+ * `Effect` to have `at`.
  */
 export type AnyEffect<Bodies = Untyped> =
   | Effect<Bodies>
   | (Only<"timer"> & Cron & OneCommand<Bodies>)
   | (Only<"call"> & { body?: AnyBody } & CallReplies<Bodies>);
 
-/** Any effect. `AnyEffect` is kept narrower, because existing code expects each of its timers to have `command`. */
+/** Any effect. This is separate from `AnyEffect` because existing code expects every timer there to have `command`. */
 export type DeclaredEffect<Bodies = Untyped> =
   | AnyEffect<Bodies>
   | (Only<"timer"> & ({ at: number; cron?: never; zone?: never } | Cron) & SentTransaction)
@@ -155,7 +155,7 @@ interface CommandDefinition<S, Schema, Outcome> {
   description?: string;
   /** The body's schema. Without one, the body is empty. */
   schema?: Schema & FieldsSchema;
-  /** Only effects may send it. */
+  /** If `true`, only effects may send this command, and clients may not. */
   internal?: boolean;
   decide: (state: S, body: NoInfer<Output<Schema>>, context: Context & Random) => Outcome;
 }
@@ -171,7 +171,7 @@ interface StoredEvent<Schema> {
 
 interface LiveEvent<S, Data, Effects, Names> {
   evolve: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, S>;
-  /** Receives the state after the event. */
+  /** Returns the effects that this event sets off. `state` is the state after the event. */
   effects?: (state: NoInfer<S>, data: NoInfer<Data>, context: Context) => Returns<Names, readonly Effects[] | undefined>;
   /** Recomputes the event's data from the preceding state, for what-if queries. */
   reconsider?: (state: NoInfer<S>, data: NoInfer<Data>) => Returns<Names, Data | undefined>;
@@ -179,14 +179,14 @@ interface LiveEvent<S, Data, Effects, Names> {
 }
 
 interface RetiredEvent<Data, Events, Names> {
-  /** Returns the events that replace this one on read. Those with an earlier `version` are upcast. */
+  /** Returns the events that replace this one when it is read. A returned event with an older `version` is upcast. */
   replace: (data: NoInfer<Data>, meta: Meta) => Returns<Names, readonly (Events | { type: string; version: number; data?: object })[]>;
   evolve?: never;
 }
 
 /**
- * `Commands` and `Events` map names to schemas. The names are inferred separately, because TypeScript infers no
- * map at all where no entry has a schema.
+ * An aggregate's definition. `Commands` and `Events` map names to schemas. `CommandName` and `EventName` are separate
+ * type parameters, because TypeScript cannot infer such a map if none of its entries has a schema.
  */
 export interface Definition<
   Initial,
@@ -204,20 +204,26 @@ export interface Definition<
   state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
   initial?: StateSchema extends StandardSchema<unknown, unknown> ? NoInfer<Frozen<Output<StateSchema>>> : Initial;
   /**
-   * Pure functions that each return up to 16 unique values. A command is rejected with `value-taken` if another aggregate of this type
-   * holds one. Null and undefined are ignored, even in a list.
+   * Pure functions that each return up to 16 unique values of a state. A command is rejected with `value-taken` if
+   * another aggregate of this type already holds one of the values. Null and undefined are ignored, even in a list.
    */
   unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => string | readonly (string | null | undefined)[] | null | undefined>;
-  /** What a caller sees in place of the state: in fresh reads, `?state=true` and watches. It is pure, and has no clock. */
+  /**
+   * Returns what a caller sees in place of the state, in fresh reads, `?state=true` and watches. It must be pure, and
+   * cannot read the clock.
+   */
   present?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,
     caller: Caller,
   ) => Returns<EventName, Presented extends StandardSchema<unknown, unknown> ? Frozen<Input<Presented>> : {} | null>;
-  /** Drops undeclared fields from the result of `present`, validates it, and types it in OpenAPI and the clients. */
+  /**
+   * The schema of what `present` returns. Undeclared fields are dropped, and the result is validated. OpenAPI and the
+   * generated clients take their types from this schema.
+   */
   presented?: Presented & (StandardSchema<unknown, unknown> | JsonSchema);
-  /** Increase this when the same events produce a different state. */
+  /** Increase this when you change the code so that the same events produce a different state. */
   stateVersion?: number;
-  /** The reasons for reading the state, each with its reads per second. */
+  /** The reasons that a client may give for reading the state directly, each with a rate limit in reads per second. */
   justifications?: Record<string, number | { perSecond: number; description?: string }>;
   /** The schema of each rejection's fields, by its code. */
   rejections?: Rejections & Record<string, FieldsSchema>;
@@ -235,7 +241,7 @@ export interface Definition<
         | RetiredEvent<Frozen<Output<Events[Name]>>, OneEvent<Taken<Events, EventName>>, EventName>
       );
   };
-  /** Allows erasure. It returns the effects of the erasure, or refuses it. */
+  /** Define this to make the aggregate erasable. It returns the effects of the erasure, or a rejection to refuse it. */
   erase?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,
     context: Context,

@@ -15,7 +15,7 @@ export type CallRequest = {
 
 export interface CallResponse {
   readonly status: number;
-  /** By lower-case name. */
+  /** The response headers, keyed by lower-case name. */
   readonly headers: Readonly<Record<string, string>>;
   readonly text: string;
   /** `undefined` if the text is not JSON. */
@@ -33,9 +33,9 @@ export interface CallDefinition<Schema> {
   endpoint: string;
   /** The input's schema. Without one, the input is empty. */
   schema?: Schema & FieldsSchema;
-  /** `key` is the same for every attempt, and is sent as `Idempotency-Key`. */
+  /** Builds the HTTP request. `attempt.key` is the same for every attempt, and is sent as `Idempotency-Key`. */
   request: (input: NoInfer<Frozen<Output<Schema>>>, attempt: { readonly key: string }) => CallRequest;
-  /** Not called for responses that are always retried, such as 429 and 5xx. */
+  /** Turns the HTTP response into a result. Not called for responses that are always retried, such as 429 and 5xx. */
   response: (response: CallResponse, input: NoInfer<Frozen<Output<Schema>>>) => CallResult;
 }
 

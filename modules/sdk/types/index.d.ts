@@ -1,4 +1,4 @@
-// The form of a module, as `runtime/manifest.js` checks it.
+// The types of a module's definition. `runtime/manifest.js` checks the same structure at run time.
 
 import type { Aggregate, AnyAggregate, Definition, Types } from "./aggregate.js";
 import type { CallDefinition } from "./calls.js";
@@ -16,8 +16,8 @@ export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
  * A module's definition.
  *
  * Leave the type parameter `Defining` unset. View handlers then accept plain `Rows`, so test doubles need no
- * `getMany`. Only `defineModule` sets `Defining`, to give handlers `ManyRows`. It uses `any`, so that both forms of
- * `Module` stay assignable to each other, even in generic code.
+ * `getMany`. Only `defineModule` sets `Defining`, to give handlers `ManyRows`. It sets it to `any`, so that both forms
+ * of `Module` stay assignable to each other, even in generic code.
  */
 export interface Module<
   Aggregates,
@@ -41,9 +41,9 @@ export interface Module<
   publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates>, Publications[Name]> };
   calls?: { [Name in keyof Calls]: CallDefinition<Calls[Name]> };
   inboxes?: Record<InboxName, Inbox<NoInfer<Aggregates>>>;
-  /** Each comes from `defineTransaction`. */
+  /** The results of `defineTransaction`, keyed by transaction name. */
   transactions?: Transactions;
-  /** The versions of other modules' events that the handlers here are ready for: `{seat: {Held: 2}}`. */
+  /** The versions of other modules' events that this module's handlers support, such as `{seat: {Held: 2}}`. */
   accepts?: Record<string, Record<string, number>>;
 }
 
@@ -67,7 +67,8 @@ export function defineCall<Schema = unknown>(call: CallDefinition<Schema>): Call
 
 /**
  * Infers the types of a transaction's states from its participants. It returns its second argument.
- * @param aggregates The types of the participants, by their names. Those in `ForeignEvents` may be left out.
+ * @param aggregates The participants' aggregate definitions, keyed by type name. Types that are declared in
+ * `ForeignEvents` may be left out.
  */
 export function defineTransaction<
   Aggregates extends Record<string, AnyAggregate>,

@@ -19,7 +19,7 @@ export interface ForeignEvents {}
 /** The data of the events that a module can read, by aggregate type and name. */
 export type Sources<Aggregates> = { [Type in keyof Aggregates]: EventsOf<Aggregates[Type]> } & Omit<ForeignEvents, keyof Aggregates>;
 
-/** Times are epoch milliseconds. */
+/** The metadata of a stored event. `id` is its aggregate's id. Times are epoch milliseconds. */
 export interface Meta {
   readonly id: string;
   readonly sequence: number;
@@ -53,7 +53,7 @@ type Value<C> = C extends keyof ColumnValues
 type Nullable<Cs> = { [Name in keyof Cs]: true extends Option<Cs[Name], "nullable"> ? Name : never }[keyof Cs];
 
 export type Row<Cs> = { -readonly [Name in keyof Cs]: Value<Cs[Name]> };
-/** A nullable column may be left out. */
+/** A row to be written, in which nullable columns may be left out. */
 export type NewRow<Cs> = Omit<Row<Cs>, Nullable<Cs>> & Partial<Pick<Row<Cs>, Nullable<Cs>>>;
 
 export interface Rows<Cs> {
@@ -64,7 +64,7 @@ export interface Rows<Cs> {
 
 /** The `rows` argument of view handlers. */
 export interface ManyRows<Cs> extends Rows<Cs> {
-  /** A row or `null` for each key, in their order. One event may read 1,000 rows. */
+  /** Returns a row or `null` for each key, in the order of `keys`. A handler may read up to 1,000 rows per event. */
   getMany(keys: readonly (string | number)[]): (Row<Cs> | null)[];
 }
 
@@ -93,18 +93,21 @@ export type View<From, Cs, Tables = {}, Defining = false> = ViewWith<
 
 interface ViewWith<From, Cs, HandlerRows> {
   description?: string;
-  /** Raise it to rebuild the view with changed handlers. */
+  /** Increase this after changing the handlers, to rebuild the view. */
   version?: number;
   columns: Cs;
   key: NoInfer<keyof Cs>;
   indexes?: NoInfer<readonly (readonly (keyof Cs)[])[]>;
-  /** Handlers use only the keys `ID` and `ID/...` of their event's aggregate, and its erasure deletes those rows. */
+  /**
+   * Makes each row belong to one aggregate. A handler may use only the keys `ID` and `ID/...`, where `ID` is the id of
+   * the event's aggregate. Erasing that aggregate deletes those rows.
+   */
   scope?: "aggregate";
   /** Stores no rows: each read replays the aggregate's events, and the view cannot be listed. Implies `scope: "aggregate"`. */
   onDemand?: boolean;
-  /** Keeps the view in the file `views-NAME.sqlite`, or where the nodes' `[stores.NAME]` says. */
+  /** The name of the view's store: the file `views-NAME.sqlite`, unless the nodes' settings have a `[stores.NAME]`. */
   store?: string;
-  /** `?page[with]=NAME` adds the row of `view` whose key is in `column`. */
+  /** Links to other views. A query with `?page[with]=NAME` also gets the row of `view` whose key is in `column`. */
   links?: NoInfer<Record<string, { column: keyof Cs; view: string }>>;
   /** Lets rows keep an erased aggregate's data until the purge, making `onErased` optional. */
   keepsErased?: boolean;
@@ -120,13 +123,13 @@ interface ViewWith<From, Cs, HandlerRows> {
 type RowOfState<Cs> = { [Key in keyof Cs]: Omit<NewRow<Cs>, Key> & Partial<Pick<Row<Cs>, Key>> }[keyof Cs];
 
 interface OfState<Type, State, Cs> {
-  /** One row for each aggregate of this type: the key is its id, and other columns are its state's fields. */
+  /** An aggregate type. The view has one row per aggregate, keyed by its id, with its state's fields as columns. */
   from: Type;
-  /** Overrides the default row; `null` means none. `meta` is the last event's. */
+  /** Computes the row instead of copying the state's fields; `null` means no row. `meta` describes the last event. */
   row?: (state: State, meta: Meta) => RowOfState<Cs> | null;
 }
 
-/** The options that replace handlers in a state view. */
+/** The options `from` and `row`, with which a view gets its rows from aggregate states instead of event handlers. */
 export type StateSource<Aggregates, Cs> =
   | { [Type in keyof Aggregates]: OfState<Type, StateOf<Aggregates[Type]>, Cs> }[keyof Aggregates]
   | OfState<Exclude<keyof ForeignEvents, keyof Aggregates>, any, Cs>
@@ -143,7 +146,7 @@ type Mappers<Aggregates, Result, WithState> = {
   };
 };
 
-/** A handler returns one of the public events, or `null` to publish nothing. */
+/** A publication's definition. Each handler returns one of the public `events`, or `null` to publish nothing. */
 export type Publication<Aggregates, Events> = {
   description?: string;
   version?: number;

@@ -2,7 +2,7 @@
 
 export type Json = null | boolean | number | string | readonly Json[] | { readonly [key: string]: Json | undefined };
 
-/** States and events are frozen at every level. */
+/** `T`, made deeply read-only, because states and events are frozen at every level. */
 export type Frozen<T> = T extends string | number | boolean | null | undefined
   ? T
   : unknown extends T
@@ -20,13 +20,13 @@ export interface StandardSchema<In = unknown, Out = In> {
   };
 }
 
-/** JSON Schema 2020-12. Its values are validated, but have the type `any`. */
+/** A JSON Schema 2020-12. Values are validated against it at run time, but TypeScript sees them as `any`. */
 export interface JsonSchema {
   readonly "~standard"?: never;
   readonly [keyword: string]: unknown;
 }
 
-/** The schema of a body, an event or a rejection, which describes an object. */
+/** The schema of a command's body, an event's data or a rejection's fields. It must describe an object. */
 export type FieldsSchema = StandardSchema<object, object> | JsonSchema;
 
 /** The type of a body or of event data that has no schema: an empty object. */
@@ -47,7 +47,7 @@ export type Output<Schema> = Side<Schema, "output">;
 /** An object with the property `Key`, which is optional if `{}` is a valid `Value`. */
 export type Fields<Key extends string, Value> = {} extends Value ? { [_ in Key]?: Frozen<Value> } : { [_ in Key]: Frozen<Value> };
 
-/** One of the events in a map from their names to their data. */
+/** Any one event, as `{type, data}`. `Data` maps event names to their data types. */
 export type OneEvent<Data> = { [Type in keyof Data]: { type: Type } & Fields<"data", Data[Type]> }[keyof Data];
 
 export type Inputs<Schemas> = { [Name in keyof Schemas]: Input<Schemas[Name]> };
@@ -58,7 +58,7 @@ export type Literals = Literal | readonly Literals[] | { readonly [key: string]:
 type Literal = "" | (string & {}) | 0 | (number & {}) | boolean | null | undefined;
 
 /**
- * `T` as a return type that preserves literals. TypeScript checks parameterless functions and `map` callbacks before
- * inferring `Names`, and would otherwise widen them.
+ * `T` as a return type that preserves literal types. TypeScript checks parameterless functions and `map` callbacks
+ * before it infers `Names`, and would otherwise widen the literals that they return.
  */
 export type Returns<Names, T> = NoInfer<T> | ([Names] extends [never] ? Literals : never);

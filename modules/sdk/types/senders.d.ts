@@ -11,7 +11,7 @@ type Sent<Aggregates> =
   | { [Type in keyof Aggregates]: { send: Type } & OneCommand<TypesOf<Aggregates[Type]>["commands"]> }[keyof Aggregates]
   | { send: ForeignType<Aggregates>; command: string; body?: AnyBody };
 
-/** What `map` gets in an inbox without `id`. */
+/** The `body` that an inbox's `map` function receives if the inbox has no `id` function. */
 export interface CloudEvent<Data = any> {
   readonly source: string;
   readonly id: string;
@@ -36,11 +36,15 @@ type Mapped<Aggregates> = Retryable & ((Sent<Aggregates> & { id: string | number
 export interface Inbox<Aggregates> {
   description?: string;
   /**
-   * Returns the id for deduplication. An HTTP request without one is refused, and a message from a source is identified by its offset in the broker.
-   * Without this function, the inbox accepts CloudEvents.
+   * Returns the id by which duplicate events are detected. If it returns `undefined`, an HTTP request is refused,
+   * whereas a message from a Kafka or NATS source is identified by its offset. Without this function, the inbox
+   * accepts CloudEvents.
    */
   id?: (body: any, headers: Headers) => string | number | undefined;
-  /** Return `[]` to ignore the event. `body` is not validated; give the parameter a type of your own, or `CloudEvent`. */
+  /**
+   * Turns an incoming event into commands; return `[]` to ignore the event. `body` is not validated. Annotate it with
+   * your own type, or with `CloudEvent`.
+   */
   map: (body: any, headers: Headers) => Returns<keyof Aggregates, readonly Mapped<Aggregates>[] | { refuse: string }>;
 }
 
@@ -63,7 +67,7 @@ export interface TransactionDefinition<Aggregates, Schema, Rejections, Participa
   schema?: Schema & FieldsSchema;
   /** The schema of each rejection's fields, by its code. */
   rejections?: Rejections & Record<string, FieldsSchema>;
-  /** Declare this before `decide`, whose types are inferred from it. */
+  /** Returns the aggregates that take part. Declare this before `decide`, whose types are inferred from it. */
   participants: (body: NoInfer<Output<Schema>>) => Participants;
   /** Receives the states in participant order, and may send commands only to participants. */
   decide: (

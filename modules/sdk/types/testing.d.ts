@@ -11,12 +11,12 @@ export type { Answer, EndpointRequest, EndpointResponse, World } from "./world.j
 /** A stored event, upcast if its `version` is older. */
 export type Stored<Data> = (OneEvent<Data> & { version?: never }) | { type: keyof Data; version: number; data?: object };
 
-/** One aggregate after some events. It never changes, so tests can share it. */
+/** One aggregate after some events. This object is immutable, so tests can share it. */
 export interface Given<T extends AggregateTypes> {
   readonly state: Frozen<T["state"]>;
   /** Adds stored events. */
   given(...events: Stored<T["events"]>[]): Given<T>;
-  /** Decides a command, which may be internal. */
+  /** Decides a command. Internal commands are allowed too. */
   when<Name extends keyof T["commands"]>(
     command: Name,
     ...rest: {} extends T["commands"][Name]
@@ -47,23 +47,23 @@ export interface Outcome<T extends AggregateTypes> extends Given<T> {
   readonly events: readonly OneEvent<T["events"]>[];
   /** The command's effects. To inspect calls, cron timers or transactions, assign this to a `readonly DeclaredEffect[]`. */
   readonly effects: readonly Effect<T["commands"]>[];
-  /** The command is accepted with exactly these events. */
+  /** Asserts that the command is accepted with exactly these events. */
   thenEvents(...events: OneEvent<T["events"]>[]): this;
-  /** The command is accepted with exactly these effects. */
+  /** Asserts that the command is accepted with exactly these effects. */
   thenEffects(...effects: DeclaredEffect<T["commands"]>[]): this;
   /** Asserts that the command is rejected with this code, and with these `fields` if they are given. */
   thenRejected<Code extends keyof T["rejections"]>(code: Code, fields?: Frozen<T["rejections"][Code]>): this;
-  /** The body violates its schema, at this JSON pointer if one is given. */
+  /** Asserts that the command's body violates its schema, at this JSON pointer if one is given. */
   thenInvalid(pointer?: string): this;
 }
 
 export interface Erasure<T extends AggregateTypes> {
   thenEffects(...effects: DeclaredEffect<T["commands"]>[]): void;
-  /** `reason` is the rejection's `detail`, or else its code. */
+  /** Asserts that the erasure is refused. `reason` is compared with the rejection's `detail`, or else its code. */
   thenRefused(reason?: string): void;
 }
 
-/** A view or a publication after some events. It never changes, so tests can share it. */
+/** A view or a publication after some events. This object is immutable, so tests can share it. */
 export interface Reader<From> {
   /**
    * Adds stored events of one aggregate. The test cannot compute the state of an aggregate type from outside this
@@ -81,13 +81,13 @@ export interface ViewTest<From, Cs, Tables = {}> extends Reader<From> {
   readonly rows: readonly Row<Cs>[];
   /** The rows of a private table, in the order of their keys. */
   table<Name extends keyof Tables>(name: Name): readonly Row<Tables[Name]>[];
-  /** The view has exactly these rows, in any order. */
+  /** Asserts that the view has exactly these rows, in any order. */
   thenRows(...rows: NewRow<Cs>[]): this;
 }
 
 export interface PublicationTest<From, Data> extends Reader<From> {
   readonly events: readonly OneEvent<Data>[];
-  /** Exactly these events have been published, in this order. */
+  /** Asserts that exactly these events have been published, in this order. */
   thenPublished(...events: OneEvent<Data>[]): this;
 }
 
@@ -100,7 +100,7 @@ export interface TestKit<Aggregates, Views, Publications, Tables = {}> {
 
 /**
  * Runs a module on the same runtime as a node. Throws if its definition is invalid.
- * @param module The default export.
+ * @param module The module's default export.
  */
 export function testkit<Aggregates, Views, Publications, Tables = {}>(
   module: Module<Aggregates, Views, Publications, Tables>,

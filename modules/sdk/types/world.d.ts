@@ -1,4 +1,4 @@
-// The test kit's world: whole modules in memory.
+// The types of `world()`, which runs whole modules in memory for tests.
 
 import type { Context, EventOf, StateOf, TypesOf } from "./aggregate.js";
 import type { Module } from "./index.js";
@@ -12,11 +12,11 @@ export type Time = number | string | Date;
 /** Who sends a request, and when it occurred. Both default to `null`. The request's effects run as the same principal. */
 export type Sender = Partial<Pick<Context, "principal" | "occurredAt">>;
 
-/** A request's outcome. If the test does not check a refusal, the next use of the world throws. */
+/** A request's outcome. If the request was refused and the test does not check that, the world's next call throws. */
 export interface Answer<Event, Rejections> {
   /** The request's own events, excluding those of its effects. Throws if the request was refused. */
   readonly events: readonly Event[];
-  /** `null` if it was accepted. */
+  /** The rejection code, or `null` if the request was accepted. */
   readonly rejection: Code<Rejections> | "malformed-body" | null;
   thenAccepted(): this;
   /** Asserts acceptance with exactly these events. */
@@ -53,7 +53,7 @@ export interface EndpointResponse {
 type Code<Maps> = Maps extends unknown ? keyof Maps : never;
 type Member<Maps, Key> = Maps extends unknown ? Maps[Key & keyof Maps] : never;
 
-/** Each module's parts, as maps by name. A module not from `defineModule` is untyped. */
+/** Each module's aggregates, views and so on, as maps by name. They are untyped unless it used `defineModule`. */
 type Parts<M> =
   M extends Module<infer Aggregates, infer Views, infer Publications, infer Tables, infer _Calls, infer InboxName, infer Transactions>
     ? {
@@ -82,7 +82,7 @@ export interface World<M> {
   /** Moves the clock forward. Timers fire in order, each at its due time and with all of its effects. */
   advance(milliseconds: number): this;
   advanceTo(time: Time): this;
-  /** Counts all aggregates as one partition, as `cluster.shards = 1` and `phalanx dev` do. */
+  /** Lets a transaction span any aggregates, as in a cluster with `cluster.shards = 1` or under `phalanx dev`. */
   oneShard(): this;
   /** Sets the random values that all later `decide` calls get, including calls caused by effects and timers. */
   random(fixed: FixedRandom): this;
@@ -95,21 +95,22 @@ export interface World<M> {
   /** All requests that an endpoint has received, including retries. */
   requests(endpoint: string): EndpointRequest[];
 
-  /** Sends a command as a client. Internal commands throw. */
+  /** Sends a command as a client would. Throws if the command is internal. */
   send<Type extends Types<M>, Name extends keyof Commands<M, Type>>(
     type: Type,
     id: string,
     command: Name,
     ...rest: BodyAndSender<Commands<M, Type>[Name]>
   ): Answer<Events<M, Type>, RejectionsOf<M, Type>>;
-  /** A rejection is the transaction's own, or that of one of its commands. */
+  /** Runs a named transaction. It may be rejected by its own `decide`, or by one of the commands that it sends. */
   transact<Name extends Names<M, "transactions">>(
     name: Name,
     ...rest: BodyAndSender<Member<Part<M, "transactions", Name>, "body">>
   ): Answer<Events<M>, Member<Part<M, "transactions", Name>, "rejections"> | RejectionsOf<M> | { "cross-partition": Empty }>;
   /**
-   * A duplicate yields no events. The first rejection among the commands is reported, and does not undo the others.
-   * @param body A CloudEvent; or for an inbox with `id`, the webhook or its JSON text.
+   * Delivers an event to an inbox. A duplicate yields no events. If some of the resulting commands are rejected, the
+   * first rejection is reported, and the accepted commands are not undone.
+   * @param body A CloudEvent. For an inbox with an `id` function, the webhook's body, as an object or as JSON text.
    * @param sender Defaults to `inbox:NAME`, which simulates a signed request. Resending a signed body with a different
    * event id is rejected with `conflict`.
    */
@@ -130,15 +131,16 @@ export interface World<M> {
   presented(type: Types<M>, id: string, caller?: Identity): unknown;
   events<Type extends Types<M>>(type: Type, id: string): Events<M, Type>[];
   isErased(type: Types<M>, id: string): boolean;
-  /** Runs the view over the events so far. It throws where a node would make a dead letter. */
+  /** Runs the view over the events so far. Throws if an event fails, which on a node would become a dead letter. */
   view<Name extends Names<M, "views">>(name: Name): Part<M, "views", Name>;
   /** The messages published so far. */
   publication<Name extends Names<M, "publications">>(name: Name): Part<M, "publications", Name>;
 }
 
 /**
- * Starts modules without events, at the Unix epoch. It throws if they are invalid or incompatible.
- * @param modules Their default exports.
+ * Creates a world that runs `modules`, with no events and with its clock at the Unix epoch. Throws if the modules are
+ * invalid or incompatible.
+ * @param modules The modules' default exports.
  */
 export function world<Modules extends { api: number }[]>(...modules: Modules): World<Modules[number]>;
 

@@ -12,7 +12,7 @@ use crate::cli::modules::bundle::source_of;
 use crate::cli::output;
 use crate::node::NodeBuilder;
 
-/// The modules of a stopped node.
+/// Reads the modules that are stored in a stopped node's data directory.
 pub(in crate::cli) fn stored_in(data_dir: &Path) -> Option<Stored> {
     // Errors can be ignored here, because the calling command opens the journal again and reports them.
     let opened = Journal::open_read_only(data_dir).or_else(|_| Journal::open_damaged(data_dir));
@@ -20,14 +20,15 @@ pub(in crate::cli) fn stored_in(data_dir: &Path) -> Option<Stored> {
     Stored::in_directory(data_dir, &journal, identity.shards)
 }
 
-/// Makes modules run under the limits of a node's settings. It leaves `samples` alone, because [`load`] chooses that.
+/// Makes `node` run modules under the limits in `settings`. The `samples` setting is not copied, because [`load`]
+/// decides which sample aggregates to keep.
 pub(super) fn apply_limits(node: &mut NodeBuilder, mut settings: ModuleSettings) {
     settings.samples = node.extra.modules.samples;
     node.extra.modules = settings;
 }
 
-/// Applies the module limits of a settings file, if one is given. The certificates and keys that it names need not exist,
-/// because a data directory may be read on another machine.
+/// Applies the module limits from the settings file `config`, if given. Certificates and keys named in that file need
+/// not exist, because a data directory may be read on another machine.
 pub(in crate::cli) fn apply_limits_from(
     node: &mut NodeBuilder,
     config: Option<&Path>,
@@ -39,7 +40,7 @@ pub(in crate::cli) fn apply_limits_from(
     Ok(())
 }
 
-/// Loads the stored modules. Each file replaces the module of the same name.
+/// Loads the `stored` modules and those in `files`. A module from a file replaces a stored one of the same name.
 pub(in crate::cli) fn load(
     node: NodeBuilder,
     stored: Option<Stored>,

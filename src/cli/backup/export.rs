@@ -48,7 +48,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "URL", conflicts_with_all = ["url", "data_dir"])]
     from: Option<String>,
     /// Settings file, for the module limits of --from or --data-dir, and for S3 or Azure credentials
-    // clap waives this requirement for --data-dir, which conflicts with --from.
+    // This option also works with --data-dir: clap waives `requires = "from"` there, because --data-dir conflicts with
+    // --from.
     #[arg(long, short, value_name = "FILE", requires = "from")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -232,14 +233,14 @@ impl Arguments {
         )))
     }
 
-    /// Call once per `offline::run`: a store's client is tied to one Tokio runtime.
+    /// Opens the backup store. Call this anew for each `offline::run`: a store's client is tied to one Tokio runtime.
     fn open_store(&self) -> Result<Store, ExitCode> {
         let settings = offline::load_settings(self.config.as_deref())?;
         offline::open_store(&settings, self.from.as_deref())
     }
 }
 
-/// Loads the timeline's newest modules, because they can read all of its events.
+/// Loads the newest modules in the backup's timeline, because those can read all of that timeline's events.
 async fn modules_in(store: &Store, target: &TargetArguments) -> Result<Option<Stored>, Failed> {
     let cut = Cut::open(store, &target.target(), target.timeline).await?;
     let records = cut
@@ -271,7 +272,7 @@ fn from_node(url: &str, wanted: &str, out: &mut Output) -> Result<Missing, Faile
     }
 }
 
-/// Retries long enough to outlast an election.
+/// Fetches one page from a node. Retryable errors are retried for long enough to outlast a leader election.
 pub(crate) fn get_page(url: &str, path: &str) -> Result<Page, RequestError> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {

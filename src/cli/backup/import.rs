@@ -56,7 +56,7 @@ impl Arguments {
                 self.file.display()
             ))
         })?;
-        // A pipe has no length.
+        // The length is 0 for a pipe, so progress is then shown without a percentage.
         let length = file.metadata().map_or(0, |metadata| metadata.len());
         let input = tokio::fs::File::from_std(file);
         let mut line = offline::progress_line();

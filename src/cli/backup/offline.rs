@@ -78,7 +78,8 @@ pub(super) fn open_store(settings: &Settings, from: Option<&str>) -> Result<Stor
     Ok(store.waiting(progress::notice))
 }
 
-/// Runs `work` to completion. A signal drops it, which runs its cleanup.
+/// Runs `work` to completion on a new Tokio runtime. On SIGINT or SIGTERM, drops `work`, so that its destructors clean
+/// up.
 pub(super) fn run<T, E: std::fmt::Display>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Stopped<E>> {

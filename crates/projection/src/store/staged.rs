@@ -1,11 +1,11 @@
 //! Stages the rows of a bulk load in a separate table, until they are applied to the view's tables. The rows are
 //! stored in numbered batches called *slices*.
 //!
-//! Meanwhile the table of slices is listed among the build's tables. So checksums, scrubs and purges cover it, and an
-//! older release sees a mismatch with its definition and drops the build.
+//! During the load, the build's metadata lists the staging table as one of its tables. So checksums, scrubs and purges
+//! cover it. An older release finds that the list does not match the view's definition, and drops the build.
 //!
-//! Invariant: slices are applied only if the `SEAL` marker exists. It is written in the transaction that advances the
-//! view's offsets.
+//! Invariant: slices are applied only if the `SEAL` marker row exists. That row is written in the transaction that
+//! advances the view's offsets.
 
 use std::fmt::Write as _;
 

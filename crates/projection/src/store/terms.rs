@@ -36,8 +36,8 @@ fn stored_terms(text: &str) -> BTreeSet<String> {
     terms.map(term).collect()
 }
 
-/// The terms that a text must have to match a search. Scripts without spaces use character pairs, so that
-/// order matters.
+/// The terms that a text must have to match `search`. In scripts without spaces, each term is a pair of adjacent
+/// characters, so that a match depends on the order of the characters.
 pub(crate) fn search_terms<T: FromIterator<String>>(search: &str) -> T {
     let runs = runs(search);
     let terms = runs
@@ -59,15 +59,15 @@ fn runs(text: &str) -> Vec<Vec<String>> {
     let folded = folded.flat_map(char::to_uppercase);
     let mut runs: Vec<Vec<String>> = Vec::new();
     let mut run: Vec<String> = Vec::new();
-    // Composed again, so that a Hangul syllable is one character.
+    // Recompose (NFC), so that a Hangul syllable is one character.
     for character in folded.flat_map(char::to_lowercase).nfc() {
         let in_unspaced = run.last().is_some_and(|part| part.starts_with(is_unspaced));
-        // Zero-width spaces and joiners, which a reader cannot see and does not type.
+        // Skip zero-width spaces and joiners: users cannot see them, and do not type them in a search.
         if in_unspaced && matches!(character, '\u{200b}'..='\u{200d}') {
             continue;
         }
         if is_combining_mark(character) {
-            // The lower case of `İ` is `i` with a second dot.
+            // Drop a combining dot after `i`, so that `İ`, which lowercases to `i` plus that dot, matches `i`.
             if let Some(part) = run.last_mut()
                 && !(character == '\u{307}' && part.ends_with('i'))
             {
@@ -252,7 +252,8 @@ fn key_hash(key: &Key) -> String {
     }
 }
 
-/// 128 bits of SHA-256 in hex: users choose keys and terms, and must not find two that collide.
+/// Returns the first 128 bits of the SHA-256 hash, in hex. The hash is cryptographic because users choose the keys and
+/// terms, and must not be able to cause a collision.
 fn hash(bytes: &[u8]) -> String {
     let digest = digest(&SHA256, bytes);
     let first = digest.as_ref().first_chunk::<16>().copied();

@@ -1,11 +1,10 @@
 //! The leader lease: a follower that hears from the leader elects no other node for one lease
 //! duration.
 //!
-//! For one term, this records the send time of the newest request that each follower acknowledged
-//! in that term. openraft tracks such times too, but credits a response to every request that ends
-//! at the same log entry, including requests sent later or never. A response delayed while this
-//! leader was replaced would then renew its lease and allow a stale read. Here a response counts
-//! only for its own request.
+//! For one term, `LeaderLease` records the send time of the newest request that each follower acknowledged in that
+//! term. openraft tracks such times too, but treats a response as acknowledging every request that ends at the same
+//! log entry, even one that was sent later or never sent. A delayed response could then renew the lease of a leader
+//! that has been replaced, and allow a stale read. Here a response counts only for its own request.
 //!
 //! Invariant: a recorded time precedes the moment at which the follower granted the lease.
 
@@ -36,18 +35,18 @@ struct LeaseState {
 #[derive(Debug, Default)]
 pub(crate) struct LeaderLease {
     state: Mutex<LeaseState>,
-    /// Leases that followers granted in earlier terms than this no longer prove that this node is the leader.
+    /// Grants from terms below this value are revoked: they no longer prove that this node is the leader.
     revoked_before: AtomicU64,
 }
 
 impl LeaderLease {
-    /// Invalidates the leases of earlier terms. Call this before the node can help to elect a leader of `term`: before
-    /// it votes, and before a leadership transfer allows its followers to vote.
+    /// Invalidates the leases of all terms before `term`. Call this before this node votes in `term`, and before it
+    /// transfers leadership, which frees its followers to vote.
     pub(crate) fn revoke_before(&self, term: u64) {
         self.revoked_before.fetch_max(term, Ordering::SeqCst);
     }
 
-    /// Whether another leader may have been elected in spite of the grants of `term`.
+    /// Whether the lease grants of `term` are revoked, so that another leader may have been elected.
     pub(crate) fn is_revoked(&self, term: u64) -> bool {
         term < self.revoked_before.load(Ordering::SeqCst)
     }

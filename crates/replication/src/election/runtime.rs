@@ -4,11 +4,12 @@
 //! groups, nearly every check would wake a processor. Deadlines are therefore rounded up to a
 //! process-wide grid, so that one wake-up serves many groups.
 //!
-//! openraft also sleeps for a microsecond to batch consecutive writes. That sleep counts as zero,
-//! because rounding it up would delay a shard's commits by many times the duration of a sync. And
-//! openraft limits a vote to the minimum election timeout, too short for a slow disk to persist it;
-//! so its call timeouts are extended, and those of `network.rs` apply instead. Everything else is
-//! the stock runtime.
+//! There are two other differences from openraft's stock runtime:
+//!
+//! - openraft sleeps for a microsecond to batch consecutive writes. Such a sleep is not rounded up, because that would
+//!   delay a shard's commits by many times the duration of a disk sync.
+//! - openraft times out a vote request after the minimum election timeout, which is too short for a slow disk to
+//!   persist the vote. So openraft's RPC timeouts are extended, and the timeouts in `network.rs` apply instead.
 //!
 //! Invariant: a sleep ends at most [`TIMER_GRANULARITY`] after its deadline and never before it,
 //! because a group that wakes early would spin on the same deadline.
@@ -30,8 +31,8 @@ const TIMER_GRANULARITY: Duration = Duration::from_millis(20);
 
 /// Shorter sleeps are not rounded up.
 const MIN_COALESCED_SLEEP: Duration = Duration::from_micros(100);
-/// How many times the clock is polled to busy-wait for an imminent deadline. That takes over a microsecond, whereas
-/// Tokio's shortest sleep is a millisecond.
+/// How many times the clock is polled to busy-wait for an imminent deadline. The polls take a little over a microsecond
+/// in total, whereas Tokio's shortest sleep is a millisecond.
 const CLOCK_READS: usize = 100;
 
 /// openraft's call timeouts are multiplied by this factor, so that our own timeouts in `network.rs` fire first. For

@@ -1,13 +1,15 @@
-//! Breaks ties between simultaneous pre-candidates.
+//! Breaks ties between simultaneous pre-candidates (nodes that request pre-votes).
 //!
 //! Randomized timeouts should keep candidates apart (Ongaro and Ousterhout, *In Search of an
 //! Understandable Consensus Algorithm*, 5.2), but openraft ticks in steps of a fifth of a timeout.
-//! Two nodes whose ticks coincide split the vote in every third election, and each split costs a
-//! timeout. So a node supports one pre-candidate at a time: for a short window after requesting or
-//! granting a pre-vote, it requests none and grants none to a node with a greater id. By then the
-//! first candidate has persisted its vote, and the others are too late for its term.
+//! Two nodes whose ticks coincide split the vote in every third election, and each split costs a timeout.
 //!
-//! Invariant: a pre-vote is delayed by at most one window, and never refused.
+//! So a node supports one pre-candidate at a time. For a short window after requesting or granting a pre-vote, it
+//! delays pre-votes for any node with a greater id than the supported one. If it supports another node, it also delays
+//! its own requests. When the window ends, the supported candidate has persisted its vote, so its rivals cannot win
+//! the same term.
+//!
+//! Invariant: this module delays a pre-vote by at most one window, and never refuses one.
 
 use std::time::Duration;
 
@@ -15,7 +17,8 @@ use parking_lot::Mutex;
 use phalanx_net::NodeId;
 use tokio::time::Instant;
 
-/// The window is the minimum election timeout divided by this: several round trips, but far shorter than an election.
+/// The tie-break window is the minimum election timeout divided by this. It spans several round trips, but is far
+/// shorter than an election.
 const TIE_WINDOW_DIVISOR: u32 = 8;
 
 /// Delays pre-votes that compete with the pre-candidate this node supports. One per group.
@@ -47,7 +50,8 @@ impl TieBreak {
             .await;
     }
 
-    /// Waits until a pre-vote may be granted. Returns whether it waited, in which case the caller must recheck.
+    /// Waits until a pre-vote may be granted to `asker`. Returns `true` if it had to wait: the caller must then check
+    /// again whether `asker` still qualifies.
     pub(crate) async fn grant(&self, asker: NodeId) -> bool {
         self.support(asker, |supported| supported < asker).await
     }

@@ -3,8 +3,8 @@
 //! Raft expects a vote to be persisted in a small fraction of the election timeout (Ongaro and
 //! Ousterhout, *In Search of an Understandable Consensus Algorithm*, 5.6). On a slower disk the
 //! timeout has expired by the time the vote is stored, and each election would disrupt the previous
-//! one indefinitely. So while a vote is being persisted, and for as long again, this node neither
-//! requests nor grants pre-votes. On a healthy disk that is a millisecond.
+//! one indefinitely. So this node neither requests nor grants pre-votes during the write, nor afterwards for as long
+//! as the write took. On a healthy disk, that is about a millisecond.
 //!
 //! Invariant: only pre-votes are held back. They change no term and no vote, so safety is
 //! unaffected.
@@ -14,7 +14,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Caps the suppression after a vote is stored, because a stalled disk may have recovered.
+/// The longest time for which pre-votes stay suppressed after a vote is stored. Without a cap, one long disk stall
+/// would block elections well after the disk has recovered.
 const MAX_OPEN_DURATION: Duration = Duration::from_secs(2);
 
 /// Tracks the vote being persisted. One per group, which persists one vote at a time.
@@ -30,7 +31,8 @@ enum Stage {
 }
 
 impl VoteGuard {
-    /// Suppresses pre-votes while awaiting `stored`. Cancelled only when the group stops.
+    /// Suppresses pre-votes while `stored` writes a vote, and for a short time afterwards. Cancelling this future would
+    /// leave them suppressed, but that happens only when the group stops.
     pub(crate) async fn store<T>(&self, stored: impl Future<Output = T>) -> T {
         let began = Instant::now();
         *self.0.lock() = Stage::Storing;

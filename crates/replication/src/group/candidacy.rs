@@ -19,7 +19,7 @@ struct Reasons {
     /// that this node knew at the time.
     retired: Option<Option<RaftLogId>>,
     /// Set if this replica replaces a discarded one and is replaying the log from the start. Membership entries up
-    /// to this point refer to the discarded replica.
+    /// to this log index refer to the discarded replica, so they do not make this replica a voter.
     discarded_at: Option<LogEnd>,
     /// The data directory is a copy, and its log may lack entries that this node acknowledged.
     restored: bool,
@@ -74,7 +74,8 @@ impl Candidacy {
         self.change(raft, |reasons| reasons.restored = restored);
     }
 
-    /// Returns whether the replica is newly retired. `membership` is the newest known here.
+    /// Disables elections because the leader reports that this node is not in the group. `membership` is the log id of
+    /// the newest membership that this node knows. Returns `false` if the replica was already retired.
     pub(super) fn retire(&self, raft: &ShardRaft, membership: Option<RaftLogId>) -> bool {
         self.change(raft, |reasons| {
             let news = reasons.retired.is_none();
@@ -83,7 +84,7 @@ impl Candidacy {
         })
     }
 
-    /// Returns whether the replica was retired.
+    /// Undoes `retire`. Returns whether the replica was retired before this call.
     pub(super) fn unretire(&self, raft: &ShardRaft) -> bool {
         self.change(raft, |reasons| reasons.retired.take().is_some())
     }
@@ -97,8 +98,8 @@ impl Candidacy {
         }
     }
 
-    /// Whether a membership that includes this node is obsolete, because the node was removed after it or its
-    /// replica was discarded.
+    /// Whether the membership entry with log id `membership` no longer counts for this node, because the node has
+    /// since been removed from the group or has discarded its replica.
     pub(super) fn is_obsolete(&self, membership: Option<RaftLogId>) -> bool {
         self.reasons.lock().is_obsolete(membership)
     }

@@ -23,8 +23,8 @@ use super::Group;
 /// because its first may come before the other follower's lease has expired. More attempts would delay the ordinary
 /// election, since each pre-vote restarts the election timeout.
 const TURNS: u32 = 4;
-/// The delay from lease expiry to the first pre-vote: followers receive the same message at slightly
-/// different times.
+/// The delay from lease expiry to the first pre-vote. Followers receive the leader's last message at slightly different
+/// times, so this lets the other followers' leases expire too.
 const LEASE_SKEW: Duration = Duration::from_millis(5);
 
 impl Group {

@@ -1,6 +1,6 @@
 //! The shard actor's handle to its Raft group.
 //!
-//! Corrupt storage can stop a group while the node runs, and another may start later, so the handle
+//! Corrupt storage can stop a group while the node runs, and a new group may replace it later, so the handle
 //! looks the group up on every call.
 //!
 //! Invariant: without a group, nothing is proposed and no read is answered.

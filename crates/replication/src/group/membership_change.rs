@@ -4,8 +4,8 @@
 //! change. A node becomes a voter only once it has caught up, and a majority of the resulting
 //! voters must have caught up.
 //!
-//! Invariants: the voter set changes only through joint consensus; a joint membership is followed by
-//! its new voters, never its old ones; a removed voter stays a learner until it has learned of its
+//! Invariants: the voter set changes only through joint consensus; a joint membership always ends in the new voter
+//! set, and is never rolled back to the old one; a removed voter stays a learner until it has learned of its
 //! removal, so that it does not campaign afterwards.
 
 use std::collections::BTreeSet;
@@ -19,20 +19,20 @@ use phalanx_net::status::{MAX_LAG, MembershipChangeOutcome};
 use super::{Group, text};
 use crate::storage::types::RaftLogId;
 
-/// Membership changes per call; the longest sequence needs six.
+/// The maximum number of steps in one call of `change_membership`. The longest sequence needs six.
 const MAX_CHANGES: usize = 8;
 /// How long one call waits for a learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a removed voter may take to learn of its removal.
 const REMOVAL_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a change may take to be committed, applied and seen.
+/// How long to wait for a membership change to be applied, and then for it to appear in openraft's metrics.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The current membership and each replica's progress.
 struct GroupProgress {
     configs: Vec<BTreeSet<NodeId>>,
     learners: BTreeSet<NodeId>,
-    /// The log entry of the membership.
+    /// The id of the log entry that holds this membership.
     log_id: Option<RaftLogId>,
     last: u64,
     matched: Vec<(NodeId, u64)>,
@@ -52,11 +52,11 @@ impl GroupProgress {
 }
 
 impl Group {
-    /// Advances the membership towards the voters in `goal`, without learners. `reachable` holds the nodes expected to
-    /// respond.
+    /// Advances the membership towards one that has the voters in `goal` and no learners. `reachable` holds the nodes
+    /// expected to respond.
     ///
     /// # Errors
-    /// When this node does not lead or raft refuses for now.
+    /// If this node is not the leader, or Raft cannot make the change at the moment.
     pub async fn change_membership(
         &self,
         goal: &BTreeSet<NodeId>,
@@ -225,8 +225,9 @@ impl Group {
         })
     }
 
-    /// Changes the membership and waits until that is visible here. Fails unless `from` is still the latest membership
-    /// entry: on a later joint membership, the change could restore the old voters.
+    /// Changes the membership and waits until this node's metrics show the result. Fails unless `from` is still the
+    /// latest membership entry: if a joint membership had been appended since, `change` could roll it back to the old
+    /// voters.
     pub(super) async fn change(
         &self,
         from: Option<RaftLogId>,

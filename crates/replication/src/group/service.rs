@@ -113,8 +113,8 @@ fn refused(reason: String) -> Answer {
 impl Service for RaftCalls {
     fn handle(&self, _from: NodeId, kind: CallKind, request: Bytes) -> Answer {
         let mut answer = self.start(kind, request);
-        // The first poll hands the message to the group, so polling here keeps the order of arrival. It is
-        // unconstrained, so that Tokio's cooperative budget cannot defer it.
+        // Poll once here: the first poll hands the message to the group, so messages reach it in arrival order.
+        // `unconstrained` keeps Tokio's cooperative budget from deferring that poll.
         let mut first = tokio::task::unconstrained(answer.as_mut());
         let step = std::pin::Pin::new(&mut first).poll(&mut Context::from_waker(Waker::noop()));
         match step {

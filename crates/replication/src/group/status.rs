@@ -108,7 +108,7 @@ impl Group {
         }
         let leader_commit = self.leader_commit.load(Ordering::Relaxed);
         let has = now.last_log_index.map_or(0, |last| last + 1);
-        // `applied` lags far behind the log only during an index rebuild.
+        // `applied` lags far behind the log only while the journal's index is being rebuilt.
         let applied = now.last_applied.map_or(0, |last| last.index() + 1);
         let is_complete = |first: &u64| *first <= has && *first <= applied + MAX_LAG;
         self.first_leader_commit.get().is_some_and(is_complete)
@@ -164,8 +164,9 @@ impl Group {
     /// Bridging Theory and Practice", 6.2). A follower that still receives heartbeats refuses to vote, which may
     /// keep the other voters from electing a leader.
     ///
-    /// With three voters, the leader and one follower are a quorum, so the problem arises only if that follower
-    /// responds late. Its machine may just be busy, so the leader waits one more lease duration.
+    /// With three voters, the leader and any follower that it reaches form a quorum. So the problem arises only if
+    /// that follower receives heartbeats but responds late. Its machine may just be busy, so in that case the leader
+    /// stops after two lease durations instead of one.
     ///
     /// openraft's `quorum_loss_probe_interval` is not used, because it considers only missing responses and would
     /// turn disk stalls into elections.
@@ -195,7 +196,7 @@ impl Group {
     /// its replica moved gets no more entries, and would otherwise campaign forever.
     ///
     /// `without` is the end of the leader's log at the time of the report, and is used to detect outdated reports.
-    /// Campaigning resumes when it is `None`, or when a newer membership includes this node.
+    /// Campaigning resumes when this is called with `None`, or when a newer membership includes this node.
     pub fn retire(&self, without: Option<LogEnd>) {
         let news = match without {
             Some(end) => {
@@ -221,7 +222,7 @@ impl Group {
         }
     }
 
-    /// Suspends or resumes campaigning.
+    /// Suspends campaigning if `aside` is `true`, and otherwise lifts that suspension.
     pub fn stand_aside(&self, aside: bool) {
         self.candidacy.stand_aside(&self.raft, aside);
     }

@@ -1,13 +1,13 @@
 //! Keeps Raft safe when a node starts from a copy of its data directory. The copy may lack entries and votes that the
 //! replica had acknowledged.
 //!
-//! Whatever the replica acknowledged and forgot was on a quorum, so another voter still has it. The replica
-//! therefore first asks the other voters for their vote and the end of their log, and takes part in nothing
-//! until enough have answered to overlap every quorum. The highest answers are its *floor*: it votes for no
-//! shorter log, its own included, and follows no leader of an older term.
+//! A lost entry or vote matters only if it reached a quorum, and then another voter still has it. So the replica first
+//! asks the other voters for their vote and the end of their log. It neither votes nor accepts entries until the voters
+//! that have answered overlap every quorum. The highest vote and log end among the answers are its *floor*. It votes
+//! for no candidate, not even itself, whose log ends before the floor, and follows no leader of an older term.
 //!
-//! If all directories were copied, all replicas do this, and the one with the longest log is elected. The
-//! question is an ordinary pre-vote that cannot win, so older releases answer it too.
+//! If all directories were copied, all replicas do this, and the one with the longest log is elected. The request to
+//! the other voters is an ordinary pre-vote that cannot win, so older releases answer it too.
 
 use std::time::Duration;
 
@@ -85,8 +85,8 @@ impl VoteFloor {
 }
 
 impl Group {
-    /// Lifts a copied replica's voting restrictions once it has caught up with `voters`. Returns whether a
-    /// restart would be safe without them.
+    /// Lifts a copied replica's voting restrictions once it has caught up with `voters`. Returns `true` once they are
+    /// lifted, which means that they need not apply after a restart either.
     pub async fn lift_vote_floor(&self, voters: &[NodeId], peers: &dyn Peers) -> bool {
         if matches!(self.vote_floor.stage(), Stage::Unknown) {
             let stage = self.survey(voters, peers).await;
@@ -104,7 +104,7 @@ impl Group {
         let index = |id: Option<RaftLogId>| id.map(|id| id.index());
         let is_synced = self.journal.synced_index(self.shard) >= index(floor).min(index(applied));
         let has_caught_up = last >= floor && applied >= floor && is_synced;
-        // A non-voter is in no quorum, and is promoted only after catching up as a learner.
+        // A non-voter need not catch up first: it counts toward no quorum, and is promoted only after catching up.
         if !has_caught_up && voters.contains(&self.options.node_id) {
             return false;
         }

@@ -1,7 +1,6 @@
 //! Handles candidates' vote requests.
 //!
-//! Adds reasons to deny a vote that openraft does not know. It never grants a vote that openraft
-//! would deny.
+//! This denies votes for some reasons that openraft is unaware of. It never grants a vote that openraft would deny.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,7 +20,7 @@ impl Group {
         let request = wire::vote_ask_from_bytes(request)?;
         self.check_candidate_knows_removal(request.last_log_id)?;
         self.vote_floor.admit_candidate(request.last_log_id)?;
-        // A leader that hands over has given its lease up.
+        // Skip the lease check during a leadership transfer, because the old leader has given up its lease.
         if !request.leadership_transfer {
             self.check_restart_lease()?;
         }

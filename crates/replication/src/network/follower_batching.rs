@@ -1,8 +1,8 @@
 //! Batches appends to a follower that is not needed for the quorum.
 //!
 //! A message costs a follower about the same, including its sync, whether it carries one entry or twenty. So a
-//! follower that lags behind the commit index receives the accumulated entries once per interval, for all shards
-//! that this node leads at the same time. This is the "thrifty" operation of Moraru et al., *There Is More
+//! follower that lags behind the commit index receives the accumulated entries once per interval. All shards that this
+//! node leads send their batches together. This is the "thrifty" operation of Moraru et al., *There Is More
 //! Consensus in Egalitarian Parliaments* (SOSP 2013), except that the last replica is delayed instead of skipped.
 //! Commit rules are unaffected: to Raft, the delay looks like a slow network.
 //!
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// After this many intervals of batching, a follower's appends are sent without delay for one interval. A delayed
-/// follower always lags, so it could otherwise never show that it has become the faster one.
+/// follower always lags, so without that break it could never show that it is now faster than another follower.
 const MAX_DELAYED_INTERVALS: u32 = 32;
 
 /// Decides which follower's appends are delayed and batched. Shared by all groups of a node.
@@ -25,7 +25,7 @@ const MAX_DELAYED_INTERVALS: u32 = 32;
 pub struct FollowerBatching {
     interval: Duration,
     last: Mutex<Option<BatchWindow>>,
-    /// Batching is suspended until then.
+    /// The time until which batching is suspended.
     suspended_until: watch::Sender<Option<Instant>>,
 }
 

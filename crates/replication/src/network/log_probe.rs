@@ -4,10 +4,10 @@
 //! round trips for a million entries. A follower nearly always lacks only the last few, so several
 //! entries near the tail are probed at once. By the Log Matching Property (Ongaro and Ousterhout,
 //! *In Search of an Understandable Consensus Algorithm*, 5.3), the follower has everything before
-//! the newest match, and openraft's probes up to there are answered locally.
+//! the newest match. So the leader answers openraft's probes up to that entry itself, without sending them.
 //!
-//! Invariant: local answers cover only entries of earlier terms and record no lease grant. A leader
-//! commits only through entries of its own term, so no commit or read depends on them.
+//! Invariant: the leader answers a probe itself only for entries of earlier terms, and records no lease grant for it.
+//! Only entries of the leader's own term advance the commit index, so no commit or read depends on such an answer.
 
 use futures_util::future::{join_all, try_join_all};
 use openraft::entry::RaftEntry as _;
@@ -17,8 +17,8 @@ use super::{PeerLink, RpcError};
 use crate::storage::log_store::ShardLog;
 use crate::storage::types::{RaftLogId, RaftVote, TypeConfig};
 
-/// How far before the last log entry each probe looks. If a follower is further behind than this, catching up takes
-/// longer than the search anyway.
+/// How many entries before the end of the log each probe looks. A follower that is further behind is left to openraft's
+/// bisection, which takes less time than that follower needs to catch up anyway.
 const DISTANCES: [u64; 6] = [1, 4, 16, 64, 256, 1024];
 
 /// How far one follower's log is known to match, in one term.
@@ -70,7 +70,7 @@ impl LogProbe {
                 vote,
                 prev_log_id: Some(entry),
                 entries: Vec::new(),
-                // Send no commit index: a later leader may have overwritten the local log.
+                // Send no commit index: `entry` comes from the local log, which a later leader may have overwritten.
                 leader_commit: None,
             };
             let has = matches!(link.append(question).await?, AppendEntriesResponse::Success);

@@ -1,16 +1,16 @@
 //! Pipelines append requests to one follower.
 //!
-//! Requests start in order on one lane, which preserves that order, and responses are delivered in
-//! the same order however they arrive. The pipeline stops after a failure, a conflict or a partial
-//! success; openraft then restarts from what the follower has.
+//! Requests start in order on one lane, which preserves that order. Responses are delivered in request order, even if
+//! they arrive out of order. The pipeline stops after a failure, a conflict or a partial success; openraft then
+//! restarts from what the follower has.
 //!
-//! With no entries to send, openraft announces a commit in an empty append. This *commit notice* waits briefly to be
-//! merged with entries, whose response covers both: openraft treats a response as acknowledging all earlier requests.
-//! Entries carry a new commit index only at intervals, because applying one entry costs a follower as much as
-//! applying several.
+//! With no entries to send, openraft announces a commit in an empty append. This *commit notice* waits briefly, and is
+//! dropped if an append with entries follows. It needs no response of its own, because openraft treats a response as
+//! acknowledging all earlier requests. Appends with entries carry a new commit index only at intervals, because
+//! applying one entry costs a follower as much as applying several.
 //!
-//! While appends are delayed (`follower_batching.rs`), no request is read, so the next one contains everything
-//! accumulated meanwhile.
+//! While appends are delayed (`follower_batching.rs`), no request is read from openraft, so the next one contains
+//! everything accumulated meanwhile.
 //!
 //! Invariants: at most [`MAX_IN_FLIGHT`] requests and about [`DEPTH_BYTES`] are in flight. All
 //! requests on one lane are answered before another lane is used, so a follower never sees entries
@@ -32,18 +32,18 @@ use crate::storage::types::{RaftLogId, TypeConfig};
 const MAX_IN_FLIGHT: usize = 16;
 /// Bytes in flight per follower and shard; one request may overshoot.
 const DEPTH_BYTES: usize = 2 << 20;
-/// Bytes in flight to a node on the Raft lane, across all shards: 100 ms at 10 Mbit/s. Further entries take the bulk
-/// lane, so that they do not delay heartbeats.
+/// The maximum bytes in flight to a node on the Raft lane, across all shards. This much takes 100 ms at 10 Mbit/s.
+/// Further entries take the bulk lane, so that they do not delay heartbeats.
 const RAFT_LANE_BYTES: usize = 128 * 1024;
 /// Entries this far below the commit index are sent on the bulk connection. The follower is catching up, so no
 /// commit waits for them, and many more will follow.
 const OLD_ENTRIES: u64 = 256;
-/// How long a commit notice may wait to piggyback on entries, counted from the previous notice. This delays only the
-/// followers' apply, which nothing waits for.
+/// How long a commit notice may wait to piggyback on entries, counted from when a commit index was last sent. The wait
+/// only delays when followers apply entries, and nothing waits for that.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(20);
 /// How often appends that carry entries also tell the follower a new commit index.
 const COMMIT_NOTICE_INTERVAL: Duration = Duration::from_millis(10);
-/// An append of this size needs no batching, so the next is not delayed.
+/// An append of at least this size counts as a full batch, so the append after it is not delayed.
 const FULL_BYTES: usize = 64 * 1024;
 /// Multiplies the append timeout on the bulk lane.
 const BULK_TIMEOUT_FACTOR: u32 = 10;
@@ -81,7 +81,7 @@ pub(crate) struct Pipeline<S> {
     link: PeerLink,
     input: Option<S>,
     notice: Option<CommitNotice>,
-    /// The last commit sent to the follower, and when.
+    /// The commit index that was last sent to the follower, and when it was sent.
     last_commit_sent: Option<(Option<RaftLogId>, Instant)>,
     /// The last entry that the follower has confirmed.
     confirmed: Option<RaftLogId>,
@@ -177,7 +177,8 @@ where
         }
     }
 
-    /// Accepts a request. Commit notices wait for entries to carry them.
+    /// Prepares a request from openraft for sending. A commit notice (a request without entries) is held back, in case
+    /// an append with entries follows.
     fn accept_request(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -312,7 +313,7 @@ where
             }
         };
         self.link.record_grant(sent.term, sent.at, &answer);
-        // An append without a previous entry cannot conflict.
+        // Treat this as a protocol error: an append at the start of the log has no previous entry to conflict with.
         if answer.is_conflict() && sent.prev.is_none() {
             let text = "the follower reported a log conflict for an append at the start of the log, where no \
                 conflict is possible";

@@ -107,7 +107,7 @@ pub(crate) fn append_to_bytes(
     Ok(out.freeze())
 }
 
-/// An estimate: payloads without commands are rare and small.
+/// The encoded size of an entry. For blank and membership entries, which are rare and small, this is an estimate.
 fn entry_len(entry: &RaftEntry) -> usize {
     let records = match &entry.payload {
         EntryPayload::Normal(batch) => batch.records.iter().map(|r| 4 + r.bytes.len()).sum(),

@@ -1,13 +1,13 @@
 //! The fencing vote that remains when a corrupt replica is discarded.
 //!
-//! A node that forgets its vote could vote twice in a term and help elect two leaders. So the replica keeps its
-//! vote if that is still readable, and in any case starts with a vote for the leader that confirmed its removal: it
-//! grants no vote in that leader's term or an older one.
+//! A node that forgets its vote could vote twice in a term and help elect two leaders. So the new replica starts with
+//! a vote for the leader that confirmed the old replica's removal, or with the old vote if that is readable and newer.
+//! Either way, it grants no vote in that leader's term or an older one.
 //!
-//! It also denies a candidate whose log ends before the point that the leader's log had reached at that time. The
-//! entries that the old replica acknowledged are gone, possibly including its own removal, so a candidate that
-//! lacks them too would appear up to date. A log that extends past that point contains the removal, which was
-//! committed by then.
+//! The new replica also remembers where that leader's log ended at the confirmation, and denies any candidate whose log
+//! does not extend past that point. Raft's own check is not enough: the new replica has lost the entries that the old
+//! one acknowledged, so a candidate that lacks them too would appear up to date. A log that extends past that point
+//! contains those entries and the removal, which was committed by then.
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError};

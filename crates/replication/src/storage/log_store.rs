@@ -22,8 +22,8 @@ use tokio::sync::oneshot;
 use super::types::{self, CommandBatch, RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::election::vote_guard::VoteGuard;
 
-/// The byte limit of one read for replication or applying. One entry may overshoot, so an append is at most this
-/// plus `raft.max_batch_bytes`.
+/// The byte limit of one read for replication or applying. The last entry read may exceed the limit, so an append
+/// holds at most this many bytes plus `raft.max_batch_bytes`.
 const READ_BYTES: usize = 1 << 20;
 /// How long replication to a follower pauses when it needs an entry that is damaged here.
 const DAMAGE_BACKOFF: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ const MAX_DAMAGE_BACKOFFS: u32 = 24;
 pub struct ShardLog {
     journal: Journal,
     shard: ShardId,
-    /// Where the last read for a follower ended. Each follower has a clone of its own.
+    /// The log index at which the last read for a follower ended. Each follower has its own clone of this `ShardLog`.
     read_to: u64,
     /// How many times this reader has paused at a damaged entry.
     damage_backoffs: u32,
@@ -85,11 +85,12 @@ impl ShardLog {
             .collect()
     }
 
-    /// Reads one entry for a follower. Returns no entries if it is committed but damaged. An error would stop this
-    /// node's Raft instance, whose vote may still be needed. The follower gets the entry from the next leader instead.
+    /// Reads the entry at `index` for a follower. If the entry is committed but damaged, pauses and returns no entries.
+    /// An error would stop this node's Raft instance, whose vote may still be needed. The follower gets the entry from
+    /// the next leader instead.
     ///
-    /// A leadership transfer needs a fully caught-up follower, which the damage may prevent. So the read eventually
-    /// fails and stops the group, and the others elect a leader.
+    /// But the damage may keep every follower from catching up, which blocks a leadership transfer. So after
+    /// `MAX_DAMAGE_BACKOFFS` pauses the read fails, which stops the group here, and the other voters elect a leader.
     async fn read_around_damage(&mut self, index: u64) -> io::Result<Vec<RaftEntry>> {
         let applied = self.journal.applied(self.shard).map_err(journal_error)?;
         let read = self.read(index, index + 1, READ_BYTES).await;
@@ -177,7 +178,7 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         self.read(start, end, usize::MAX).await
     }
 
-    /// Streams entries to apply; a crash may leave many.
+    /// Streams the entries to apply, reading them in chunks because there may be many after a crash.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -198,8 +199,8 @@ impl RaftLogReader<TypeConfig> for ShardLog {
         pieces.try_flatten()
     }
 
-    /// Reads entries for a follower. A non-sequential read is a probe or a retry to an unreachable follower. Its
-    /// entries are usually thrown away, so only one is read.
+    /// Reads entries for a follower. A read that does not continue the previous one is for a probe, or for a retry to
+    /// an unreachable follower. The result of such a read is usually thrown away, so it is limited to one entry.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -289,8 +290,8 @@ impl RaftLogStorage<TypeConfig> for ShardLog {
         written.await
     }
 
-    /// Only hides the entries: the log is the event log, so nothing is deleted. Groups are configured never to
-    /// call this.
+    /// Hides the entries up to `log_id` from openraft, but deletes nothing, because the Raft log is the event log.
+    /// openraft is configured never to call this.
     async fn purge(&mut self, log_id: RaftLogId) -> Result<(), io::Error> {
         let bytes = types::log_id_to_bytes(log_id).map_err(codec_error)?;
         self.written(|journal, done| journal.save_purged(self.shard, bytes, done))

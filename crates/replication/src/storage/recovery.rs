@@ -175,7 +175,8 @@ pub async fn replace_replica(
     Ok(())
 }
 
-/// Appends `records`, and then a membership whose only voter is `node`, in a term of their own.
+/// Appends `records`, and then a membership whose only voter is `node`. Both entries get a new term, later than any
+/// that this replica has seen.
 pub async fn make_sole_voter(
     journal: &Journal,
     shard: ShardId,
@@ -186,7 +187,8 @@ pub async fn make_sole_voter(
     let vote = journal.read_vote(shard)?;
     let vote = vote.map(|vote| types::vote_from_bytes(&vote)).transpose()?;
     let term = vote.map_or(0, |vote| vote.leader_id.term).max(end.term) + 1;
-    // Vote in a later term, so that the node never assumes it leads the log's last term.
+    // Store the vote under a later term than the new entries, so that the node does not start up as the leader of
+    // their term.
     let vote = types::vote_to_bytes(&RaftVote::new(term + 1, node))?;
     written(|done| journal.save_vote(shard, vote, done)).await?;
     let nodes = BTreeMap::from([(node, BasicNode::default())]);

@@ -1,8 +1,7 @@
 //! Reports a proposal's outcome to the sequencer.
 //!
-//! Commits are reported in log order, before the entry is applied, so replies do not wait for index
-//! rows. A responder dropped without a result reports an unknown outcome, so no caller waits
-//! forever.
+//! Commits are reported in log order, before the entry is applied, so replies do not wait for the journal to index the
+//! entry. A responder dropped without a result reports an unknown outcome, so no caller waits forever.
 
 use std::any::Any;
 use std::fmt;

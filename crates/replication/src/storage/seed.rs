@@ -12,7 +12,7 @@ use phalanx_net::NodeId;
 
 use super::types::{self, RaftLogId, RaftMembership, RaftStoredMembership, RaftVote};
 
-/// The term of the records. The membership is in term 0, as after a bootstrap.
+/// The Raft term of the entries that hold records. The membership entry is in term 0, as after a bootstrap.
 const TERM: u64 = 1;
 
 /// Appends to an empty shard that no Raft group is using. Entries are marked as applied immediately, so do not use the
@@ -40,9 +40,10 @@ impl LogSeed {
                 "invalid raft membership",
             ))
         })?;
-        // Vote in a later term, so that the node never assumes it leads the log's last term.
+        // Store the vote under a later term than the entries, so that the node does not start up as the leader of
+        // their term.
         let vote = types::vote_to_bytes(&RaftVote::new(TERM + 1, node))?;
-        // Writes are ordered, so if this one fails, the next reports it.
+        // The result can be ignored: writes are ordered, so if this one fails, the next one reports the failure.
         journal.save_vote(shard, vote, Box::new(drop));
         let payload = types::payload_to_bytes(&EntryPayload::Membership(membership.clone()))?;
         let log_id = RaftLogId::new_term_index(0, 0);
@@ -57,7 +58,7 @@ impl LogSeed {
         Ok(seed)
     }
 
-    /// Appends one entry. The records must continue the shard's positions, and there must be some.
+    /// Appends `records` as one log entry. They must not be empty, and must start at the shard's next position.
     pub fn append(&mut self, records: Vec<Record>, done: Done) -> Result<(), CodecError> {
         let index = self.next_index;
         let applied = (0..).zip(&records).map(|(slot, record)| AppliedRecord {

@@ -1,7 +1,7 @@
-//! The Raft state machine: applying a committed entry writes its index rows.
+//! The Raft state machine: applying a committed entry adds its events to the journal's index.
 //!
 //! The log already holds the events, so applying writes only index rows and the last applied log id, atomically.
-//! After a crash, later entries are applied again with the same result.
+//! After a crash, the entries after that log id are applied again, with the same result.
 
 use std::io;
 
@@ -124,7 +124,7 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
                 // while the next is read.
                 let before = std::mem::replace(&mut saved, position);
                 let indexed = self.journal.wait_indexed(self.shard, before).await;
-                // A damaged replica that only votes indexes nothing.
+                // Ignore the error if this replica is damaged and only takes part in votes: it indexes nothing.
                 if !self.journal.only_votes(self.shard) {
                     indexed.map_err(journal_error)?;
                 }
@@ -138,8 +138,8 @@ impl RaftStateMachine<TypeConfig> for ShardIndex {
         ShardSnapshot(Some(self.snapshot()))
     }
 
-    /// Adopts another node's applied state. A snapshot carries no events: those come with the log, which no node
-    /// purges, so openraft has no reason to send one.
+    /// Adopts another node's applied state. A snapshot carries no events, since they are replicated with the log. No
+    /// node purges its log, so openraft should never need to send a snapshot.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<TypeConfig>,

@@ -100,9 +100,9 @@ impl fmt::Display for CommandBatch {
     }
 }
 
-/// Tells a proposer that its batch is in the leader's log, or never will be. Until then it must not
-/// propose the next one: Raft refuses a batch for transient reasons (an expired lease, a failed transfer), and a batch
-/// after a refused one would leave a gap.
+/// Tells a proposer that its batch is in the leader's log, or never will be. The proposer must wait for this before it
+/// proposes the next batch. Raft may refuse a batch for a transient reason (an expired lease, a failed leadership
+/// transfer), and if it then accepted the next one, the shard's positions would have a gap.
 #[derive(Debug, Default)]
 pub(crate) struct AppendSignal(Notify);
 
@@ -163,7 +163,8 @@ impl From<StoredVote> for RaftVote {
     }
 }
 
-/// A membership as stored: voter sets (two while it changes) and every node's address.
+/// A membership as stored: the voter sets (two during joint consensus), and every node with its address. Phalanx leaves
+/// the addresses empty.
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredConfig {
     voters: Vec<BTreeSet<NodeId>>,
@@ -256,7 +257,8 @@ pub(crate) fn applied_to_bytes(
     last: Option<RaftLogId>,
     membership: &RaftStoredMembership,
 ) -> Result<Bytes, CodecError> {
-    // The fields of `StoredApplied`, borrowed: this runs for every entry. bincode writes a map as a list of pairs.
+    // Encode a tuple with the same bytes as `StoredApplied`, to avoid cloning its fields for every entry. `addresses`
+    // can be a list, because bincode writes a map as a list of pairs.
     let config = membership.membership();
     let addresses: Vec<(NodeId, &str)> = config
         .nodes()

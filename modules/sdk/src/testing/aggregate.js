@@ -25,7 +25,7 @@ export class Given {
     this.#stream = stream;
   }
 
-  /** The aggregate that the next step uses. */
+  /** The aggregate's type, id, sequence number and state, from which the next `given` or `when` continues. */
   stream() {
     return this.#stream;
   }

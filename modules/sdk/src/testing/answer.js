@@ -6,7 +6,7 @@ import { sealObject } from "../../runtime/json.js";
 import { violation } from "./module.js";
 
 /** @typedef {import("../../runtime/runner.js").Event} Event */
-/** @typedef {Record<string, any>} Reply It has `events`, `rejection` or `invalid`, as from `Runner.decide`. */
+/** @typedef {Record<string, any>} Reply Like the result of `Runner.decide`: has `events`, `rejection` or `invalid`. */
 
 export class Answer {
   #subject;

@@ -5,7 +5,7 @@ import { ContractError } from "../../runtime/json.js";
 import { zoneName, zoneOffset } from "./zones.js";
 
 const DAY = 86_400_000;
-/** The sandbox replaces this global. */
+/** The native `Date`, saved because the sandbox replaces the global one. */
 const PlainDate = Date;
 
 /**
@@ -37,7 +37,8 @@ export function nextTime(cron, zone, after) {
 }
 
 /**
- * When the clocks first show this local time, or jump over it.
+ * The first instant at which the zone's clocks show the time `local`. If a clock change skips that time, the instant of
+ * the change.
  * @param {number} local
  * @param {(time: number) => number} offsetAt
  */

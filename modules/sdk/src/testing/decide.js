@@ -1,4 +1,4 @@
-// Decides a command or an erasure of one aggregate, with the checks that a node makes of the result.
+// Decides a command or an erasure for one aggregate, and validates the result as a node would.
 
 import { ContractError, sealObject } from "../../runtime/json.js";
 import { checkEffects } from "./effects.js";
@@ -55,7 +55,7 @@ export function erase(module, stream, circumstances) {
 }
 
 /**
- * Returns an unfrozen copy of the body, as a node does.
+ * Returns a mutable JSON copy of `body`, which is what a node passes to a module.
  * @param {unknown} body
  * @param {string} name
  * @returns {unknown}

@@ -13,9 +13,9 @@ import { violation } from "./module.js";
 export const ID = /^(?!\.\.?$)(?=.{1,200}$)[\w.~:@+|=-]+(![\w.~:@+|=-]+)?$/;
 
 /**
- * Throws if a command or reply to this module's aggregates violates its schema.
+ * Throws if an effect is invalid, for example if it sends a command whose body violates a schema in `module`.
  * @param {LoadedModule} module
- * @param {string} source
+ * @param {string} source The type of the aggregate that produced the effects.
  * @param {Effects} effects
  */
 export function checkEffects(module, source, effects) {
@@ -29,7 +29,7 @@ export function checkEffects(module, source, effects) {
     throw new ContractError(`an effect is invalid: \`${name}\` for ${type} ${violation(mismatch)}`);
   };
   for (const { call, timer } of effects.map(({ action }) => action)) {
-    // Throws for an unknown zone.
+    // Called only to validate the timer: `nextTime` throws for an unknown time zone.
     if (timer?.cron) nextTime(timer.cron, timer.zone, 0);
     const mismatch = call && module.has(call.name, "calls") && module.bodyMismatch("calls", call.name, JSON.parse(call.body));
     if (mismatch) throw new ContractError(`an effect is invalid: the call \`${call.name}\` ${violation(mismatch)}`);
@@ -56,7 +56,7 @@ function checkTransaction(module, name, body) {
 }
 
 /**
- * Converts effects back to source form, omitting empty bodies.
+ * Converts effects back to the form in which module code writes them, omitting empty bodies.
  * @param {Effects} effects
  */
 export function asWritten(effects) {

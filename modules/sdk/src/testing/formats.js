@@ -1,4 +1,4 @@
-// Validates JSON Schema string formats like a node. `test/parity/edges.ts` compares the two.
+// Validates JSON Schema string formats as a Phalanx node does. `test/parity/edges.ts` checks that the two agree.
 
 import { isIPv4, isIPv6 } from "node:net";
 import { domainToASCII, URL } from "node:url";

@@ -11,7 +11,7 @@ import { sandboxed } from "./sandbox.js";
 
 /** @typedef {import("../../runtime/runner.js").Event} Event */
 /** @typedef {import("../../runtime/schema.js").Mismatch} Mismatch */
-/** @typedef {Record<string, any>} Described An aggregate, a view or a publication in the manifest, or a part of one. */
+/** @typedef {Record<string, any>} Described A manifest entry: an aggregate, view or publication, or a part of one. */
 /** @typedef {"commands" | "events" | "rejections"} Kind */
 /** @typedef {"aggregates" | "views" | "publications" | "calls" | "inboxes" | "transactions"} Group */
 
@@ -145,7 +145,7 @@ export class LoadedModule {
   }
 
   /**
-   * A state as a caller reads it.
+   * Returns the state as `identity` would read it: the result of the aggregate's `present` function, if it has one.
    * @param {import("./decide.js").Stream} stream
    * @param {import("../../types/testing.js").Identity} identity
    * @returns {unknown}
@@ -160,7 +160,8 @@ export class LoadedModule {
   }
 
   /**
-   * Upcasts a stored event. A node trusts upcasters' results, so tests must validate them.
+   * Upcasts a stored event, and validates the results against their schemas. A node does not validate an upcaster's
+   * results, so only a test can catch invalid ones.
    * @param {string} type
    * @param {Event} stored
    * @param {object} meta

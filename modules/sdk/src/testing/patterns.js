@@ -1,4 +1,4 @@
-// Gives a schema's `pattern` the meaning that it has on a node.
+// Translates a schema's `pattern` into a JavaScript regular expression that matches what a Phalanx node would match.
 
 const SPACES = String.raw`\t-\r \xa0\u2003\u2029\ufeff`;
 const OTHERS = String.raw`\x00-\x08\x0e-\x1f!-\x9f\xa1-\u2002\u2004-\u2028\u202a-\ufefe\uff00-\u{10ffff}`;
@@ -11,7 +11,7 @@ const IN_CLASS = { "\\s": SPACES, "\\S": OTHERS };
 const OUTSIDE = { "\\s": `[${SPACES}]`, "\\S": `[${OTHERS}]`, "\\b": `(?:${BOUNDARY})`, "\\B": `(?!${BOUNDARY})`, ".": "[^\\n]" };
 
 /**
- * A node's regular expressions run in linear time, so they have neither lookaround nor backreferences.
+ * Compiles `pattern`. Throws if it has lookaround or a backreference, which a node's linear-time regex engine lacks.
  * @param {string} pattern
  */
 export function compilePattern(pattern) {

@@ -15,7 +15,7 @@ import { Table, checkLinks } from "./table.js";
 /** @typedef {{type: string, event: Event | null, meta: {id: string, time: number}, state: unknown}} Input What a handler gets. */
 
 /**
- * A state may hold a time as RFC 3339 text.
+ * Converts a state's field to a column value. For a time column, RFC 3339 text becomes epoch milliseconds.
  * @param {Described} column
  * @param {unknown} field
  */
@@ -62,7 +62,7 @@ class ReaderTest {
    * @returns {this}
    */
   #with(type, entries) {
-    // Throws for a misspelt type, which would otherwise be ignored.
+    // Check that the aggregate type exists. The events of a misspelt type would otherwise be silently ignored.
     if (!this.#source(type)) this.module.aggregate(type);
     return Reflect.construct(this.constructor, [this.module, this.reader, [...this.entries, ...entries]]);
   }
@@ -76,7 +76,7 @@ class ReaderTest {
   }
 
   /**
-   * The entries for which the reader has a handler.
+   * Yields the given events and erasures that this view or publication handles, in the form that its handlers receive.
    * @returns {Generator<Input>}
    */
   *inputs() {

@@ -1,4 +1,4 @@
-// Gives a module's functions the engine's globals in place of Node's, for the length of one synchronous call.
+// Replaces the globals of Node.js with those of Phalanx's JavaScript engine, during one synchronous call into a module.
 
 import process from "node:process";
 import { URL, URLSearchParams } from "node:url";
@@ -10,12 +10,12 @@ import { NativeFormat, zoneName, zoneOffset } from "./zones.js";
 
 /** @typedef {{owner: object, key: string, descriptor: PropertyDescriptor | undefined}} Property */
 
-/** Common globals that the engine lacks or replaces. The test runner's own globals must stay. */
+/** Common Node.js globals that the engine lacks or replaces. Others stay, because the test runner may need them. */
 const NODE_GLOBALS = (
   "Buffer Intl TextDecoder TextEncoder URL URLSearchParams WebAssembly console crypto fetch global navigator process " +
   "setImmediate setInterval setTimeout structuredClone"
 ).split(" ");
-/** The engine lacks these too. They stay visible under `api: 1`, because hiding them could break existing tests. */
+/** Web API globals that the engine lacks. Under `api: 1` they stay visible, so that existing tests keep working. */
 const WEB_GLOBALS = (
   "AbortController AbortSignal Blob BroadcastChannel CompressionStream CustomEvent DecompressionStream Event EventTarget File FormData " +
   "Headers MessageChannel ReadableStream Request Response TransformStream WebSocket WritableStream clearImmediate clearInterval clearTimeout"
@@ -93,7 +93,7 @@ function redirectNativeFormats(EngineFormat) {
     Object.defineProperty(NativeFormat.prototype, name, {
       get() {
         const options = this.resolvedOptions();
-        // Node.js 20 resolves `hour12: false` to a cycle that the engine lacks.
+        // Node.js 20 resolves `hour12: false` to an `hourCycle` that the engine does not support, so omit it.
         const format = new EngineFormat(options.locale, { ...options, hourCycle: options.hour12 ? options.hourCycle : undefined });
         return Reflect.get(format, name)?.bind(format);
       },

@@ -1,4 +1,4 @@
-// One table of a view in a test, with the checks of a node's store.
+// An in-memory table of a view, for tests. It validates rows as a node's store does.
 
 import { ContractError } from "../../runtime/json.js";
 

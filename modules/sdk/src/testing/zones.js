@@ -20,7 +20,8 @@ function formatOf(timeZone) {
 export function zoneName(name) {
   if (NOT_IANA.test(name)) return undefined;
   try {
-    // Node.js resolves zone aliases, but the server's engine does not. Use the resolved name only to correct the case.
+    // Node.js resolves zone aliases, but the server's engine does not. Use the resolved name only to correct the
+    // capitalization.
     const { timeZone } = formatOf(name).resolvedOptions();
     return timeZone.toLowerCase() === name.toLowerCase() ? timeZone : name;
   } catch {

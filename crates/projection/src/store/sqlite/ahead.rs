@@ -8,13 +8,14 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use super::file::{self, connect_options};
 use crate::state::error::StartError;
 
-/// Discards the file if any of its offsets is beyond the end of the log. `log_end` returns a local replica's last
-/// position. Call this before appending events, which would reuse positions that the file has already applied.
+/// Discards the SQLite file if any view's offset is beyond the end of its shard's log. `log_end` returns the last
+/// position of a shard's local replica. Call this before appending events: new events would get positions that the
+/// views have already applied.
 pub async fn discard_if_ahead(
     path: &Path,
     log_end: impl Fn(ShardId) -> Option<u64>,
 ) -> Result<(), StartError> {
-    // Opening the store deals with a file that is missing or cannot be read.
+    // Ignore a missing or unreadable file here. `Store::open` handles both cases later.
     let offsets = Box::pin(highest_offsets(path)).await.unwrap_or_default();
     let is_ahead =
         |&(shard, offset): &(ShardId, u64)| log_end(shard).is_some_and(|end| end < offset);

@@ -24,7 +24,7 @@ pub(crate) struct AlarmState {
     news: Notify,
     at_start: AtomicBool,
     is_checking: AtomicBool,
-    /// The files' identities at the last check.
+    /// The device and inode numbers of the SQLite file and its side files, as last seen.
     files: Mutex<Files>,
 }
 
@@ -44,7 +44,7 @@ impl CorruptionAlarm {
     /// would be lost on restart.
     pub(crate) fn check_file_gone(&self) -> bool {
         let mut files = self.0.files.lock();
-        // The next check retries.
+        // Ignore a failure to read the files' metadata: the next call tries again.
         let Ok(found) = file::files_at(&self.0.path) else {
             return false;
         };
@@ -77,7 +77,7 @@ impl CorruptionAlarm {
         self.0.is_checking.store(is_checking, Ordering::Relaxed);
     }
 
-    /// Whether the check at start is under way.
+    /// Whether the startup check of the SQLite file for corruption is running.
     pub(crate) fn is_checking(&self) -> bool {
         self.0.is_checking.load(Ordering::Relaxed)
     }
@@ -107,7 +107,7 @@ impl CorruptionAlarm {
         }
     }
 
-    /// Records the current files' identities as the expected ones.
+    /// Records the inodes of the SQLite file and its side files, so that `check_file_gone` can detect a replacement.
     pub(crate) fn begin(&self) {
         let mut files = self.0.files.lock();
         *files = file::files_at(&self.0.path).unwrap_or_default();

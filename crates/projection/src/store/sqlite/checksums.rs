@@ -32,7 +32,7 @@ impl RowChecksums {
         sum(self.seed, row)
     }
 
-    /// [`Self::of`] for many rows, which share one buffer.
+    /// Like [`Self::of`], but reuses `buffer` to avoid an allocation per row.
     pub(crate) fn of_with(&self, buffer: &mut Vec<u8>, row: &[Value]) -> u64 {
         sum_with(buffer, self.seed, row)
     }

@@ -26,11 +26,11 @@ pub(crate) const TABLE: &str = "CREATE TABLE IF NOT EXISTS phalanx_seals (
 pub(crate) struct CommitDigest {
     /// The digest of the rows in all of the view's tables.
     pub(crate) rows: TableDigest,
-    /// The sum of its dead letters' checksums.
+    /// The sum of the checksums of the view's dead letters.
     pub(crate) letters: u64,
     /// The build's offset in each shard.
     pub(crate) offsets: Vec<u64>,
-    /// The checksum of the build's identity.
+    /// The checksum of the build's projection name, version and table definitions.
     pub(crate) metadata_checksum: u64,
 }
 

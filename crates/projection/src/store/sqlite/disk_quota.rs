@@ -1,9 +1,9 @@
 //! Limits the disk space that the read-model file may use.
 //!
-//! Read models share the journal's disk and, unlike the journal, can be rebuilt. So they stop
-//! growing while there is still space for commands, and rebuilds stop before live builds. The pause
-//! is logged once and reported on request. This module frees no space; writing resumes by itself
-//! once there is enough. Invariant: read-model writes never cause a node to reject commands.
+//! Read models share the journal's disk and, unlike the journal, can be rebuilt. So their writes pause while there is
+//! still space for commands, and background rebuilds pause earlier than the views that serve queries. A pause is
+//! logged once, and `pause_reason` reports it. This module frees no space; writing resumes by itself once there is
+//! enough. Invariant: read-model writes never cause a node to reject commands.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ struct Quotas {
 /// A disk quota. Serving views share one, and rebuilds share another.
 #[derive(Debug)]
 struct Quota {
-    /// Its name in log messages.
+    /// The quota's name in log messages.
     label: &'static str,
     /// The required free space, as a multiple of the journal's reserve.
     reserves: u64,
@@ -72,7 +72,7 @@ impl DiskQuota {
         }
     }
 
-    /// Returns the reason if the build must not grow now.
+    /// Returns why writes to `build` are paused, or `None` if it may write.
     pub(crate) fn pause_reason(&self, build: &Build) -> Option<String> {
         self.with_current(|quotas| {
             let quota = if build.is_background() {
@@ -89,7 +89,8 @@ impl DiskQuota {
         self.with_current(|quotas| quotas.rebuilds.pause_reason.is_some())
     }
 
-    /// The free space still needed to write `bytes` under the rebuild quota, if any.
+    /// How many more bytes must be free before `bytes` can be written within the rebuild quota. `None` if there is
+    /// enough space, or if the free space is unknown.
     pub(crate) fn missing_for(&self, bytes: u64) -> Option<u64> {
         let space = self.journal.disk_space()?;
         let kept = space.reserve_bytes.saturating_mul(REBUILD_RESERVES);

@@ -20,7 +20,7 @@ use crate::store::database::Database;
 use crate::store::fields::Fields;
 use crate::store::{Backend, Store};
 
-/// The file's format version: with row checksums and commit digests.
+/// The file's format version. Version 2 has row checksums and commit digests.
 const FORMAT: &str = "2";
 
 /// The suffix of the write-ahead log.
@@ -35,7 +35,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint waits for WAL readers.
 const READER_DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
-/// The suffix of the marker that makes the next open discard the file.
+/// The suffix of the marker file. If the marker exists, the next `Store::open` discards the SQLite file.
 const DAMAGE_MARKER: &str = ".damaged";
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -59,7 +59,7 @@ pub(crate) fn log_length(log: &Path) -> u64 {
 #[derive(Debug, Clone)]
 pub(crate) struct FileBackend {
     pub(crate) path: PathBuf,
-    /// The expected format, journal and shard count.
+    /// The format version, journal id and shard count, as one string. A file that stores a different one is discarded.
     owner: String,
     pub(crate) alarm: CorruptionAlarm,
 }
@@ -89,7 +89,7 @@ pub(crate) fn connect_options(path: &Path) -> SqliteConnectOptions {
 }
 
 impl Store {
-    /// Opens or creates the file for a journal.
+    /// Opens or creates the SQLite file for the read models of the journal whose id is `journal`.
     pub(crate) async fn open(path: &Path, journal: &str, shards: u32) -> Result<Self, StoreError> {
         let backend = FileBackend {
             path: path.to_owned(),
@@ -213,12 +213,13 @@ pub(crate) async fn reopen(path: &Path) -> Result<Database, StoreError> {
 
 /// Fails on an unexpected file header. SQLite would treat such a file as read-only, or ignore its WAL.
 ///
-/// Call it only before connecting: closing any descriptor of a file drops the process's POSIX locks on it. An SQL tool
-/// would then take itself for the last user, and delete the WAL.
+/// Call this only before connecting. It opens and closes the file, and closing any descriptor of a file drops all of
+/// the process's POSIX locks on that file. An external SQLite tool would then assume that it is the file's only user,
+/// and delete the WAL on exit.
 fn check_header(path: &Path) -> Result<(), StoreError> {
     let mut header = [0_u8; 20];
     let Ok(mut file) = std::fs::File::open(path) else {
-        // The next open reports the error.
+        // A missing file is fine. SQLite reports any other error when the caller connects.
         return Ok(());
     };
     if file.read_exact(&mut header).is_err()
@@ -283,7 +284,7 @@ pub(crate) fn shows_damage(error: &sqlx::Error) -> bool {
 /// The device and inode of the database file, its WAL and the WAL index, where present.
 pub(crate) type Files = [Option<(u64, u64)>; 3];
 
-/// See [`Files`].
+/// Returns the [`Files`] (device and inode numbers) of the SQLite file at `path` and its side files.
 ///
 /// # Errors
 /// If a file's metadata is unreadable.
@@ -322,7 +323,7 @@ async fn wait_until_closed(path: &Path) {
     }
 }
 
-/// Whether this process has a file open, as far as the system tells.
+/// Whether this process has `file` open. Returns `false` if `/proc/self/fd` cannot be read.
 fn is_open(file: &std::fs::Metadata) -> bool {
     let Ok(descriptors) = std::fs::read_dir("/proc/self/fd") else {
         return false;
@@ -336,8 +337,8 @@ fn is_open(file: &std::fs::Metadata) -> bool {
 
 /// Removes the SQLite file and its side files.
 pub fn remove(path: &Path) -> std::io::Result<()> {
-    // Remove the side files first, or SQLite would apply them to the next file. The marker goes last, so that an
-    // interrupted removal is repeated.
+    // Remove the journal and WAL files first, or SQLite would apply them to the next database at this path. Remove the
+    // damage marker last, so that the next start repeats an interrupted removal.
     for suffix in [ROLLBACK, LOG, LOG_INDEX, "", DAMAGE_MARKER] {
         match std::fs::remove_file(with_suffix(path, suffix)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),

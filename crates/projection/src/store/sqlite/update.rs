@@ -19,7 +19,7 @@ pub(crate) const MAX_VARIABLES: usize = 32_766;
 /// The maximum number of column sets with cached statements. Projections use few.
 const MAX_COLUMN_SETS: usize = 16;
 
-/// Statements by row count, the largest first.
+/// Pairs of a row count and the SQL statement for that many rows, with the largest count first.
 pub(crate) type Texts = Vec<(usize, Arc<str>)>;
 
 /// The cached `UPDATE` statements of one table.
@@ -76,8 +76,8 @@ impl Updates {
     }
 }
 
-/// Binds the columns and then the key of each row. `OR FAIL` avoids SQLite's statement journal, which is
-/// unnecessary: after an error the writer rolls back the whole transaction.
+/// Builds an `UPDATE` of `rows` rows, whose parameters are each row's columns followed by its key. `OR FAIL` avoids
+/// SQLite's statement journal, which is unnecessary: after an error the writer rolls back the whole transaction.
 fn statement(table: &str, key: &str, columns: &[&str], rows: usize) -> String {
     let set = |(number, name): (usize, &&str)| match rows {
         1 => format!("{name} = ?"),

@@ -1,6 +1,7 @@
-//! Rewrites the file, so that no page keeps bytes of deleted rows.
+//! Runs `VACUUM` to rewrite the SQLite file, so that no page keeps bytes of deleted rows.
 //!
-//! `secure_delete` would not do: it leaves what was deleted before it was turned on, and slows down every commit.
+//! `PRAGMA secure_delete` is no alternative: it does not erase rows that were deleted before it was enabled, and it
+//! slows down every commit.
 
 use std::path::Path;
 use std::sync::Weak;
@@ -11,7 +12,8 @@ use crate::store::{Backend, Store};
 
 impl Store {
     /// Compacts the file. This needs free disk space of twice its used size, for a temporary copy and for the
-    /// write-ahead log. The old pages stay until that log is truncated. Dropping the `Arc` behind `wanted` cancels it.
+    /// write-ahead log. The old pages stay until that log is truncated. To cancel the vacuum, drop the `Arc` that
+    /// `wanted` points to.
     pub(crate) async fn vacuum(&mut self, wanted: Weak<()>) -> Result<(), StoreError> {
         let Backend::File(backend) = &self.backend else {
             return Ok(());

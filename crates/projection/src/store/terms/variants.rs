@@ -1,6 +1,7 @@
 //! Extra search terms (*variants*): words split from adjacent symbols, and unaccented spellings.
 //!
-//! Invariant: variants only add to the terms of release 0.4.0, whose nodes may read the same tables.
+//! Invariant: the terms that release 0.4.0 stores for a text are still stored, and variants come in addition, because
+//! nodes of that release may read the same tables.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +49,8 @@ pub(super) fn with_variants(text: &str) -> BTreeSet<String> {
     terms
 }
 
-/// Whether normalization spells a symbol in letters or digits, which then join the adjacent word: `™`, `№`, `²`.
+/// Whether `character` is a symbol such as `™`, `№` or `²`, which normalization turns into letters or digits that
+/// would merge with the adjacent word.
 fn is_spelt_symbol(character: char) -> bool {
     let is_symbol = !character.is_alphanumeric()
         || matches!(
@@ -62,7 +64,7 @@ fn is_spelt_symbol(character: char) -> bool {
         && std::iter::once(character).nfkd().any(char::is_alphanumeric)
 }
 
-/// The term for a word's unaccented variant. No word starts with `~`, so `[search]` never matches it.
+/// The term for a word's unaccented variant. No word starts with `~`, so a `[search]` filter never matches this term.
 pub(crate) fn plain_term(spelling: &str) -> String {
     format!("~{spelling}")
 }
@@ -71,8 +73,8 @@ pub(crate) fn plain_term(spelling: &str) -> String {
 pub(crate) fn plain(word: impl Iterator<Item = char>) -> String {
     let mut spelling = String::new();
     for letter in word.filter_map(base) {
-        // These letters are mapped here rather than in `base`, because changing that function's output would invalidate
-        // existing cursors.
+        // These letters are mapped here rather than in `base`, because changing the output of `base` would invalidate
+        // existing pagination cursors.
         match letter {
             'æ' => spelling.push_str("ae"),
             'œ' => spelling.push_str("oe"),
@@ -86,8 +88,8 @@ pub(crate) fn plain(word: impl Iterator<Item = char>) -> String {
     spelling
 }
 
-/// A letter without its accents; `None` for an accent. The vowel points of Hebrew and Arabic count as accents. The marks
-/// of Asian scripts do not, because no writer leaves them out.
+/// Returns `character` without its accents, or `None` if it is itself an accent. The vowel points of Hebrew and Arabic
+/// count as accents. The combining marks of Asian scripts do not, because people never omit them when writing.
 pub(crate) fn base(character: char) -> Option<char> {
     let is_accent = |it: char| it < '\u{700}' && is_combining_mark(it);
     let mut parts = std::iter::once(character).nfd();

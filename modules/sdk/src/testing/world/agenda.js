@@ -1,6 +1,6 @@
-// A world's clock, with its pending effects and timers.
+// The clock of a test `World`, with its pending effects and timers.
 //
-// Effects are delivered in decision order, which is one of the orders that a cluster may choose.
+// Effects are delivered in the order in which they were produced. A real cluster may also use other orders.
 
 import { Buffer } from "node:buffer";
 
@@ -9,7 +9,8 @@ import { nextTime } from "../cron.js";
 
 /** @typedef {import("./journal.js").Target} Target */
 /**
- * Why a command runs. `depth` is the effect chain's length, and `due` the sending timer's due time.
+ * The circumstances in which a command runs. `depth` is the length of the chain of effects that led to it. If a timer
+ * sent the command, `due` is the time at which that timer was due.
  * @typedef {{now: number, principal: string | null, occurredAt: number | null, depth: number, due?: number}} Cause
  */
 /** @typedef {{source: Target, action: Record<string, any>, principal: string | null, depth: number, due?: number}} Pending */

@@ -1,4 +1,4 @@
-// Delivers an effect to its target, and the outcome to its source.
+// Delivers an effect to its target, then sends the `done` or `rejected` reply to the aggregate that produced it.
 
 import { ContractError } from "../../../runtime/json.js";
 import { transactionIn } from "../../../runtime/sends.js";

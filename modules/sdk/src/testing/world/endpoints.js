@@ -1,4 +1,4 @@
-// Runs a world's calls against functions that stand in for the endpoints.
+// Runs the HTTP calls of a test `World` against mock endpoint handlers.
 
 import { buildRequest, isRetried, readResponse } from "../../../runtime/calls.js";
 import { ContractError, fields } from "../../../runtime/json.js";
@@ -63,7 +63,7 @@ export class Endpoints {
 }
 
 /**
- * A request as its endpoint reads it.
+ * Converts a request to the form that a mock endpoint handler receives.
  * @param {ReturnType<typeof buildRequest>} request
  * @param {string} key
  * @returns {Request}
@@ -84,7 +84,7 @@ function received({ method, target, headers, body }, key) {
 }
 
 /**
- * A handler's response as a node reads it.
+ * Validates what a mock handler returned, and converts it to the HTTP response that a node would receive.
  * @param {unknown} returned
  * @param {string} subject
  * @returns {{status: number, headers: Record<string, string>, text: string}}

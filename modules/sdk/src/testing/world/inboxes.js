@@ -15,7 +15,7 @@ import { CROSS_PARTITION } from "./transactions.js";
 /** @typedef {import("./agenda.js").Cause} Cause */
 /** @typedef {import("../../../runtime/inboxes.js").InboxSend} InboxSend */
 
-/** The headers that a node hides from a mapping, as in `crates/http/src/api/inbox/mapping.rs`. */
+/** The headers that a node hides from an inbox's `map` function, as in `crates/http/src/api/inbox/mapping.rs`. */
 const CREDENTIALS = /authorization|cookie|signature|hmac|token|secret|password|jwt|api-?key/;
 const RETRYABLE = "retryable-rejection";
 
@@ -26,7 +26,7 @@ export class Inboxes {
    */
   #outcomes = new Map();
   /**
-   * The id that came with each signed body.
+   * The event id with which each signed webhook body was first received. The same body with another id is rejected.
    * @type {Map<string, string>}
    */
   #signed = new Map();
@@ -105,7 +105,7 @@ export class Inboxes {
   #once(key, sent, cause) {
     const [transaction, body] = [transactionIn(sent.command), JSON.parse(sent.command.body)];
     const isCommand = transaction === undefined;
-    // A node does not compare a repeated transaction's body.
+    // Leave out a transaction's body: when a key is repeated, a node compares the bodies only of commands.
     const request = [sent.command.name, isCommand && body, cause.principal];
     const first = this.#outcomes.get(key);
     if (isCommand && this.#journal.isErased(sent)) return first?.reply.events ? { events: [] } : ERASED;
@@ -123,7 +123,7 @@ export class Inboxes {
 }
 
 /**
- * A CloudEvent as `map` gets it: its attributes are text, and its time is in UTC.
+ * Converts a CloudEvent to the form that an inbox's `map` receives, with string attributes and the time in UTC.
  * @param {unknown} body
  * @returns {Record<string, any>}
  */

@@ -1,4 +1,4 @@
-// The modules of a world, with the checks that a deployment makes outside the engine.
+// The modules of a test `World`, with the checks that a node runs in Rust when a module is deployed.
 
 import { ContractError } from "../../../runtime/json.js";
 import { checkErasure } from "../../../runtime/manifest.js";
@@ -9,7 +9,7 @@ import { Table, checkLinks } from "../table.js";
 
 /** @type {Group[]} */
 const GROUPS = ["aggregates", "views", "publications", "calls", "inboxes", "transactions"];
-/** The members of a problem's JSON, as in `actors/src/runtime/types/description.rs`. */
+/** The reserved fields of an HTTP error response, as in `actors/src/runtime/types/description.rs`. */
 const PROBLEM_FIELDS = ["type", "title", "status", "detail", "instance", "code", "retryable", "outcome", "trace_id", "rejection"];
 
 export class Modules {

@@ -10,7 +10,8 @@ export class UniqueValues {
   #holders = new Map();
 
   /**
-   * Claims the new states' unique values. If one is taken, claims none and returns its function's name.
+   * Claims the unique values of the states after `decisions`. If another aggregate holds one of them, claims none and
+   * returns the name of the `unique` function that produced that value.
    * @param {{after: Target, reply: import("../answer.js").Reply}[]} decisions
    * @returns {string | undefined}
    */
@@ -18,7 +19,7 @@ export class UniqueValues {
     const changes = decisions.filter(({ reply }) => reply.unique);
     if (changes.length === 0) return undefined;
     const holders = new Map(this.#holders);
-    // All values are released first, so that one can move between the participants of a transaction.
+    // Release all old values first, so that a value can move between the participants of a transaction.
     for (const { after, reply } of changes) {
       for (const pair of reply.unique.before) {
         if (holders.get(keyOf(after, pair)) === after.id) holders.delete(keyOf(after, pair));

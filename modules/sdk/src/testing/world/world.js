@@ -1,4 +1,4 @@
-// Runs modules in memory, with a clock that only the test moves. Its documentation is in `types/world.d.ts`.
+// Runs modules in memory, with a clock that only the test advances. `World` is documented in `types/world.d.ts`.
 
 import { ContractError } from "../../../runtime/json.js";
 import { Answer } from "../answer.js";
@@ -194,7 +194,8 @@ export class World {
   #request(subject, { principal = null, occurredAt = null }, handle) {
     this.#last?.checkExpected();
     const reply = handle({ now: this.now, principal, occurredAt, depth: 0 });
-    // If an endpoint handler sent this request, the running loop delivers its effects.
+    // Deliver the request's effects, unless an endpoint handler sent it: then `advanceTo` is already running, and will
+    // deliver them.
     if (!this.#isRunning) this.advance(0);
     this.#last?.checkExpected();
     return (this.#last = new Answer(subject, reply));
@@ -203,7 +204,7 @@ export class World {
 
 /** @param {Time} time */
 function millisecondsOf(time) {
-  // Without an offset, the time would depend on the machine's zone.
+  // A string with a time of day needs a UTC offset, or its meaning would depend on the machine's time zone.
   const isUnambiguous = typeof time !== "string" || /^\d{4}-\d\d-\d\d(T.*(Z|[+-]\d\d:\d\d))?$/.test(time);
   const milliseconds = new Date(time).getTime();
   if (isUnambiguous && !Number.isNaN(milliseconds)) return milliseconds;
