@@ -1,5 +1,5 @@
 //! The read side: starts and stops the projections that build SQL read models from the journal's
-//! committed events. It knows nothing of actors or of how commands are decided.
+//! committed events. It knows nothing of aggregates' actors or of how commands are decided.
 //!
 //! ```text
 //! journal --feed--> projector (runs the handlers) --changed rows--> writer --transaction--> tables
@@ -7,14 +7,14 @@
 //!                        '------------- stored, next -----------------'        views <--------'
 //! ```
 //!
-//! Invariant: rows and offsets change together, so the rows equal the fold of the events up to the
-//! offset.
+//! Invariant: rows and offsets change together, so the rows are the result of applying exactly the events up to the
+//! offsets.
 //!
-//! Where to look: `projector` turns journal records into changed rows, `writer` stores those,
-//! `views` serves queries, `operate` handles rebuilds, `letters` dead letters, `purge` removes erased
-//! aggregates, and `store` holds the metadata. The tables are in a per-node SQLite file (`file`) or
-//! in a shared PostgreSQL database (`server`, with `writer_election` choosing the writer);
-//! `database` abstracts over the two.
+//! Where to look: `pipeline::projector` turns journal records into changed rows, and `pipeline::writer` stores them.
+//! `query::views` serves queries. In `control`, `operate` handles rebuilds, `letters` handles dead letters, and `purge`
+//! removes erased aggregates. `store` holds the metadata. The tables are in a per-node SQLite file (`store::sqlite`) or
+//! in a shared PostgreSQL database (`store::postgres`, with `control::writer_election` choosing the writer);
+//! `store::database` abstracts over the two.
 
 #![allow(
     missing_docs,
@@ -152,12 +152,14 @@ pub struct ProjectionOptions {
     pub check_interval: Duration,
 }
 
-/// Options that are kept apart from [`ProjectionOptions`], because adding a field there would break its users.
+/// Further settings of the read side. They are separate from [`ProjectionOptions`], because adding a field to that
+/// struct would break the code that constructs it.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// The name of the store.
     pub store: String,
-    /// Used to refuse a shared database of another timeline, and to report a standby cluster's lag.
+    /// The cluster's timeline. Used to refuse a shared database that was written on another timeline, and to report a
+    /// standby cluster's lag.
     pub timeline: Timeline,
     /// How long views wait for the startup integrity check.
     pub check_wait: Duration,
@@ -166,7 +168,7 @@ pub struct NodeOptions {
     pub workers: usize,
     /// The maximum number of rows that one grouping may cover.
     pub max_group_rows: u64,
-    /// The memory for the rows of all rebuilds; 0 turns bulk loads off.
+    /// The memory that all rebuilds together may use to buffer rows for bulk loads. 0 turns bulk loads off.
     pub rebuild_buffer_bytes: usize,
     /// The number of JavaScript engines.
     pub engines: usize,
@@ -214,11 +216,12 @@ pub struct ProjectionDeps {
 pub struct Projections {
     views: Views,
     writer: WriterHandle,
-    /// Runs [`CorruptionRecovery`] for SQLite, or [`WriterElection`] for PostgreSQL. This task can start builds, so it
-    /// is the first to be stopped.
+    /// Runs [`CorruptionRecovery`] for SQLite, or [`WriterElection`] for PostgreSQL. This task can start projectors, so
+    /// it must be stopped before they are.
     store_task: Option<JoinHandle<()>>,
     tasks: [JoinHandle<()>; 2],
-    /// Relays connections to PostgreSQL that must trust only `sslrootcert`.
+    /// Carries the TLS connections to PostgreSQL if its certificate must be verified against `sslrootcert` alone, and
+    /// not against the system's roots.
     _relay: Option<TlsRelay>,
 }
 
@@ -368,7 +371,8 @@ impl Projections {
                 writer_election(shared, server, &options, owner, deps.journal).run(),
             ));
         }
-        // An alert sees a counter's first increase only if the first scrape has it at zero.
+        // Publish the metrics now, so that the first scrape has each counter at zero. Otherwise an alert would miss a
+        // counter's first increase.
         control::gauges::show_all(&views, &node.store);
         let gauges = tasks.spawn(
             "view-gauges",
@@ -395,7 +399,8 @@ impl Projections {
             store_task.abort();
         }
         let supervisor = &self.views.0.supervisor;
-        // Children of an actor stop with it; an error means that it has ended already.
+        // Stopping the supervisor also stops the projectors, which are its children. An error means that the supervisor
+        // has already stopped, or did not stop in time.
         let _ended = supervisor
             .stop_and_wait(None, Some(Duration::from_secs(5)))
             .await;
@@ -437,7 +442,7 @@ async fn open_file(
         source,
     };
     let opened = match Box::pin(try_file(registry, options)).await {
-        // The file's metadata is corrupt: rebuild it.
+        // The file's metadata is corrupt. Mark the file as corrupt, so that the second attempt starts with a new one.
         Err(error) if is_damage(&error) => {
             phalanx_base::error!(%error, "failed to read the stored state of the read models");
             file::mark_corrupt(&options.path);

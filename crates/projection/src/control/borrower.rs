@@ -1,7 +1,8 @@
-//! Offers this node's help to the [writer](super::lender), and projects the shards that the writer
-//! lends it.
+//! Offers to project shards for the node that is the shared database's [writer](super::lender), and projects the
+//! shards that the writer delegates to this node.
 //!
-//! It is harmless to notice a change late: each commit checks that the shard is still delegated to this node.
+//! It is harmless if this node notices late that a shard was taken back, because each commit checks that the shard is
+//! still delegated to this node.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -109,8 +110,8 @@ impl Borrower {
         }
     }
 
-    /// Returns the view builds in which the writing node has delegated shards to this node's session. Omits those for
-    /// which this node has different view code.
+    /// Returns the view builds in which the writing node has delegated shards to this node's database session. Omits a
+    /// build if this node's code for the view differs from the writing node's.
     fn lent(
         &self,
         shared: &Shared,

@@ -1,8 +1,8 @@
 //! Retries or skips all dead letters of a projection.
 //!
-//! One pass over the dead letters can take several calls, because their number is unlimited. Invariant: a pass
-//! attempts each dead letter once, and ignores those created after it began. A pass that skips dead letters therefore
-//! drops at most one event per aggregate.
+//! There can be any number of dead letters, so one pass over them may take several `retry_all` calls. Invariant: a
+//! pass attempts each dead letter once, and ignores those created after it began. An aggregate has at most one dead
+//! letter at a time, so a pass that skips dead letters drops at most one event per aggregate.
 
 use std::fmt;
 use std::time::Duration;
@@ -44,13 +44,13 @@ impl fmt::Display for RetryCursor {
 #[derive(Debug, Default)]
 pub struct RetriedAll {
     pub attempted: u64,
-    /// The number of retried dead letters that remain.
+    /// How many of the attempted dead letters are still unresolved.
     pub failed: u64,
-    /// Events that were handled.
+    /// How many events the retries handled.
     pub handled: u64,
     /// The reason for the first failure.
     pub reason: Option<String>,
-    /// `None` when nothing is left to retry.
+    /// The cursor to pass to the next call. `None` when nothing is left to retry.
     pub next: Option<RetryCursor>,
 }
 
@@ -84,7 +84,8 @@ impl Views {
         Ok(all)
     }
 
-    /// Returns whether `cursor` is exhausted.
+    /// Retries or skips the dead letters in `cursor`'s range until `limit` or `TIME_BUDGET` is reached. Advances
+    /// `cursor` and adds the results to `all`. Returns whether it reached the end of the range.
     async fn continue_pass(
         &self,
         name: &str,
@@ -111,7 +112,7 @@ impl Views {
                         all.handled += retried.handled;
                         all.reason = all.reason.take().or(retried.reason);
                     }
-                    // It has been resolved meanwhile.
+                    // The dead letter was resolved after `page` was read.
                     Err(OperationError::NoLetter) => {}
                     Err(error) => return Err(error),
                 }

@@ -1,11 +1,10 @@
 //! Schedules integrity checks of the read-model file and rebuilds it when it is corrupt.
 //!
-//! Rows are derived data, so recovery derives them again into a new file; a file that has proved
-//! untrustworthy is never partly repaired. Invariant: views serve nothing from the moment
-//! corruption is detected until the new rows have caught up.
+//! Rows are derived from events, so a corrupt file is never repaired: all views are rebuilt in a new file.
+//! Invariant: views serve nothing from the moment corruption is detected until the new rows have caught up.
 //!
-//! The check at start holds views back only briefly. After that they serve queries as usual: each row is
-//! verified when read, and a missing or outdated one is found when the check ends.
+//! At startup, views wait at most `check_wait` for the integrity check, and then serve queries while it continues.
+//! Each row is still verified when it is read, but a missing or outdated row is detected only when the check ends.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -54,7 +53,7 @@ pub(crate) struct CorruptionRecovery {
 }
 
 impl CorruptionRecovery {
-    /// Why views are withheld at startup, if they are.
+    /// Returns the reason why views must not serve queries at startup, or `None` if they may.
     fn withholds(&self) -> Option<Withheld> {
         match (self.alarm.was_found_at_start(), self.checks) {
             (true, _) => Some(Withheld::Rebuilt),
@@ -111,7 +110,7 @@ impl CorruptionRecovery {
                         %error,
                         "failed to rebuild the read models; retrying"
                     );
-                    // The rebuild may be half done.
+                    // The failed rebuild may be half done, so raise the alarm to start another one.
                     self.alarm.raise(&error);
                 }
             }
@@ -151,7 +150,7 @@ impl CorruptionRecovery {
         self.release_all();
     }
 
-    /// Lets the views answer, unless damage was found.
+    /// Lets all views serve queries again, unless corruption has been detected.
     fn release_all(&self) {
         for entry in self.shared.entries.all() {
             self.alarm.release(&entry, &entry.live());
@@ -207,7 +206,7 @@ impl CorruptionRecovery {
         }
     }
 
-    /// Throws the file away and begins to fill a new one.
+    /// Replaces the read-model file with an empty one, and restarts the projectors to rebuild the views in it.
     async fn start_over(&self) -> Result<(), StoreError> {
         let _alone = self.shared.planning.lock().await;
         if !self.shared.stop_all_projectors().await {
@@ -262,7 +261,7 @@ fn is_check_held() -> bool {
 
 async fn release(alarm: CorruptionAlarm, entry: Arc<Entry>, feed: Arc<dyn Feed>) {
     let mut swaps = entry.swaps();
-    // A deployment may replace the build meanwhile.
+    // Loop because a deployment may replace the view's live build while this task waits for it to catch up.
     while entry.withheld().is_some() && !entry.is_removed.load(Ordering::Relaxed) {
         let build = Arc::clone(&swaps.borrow_and_update());
         tokio::select! {

@@ -1,8 +1,8 @@
 //! Speeds up the initial catch-up of a new view by running it as a rebuild, which writes rows in bulk. The view's live
 //! build is suspended meanwhile.
 //!
-//! Using a separate rebuild keeps readers from seeing half-flushed rows. The decision is not stored, but reevaluated
-//! periodically. One reason is that a new member learns the log's length only after it has started.
+//! Using a separate rebuild keeps readers from seeing half-flushed rows. Whether a view needs such a rebuild is not
+//! stored, but reevaluated periodically, partly because a new member learns the log's length only after it has started.
 
 use std::sync::atomic::Ordering;
 
@@ -13,8 +13,8 @@ use crate::state::build::Build;
 use crate::state::coverage::Coverage;
 use crate::state::entry::Entry;
 
-/// A rebuild starts only if the remaining events outnumber the applied ones by this factor, because it has to apply
-/// those again.
+/// A rebuild starts only if the view's remaining events outnumber its applied events by this factor, because the
+/// rebuild has to process the applied events again.
 const MIN_BACKLOG_RATIO: u64 = 4;
 
 impl Shared {
@@ -42,9 +42,9 @@ impl Shared {
             && self.is_far_behind(&live, MIN_BACKLOG_RATIO)
     }
 
-    /// Suspends the live build in favour of its rebuild, if the view serves no queries yet and the live build is less
-    /// than half done. If the rebuild fails, the live build resumes. It then either reports the failure too, or goes
-    /// on to serve queries.
+    /// Suspends the view's live build while a rebuild is running, if the view serves no queries yet and the live build
+    /// is less than half done. If the rebuild fails, the live build resumes, and either reports the same failure or
+    /// catches up and serves queries.
     pub(super) fn update_suspension(&self, entry: &Entry) {
         let builds = entry.builds();
         let live = &builds[0];
@@ -57,7 +57,7 @@ impl Shared {
         live.is_suspended
             .store(replacement.is_some(), Ordering::Relaxed);
         if let Some(next) = replacement {
-            // Queries now wait for the rebuild.
+            // The view cannot serve queries until the rebuild finishes, so the rebuild is no longer background work.
             next.background.store(false, Ordering::Relaxed);
         }
     }

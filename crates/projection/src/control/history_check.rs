@@ -15,7 +15,8 @@ use crate::state::error::StoreError;
 use crate::store::postgres::history::{Sources, unconfirmed};
 use crate::store::postgres::server::ahead;
 
-/// Long enough for a node to learn of a commit, or to notice that it is isolated.
+/// The delay before stored positions are compared with this node's log again. It is long enough for this node to
+/// learn of a commit, or to notice that it is isolated.
 const RECHECK_DELAY: Duration = Duration::from_secs(3);
 
 /// Tracks the shards in which the stored rows match this node's log.

@@ -154,8 +154,8 @@ impl Lender {
         if entry.is_paused() || !build.definition.as_ref()?.is_scoped() {
             return None;
         }
-        // Do not delegate a suspended build, or a rebuild that needs a bulk load. Only the node that is the database's
-        // writer supports those.
+        // Do not delegate a suspended build, or a rebuild that needs a bulk load. Only the database's writer node
+        // supports suspension and bulk loading.
         if (build.is_rebuild() && self.shared.is_far_behind(build, 0))
             || build.is_suspended.load(Ordering::Relaxed)
         {
@@ -196,8 +196,9 @@ impl Lender {
     }
 }
 
-/// Divides the shards evenly, round-robin. Each node prefers the shards that it has a replica of, starting with the
-/// least replicated. The first node is the writer. It gets shard 0, whose projector stores `BuildNotes`.
+/// Divides the shards evenly among the nodes, round-robin. `replicas` lists the shards that each node has a replica
+/// of. A node prefers those shards, starting with the least replicated. The first node is the database's writer, and
+/// always gets shard 0, whose projector stores `BuildNotes`.
 fn assign(shards: u32, replicas: &[&BTreeSet<ShardId>]) -> Vec<BTreeSet<ShardId>> {
     let mut shares = vec![BTreeSet::new(); replicas.len()];
     shares[0].insert(0);
@@ -270,7 +271,7 @@ impl Shared {
     /// `planning` lock.
     pub(super) async fn lend(&self, build: BuildId, loan: Option<Loan>) {
         let (reply, done) = tokio::sync::oneshot::channel();
-        // If the supervisor has stopped, the reply channel is dropped.
+        // If the supervisor has stopped, the send fails and drops `reply`, so the wait below ends at once.
         let _gone = self
             .supervisor
             .send_message(SupervisorMessage::Lend { build, loan, reply });

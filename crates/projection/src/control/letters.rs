@@ -109,7 +109,8 @@ impl Views {
         self.0.begin_to_write().await?;
         let build = entry.live();
         if !build.has_own_code() {
-            // The old handlers are gone, and the rebuild handles these events anyway.
+            // The code that wrote the live build's rows is no longer available. The view's rebuild will process the
+            // aggregate's events anyway.
             return Err(OperationError::Rebuilding);
         }
         let next = self.0.letters(&build, id.saturating_sub(1), 1).await;
@@ -150,7 +151,7 @@ impl Shared {
         dead_letters::list(reader.connection(), build.id, after, limit).await
     }
 
-    /// Retries a dead letter; `None` if it is gone.
+    /// Asks the shard's projector to retry or skip `letter`. Returns `None` if the dead letter no longer exists.
     pub(super) async fn attempt(
         &self,
         build: &Build,
@@ -178,7 +179,7 @@ impl Shared {
         let _call = Waiting::new(&build.sharing.calls);
         let (reply, answer) = tokio::sync::oneshot::channel();
         let (build, message) = (build.id, message(reply));
-        // If the supervisor has stopped, the reply channel is dropped.
+        // If the supervisor has stopped, the send fails and drops `reply`, so the wait below ends at once.
         let _gone = (self.supervisor).send_message(SupervisorMessage::Forward {
             build,
             shard,

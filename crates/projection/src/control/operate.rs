@@ -1,7 +1,7 @@
 //! Operator actions on projections: pausing and rebuilding.
 //!
-//! With a file per node they affect only this node. With a shared database they affect all nodes:
-//! pauses and rebuilds are recorded there, and the current writer acts on them.
+//! If each node has its own SQLite file, an action affects only this node. With a shared database it affects all
+//! nodes: pauses and rebuilds are recorded in the database, and the node that currently writes it acts on them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -82,8 +82,9 @@ impl Views {
             .await
     }
 
-    /// Starts a rebuild of the view, from empty tables or from a copy of the live ones. `stale` optionally names the
-    /// build to replace; the call fails if the view no longer uses it.
+    /// Starts a rebuild of the view. The rebuild begins with empty tables, or with a copy of the live tables if
+    /// `is_copy` is set and they match the current definition. `stale` optionally names the build to replace; the call
+    /// fails if the view no longer uses that build.
     pub(crate) async fn replace(
         &self,
         entry: &Arc<Entry>,
@@ -113,7 +114,7 @@ impl Views {
         let made = made.await.unwrap_or(Err(StoreError::Stopping));
         let build = Arc::new(made.map_err(|error| self.operation_error(error))?);
         if !self.0.standing.is(StoreRole::Writing) {
-            // The writing node finds the new build in the database.
+            // This node is not the database's writer. The writer will find the new build there and run the rebuild.
             Shared::note_rebuild(entry, build);
             return Ok(());
         }
@@ -189,7 +190,8 @@ impl Shared {
         }
     }
 
-    /// Starts a rebuild into `build`; `false` if another is running.
+    /// Starts a rebuild into `build`, unless it is already running. Returns `false` if the view is being rebuilt into
+    /// a different build.
     pub(crate) fn start_rebuild(self: &Arc<Self>, entry: &Arc<Entry>, build: Arc<Build>) -> bool {
         if let Some(other) = Self::reserve(entry, &build) {
             return other == build.id;
@@ -198,7 +200,8 @@ impl Shared {
         true
     }
 
-    /// Reserves the rebuild slot for `build`, or returns the id of its current occupant.
+    /// Registers `build` as the view's rebuild and returns `None`. If the view already has a rebuild, changes nothing
+    /// and returns that rebuild's id.
     pub(crate) fn reserve(entry: &Entry, build: &Arc<Build>) -> Option<BuildId> {
         let mut slot = entry.rebuild.lock();
         if let Some(other) = &*slot {
@@ -258,7 +261,7 @@ impl Shared {
         }
     }
 
-    /// Starts a build's projectors, unless its handlers are gone.
+    /// Starts the projectors of `build`. Does nothing if this node no longer has the view code for that build.
     pub(crate) fn fill(&self, entry: &Entry, build: &Arc<Build>) {
         let fill = SupervisorMessage::Fill {
             build: Arc::clone(build),
@@ -323,7 +326,7 @@ impl Shared {
             }
             // The node is shutting down.
             None => true,
-            // The next writer continues the rebuild.
+            // This node is no longer the database's writer. The next writer continues the rebuild.
             Some(Err(_)) if !self.standing.is(StoreRole::Writing) => true,
             Some(failed) => {
                 phalanx_base::error!(

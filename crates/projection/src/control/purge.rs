@@ -1,15 +1,17 @@
-//! Removes purged aggregates from the store, on the node that writes it.
+//! Removes the data of purged aggregates from the view store. Runs on the node that writes the store.
 //!
 //! ```text
 //! a purge record is noted -> wait for those of the other shards -> rebuild each view that it concerns
 //!                         -> drop the old builds -> compact -> truncate the write-ahead log -> note it as done
 //! ```
 //!
-//! Handlers may have copied an event anywhere, so only a rebuild is sure to remove it. A scoped view needs no rebuild,
-//! because each row belongs to one aggregate. Its projectors delete the rows of the purged aggregates, and in
-//! PostgreSQL its tables are then replaced by copies. The remaining work is derived from the stored purge positions of
-//! the store and of each view build, so it resumes after a crash or on another writer. Purges are handled in batches
-//! (`Round`). A purge that arrives during a batch waits for the next, so that every batch finishes.
+//! A view's handlers may have copied an event's data into any row, so only a rebuild is sure to remove it. A scoped
+//! view needs no rebuild, because each row belongs to one aggregate. Its projectors delete the rows of the purged
+//! aggregates, and in PostgreSQL its tables are then replaced by copies.
+//!
+//! The store and each view build record how far they have been purged. Those positions determine what is left to do,
+//! so a purge resumes after a crash or on another writer. Purges are handled in batches (`Round`). A purge that arrives
+//! during a batch waits for the next batch, so that every batch finishes.
 //!
 //! Invariant: a purge is marked as done only after every view build that may hold its data is gone.
 
@@ -78,7 +80,8 @@ enum PurgeError {
     LogInUse,
 }
 
-/// Purges the store step by step. Recreate it whenever the store or its writer has changed.
+/// Purges the view store step by step. Create a new `Purger` whenever the store is replaced or another node has
+/// been its writer.
 #[derive(Debug)]
 pub(crate) struct Purger {
     /// Whether the store may have a pending purge.
@@ -103,7 +106,7 @@ struct Gathering {
     changed: Instant,
 }
 
-/// The work for one set of purges.
+/// The progress of one batch of purges that are handled together.
 #[derive(Debug)]
 struct Round {
     purges: Purges,
@@ -112,7 +115,7 @@ struct Round {
     is_compacted: bool,
 }
 
-/// Purges a file until the future is dropped.
+/// Carries out pending purges in this node's SQLite view file, until the future is dropped.
 pub(super) async fn run(shared: &Arc<Shared>) -> Infallible {
     let mut purger = Purger::new();
     loop {
@@ -159,7 +162,7 @@ impl Purger {
         }
     }
 
-    /// Searches the feed for purge records while no projector runs to find them.
+    /// Searches the feed for purge records if all views are paused or stopped. Otherwise the projectors find them.
     async fn scan(&mut self, shared: &Shared) -> Result<(), StoreError> {
         let is_halted = |entry: &Arc<Entry>| entry.is_paused() || entry.live().has_stopped();
         if !shared.entries.all().iter().all(is_halted) {
@@ -250,7 +253,7 @@ impl Round {
         shared: &Arc<Shared>,
         inventory: Inventory,
     ) -> Result<bool, PurgeError> {
-        // If only hidden streams were purged, there is nothing to do.
+        // Skip this if only hidden aggregates were purged, because no view reads their events.
         if self.purges.concern(&self.purges.done, None) {
             let most = concurrent_rebuilds(shared, inventory.used_bytes);
             if !self.replace_builds(shared, inventory.builds, most).await? {
@@ -376,7 +379,8 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
         .by_shard()
         .filter(|(it, _)| horizon.get(*it) < through.get(*it))
     {
-        // Start at the projector's offset. Earlier purge records list only erasures that it has already handled.
+        // Skip the purge records before the projector's offset. The projector has already deleted the rows of the
+        // aggregates that they list.
         let mut cursor = FeedCursor::after(shard, progress.reached().max(horizon.get(shard)));
         let (mut streams, mut has_read) = (Vec::new(), false);
         while cursor.position() < through.get(shard) && !(has_read && Instant::now() >= deadline) {
@@ -411,8 +415,8 @@ async fn erase(shared: &Shared, build: &Build, through: &Positions) -> Result<bo
     Ok(build.horizon().covers(through))
 }
 
-/// Starts rebuilding the view, or copying its tables if `is_copy`, unless that is already under way. A rebuild that
-/// began before the purge may finish, and the view is then rebuilt again.
+/// Starts a rebuild that replaces the build `stale`, by copying its tables if `is_copy`. Starts none if the view is
+/// already being rebuilt. If that rebuild began before the purge, it is left to finish, and a later call replaces it.
 async fn rebuild(
     shared: &Arc<Shared>,
     entry: &Arc<Entry>,
@@ -445,7 +449,8 @@ impl Views {
         !self.is_shared() && !self.0.reader_activity.is_idle()
     }
 
-    /// Each shard's last purge completed in this store; 0 if none, or if the store is unavailable.
+    /// Returns, for each shard, the position of the last purge record that this store has finished purging. The
+    /// position is 0 if there is none, or if the store is unavailable.
     #[doc(hidden)]
     pub async fn purged_through(&self) -> Vec<u64> {
         let done = self.known_purges().await.done;
@@ -466,8 +471,8 @@ impl Views {
                 .definition
                 .as_deref()
                 .filter(|_| live.version == version);
-            // If no projector runs for this view build, its horizon has not been loaded. The horizon covers at least
-            // the purges that the store has completed.
+            // The horizon holds the positions up to which the build is free of purged data. It is not loaded if no
+            // projector runs for the build, so raise it to at least the purges that the store has completed.
             let mut horizon = live.horizon();
             horizon.merge(&purges.done);
             if purges.concern(&horizon, definition) && !has_scoped_rows(&live.tables, definition) {

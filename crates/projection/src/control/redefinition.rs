@@ -1,7 +1,8 @@
 //! Adds, changes and removes views for a module deployment, without stopping other views.
 //!
-//! A view with unchanged version and tables switches code while running. Invariant: builds are planned
-//! under `Shared::planning`, so that no tables are populated for a view definition that has been replaced or removed.
+//! If a view's version and tables are unchanged, it switches to the new code without stopping. Invariant: builds are
+//! planned only while the `Shared::planning` lock is held, so that no tables are populated for a view definition that
+//! has been replaced or removed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,8 @@ pub(crate) struct Definitions {
 }
 
 impl Definitions {
-    /// `program` identifies this binary, and serves as the code id of Rust views.
+    /// Splits the views in `registry` into stored and on-demand ones. Views written in Rust have no code id of their
+    /// own, so they get `program`, which identifies this binary.
     pub(crate) fn of(registry: &ProjectionRegistry, program: u64) -> Self {
         let all = registry.iter().map(|definition| match definition.code() {
             Some(_) => Arc::clone(definition),
@@ -49,7 +51,7 @@ impl Views {
         self.0.withdraw(next).await;
     }
 
-    /// Serves these views from now on. After an error, call it again.
+    /// Replaces the set of views with those in `next`. If the call fails, the caller must retry it.
     #[doc(hidden)]
     pub async fn redefine(&self, next: &ProjectionRegistry) -> Result<(), StoreError> {
         let shared = &self.0;
@@ -111,7 +113,8 @@ impl Shared {
         stopped
     }
 
-    /// Plans nothing unless this node is the writer.
+    /// Asks the writer task to choose or create the builds for `definitions`. Returns an empty list if this node is not
+    /// the store's writer.
     async fn plan(
         &self,
         stopped: Vec<Arc<Build>>,
@@ -150,7 +153,8 @@ impl Shared {
         };
         let entry = known.clone().unwrap_or_else(new);
         let next = planned.as_ref().and_then(|planned| planned.next.clone());
-        // Register the rebuild first, so that frozen rows are never mistaken for current ones.
+        // Register the rebuild before publishing `live`. If `live` has stopped being updated, `Entry::coverage` relies
+        // on the registered rebuild to report its rows as stale.
         if let Some(next) = &next {
             Self::reserve(&entry, next);
         }

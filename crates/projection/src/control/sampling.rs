@@ -1,10 +1,11 @@
 //! Detects that a new binary produces different rows for an unchanged view version.
 //!
-//! The old binary cannot be run for comparison. So the writing node runs a sample of its events through the view in
-//! memory, and stores the digests. The next binary runs the same events, and a difference rebuilds the view.
-//! Projection stops during that comparison, and after a difference.
+//! The old binary cannot be run for comparison. So the writing node projects a sample of the view's events in memory,
+//! and stores digests of the result. After an upgrade, the new binary projects the same events, and rebuilds the view
+//! if the digests differ. The view's existing rows are not updated during the comparison, or after it finds a
+//! difference.
 //!
-//! Invariant: another binary's sample is replaced only together with the result of that comparison.
+//! Invariant: a sample taken by another binary is replaced only in the write that stores the comparison's result.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ use crate::state::sample::{Digests, Pick, Picks, Probe, Sample};
 const HEAD_RECORDS: usize = 32;
 const HEAD_BYTES: usize = 64 << 10;
 
-/// A differing digest must repeat this often, to rule out nondeterminism such as `HashSet` order.
+/// A digest that differs from the stored one counts only if this many further runs reproduce it. This rules out
+/// nondeterminism such as `HashSet` order.
 const CONFIRMATIONS: usize = 24;
 
 /// If a view has rows but no stored sample, this many bytes of each shard's log are searched for events to sample.
@@ -190,7 +192,8 @@ impl Sampler<'_> {
         Ok(!differing.is_empty())
     }
 
-    /// Returns the candidates for a sample among the events that earlier processes projected.
+    /// Returns records to sample from before this process started: those of the stored sample, or, if the build has
+    /// neither a sample nor a recorded `first_code`, records from the start of each shard's log.
     async fn earlier_picks(&self, notes: &BuildNotes) -> Result<Picks, SampleError> {
         let mut picks = Picks::default();
         if let Some(sample) = &notes.sample {
@@ -217,7 +220,8 @@ impl Sampler<'_> {
         let (mut probes, mut all) = (Vec::new(), Vec::new());
         for (slot, pick) in picks.0 {
             let Some(records) = self.records(&pick).await? else {
-                // This record is unusable. Free its slot for the next event of the same kind.
+                // The picked record was erased or cannot be decoded. Remove it from the candidates, so that the next
+                // event of the same kind can take its place.
                 self.build
                     .candidates
                     .lock()
@@ -282,7 +286,8 @@ impl Sampler<'_> {
             let Some((shard, mut picked)) = self.read(stream, *sequence, 1).await?.pop() else {
                 return Ok(None);
             };
-            // Renumber the record, since replay rejects sequence gaps.
+            // The records between the stream's first ones and the picked one are left out. Renumber the picked
+            // record, because replay rejects gaps in sequence numbers.
             if self.definition.is_of_state() {
                 picked.first_sequence = next;
             }

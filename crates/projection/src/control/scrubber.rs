@@ -1,9 +1,9 @@
 //! Scrubs the read-model file while it is in use.
 //!
-//! Rows are verified when read, but a row that is missing from a list or skipped by an index shows
-//! only in a full check, like the one at startup. The scrubber does that check one view build or table at a time, each
-//! on its own snapshot. An open snapshot keeps the WAL from being reset, so the check is aborted if rows change too
-//! fast. Invariant: scrubbing never grows the WAL beyond [`LOG_BYTES`].
+//! Each row is verified when it is read. But if a row is missing from a table or an index, only a full check like the
+//! one at startup detects it. The scrubber does that check for one view build or table at a time, each in its own read
+//! transaction. An open read transaction keeps the WAL from being reset, so the scrub is aborted if writes make the WAL
+//! too large. Invariant: scrubbing never grows the WAL beyond [`LOG_BYTES`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) const LOG_BYTES: u64 = 256 << 20;
 /// SQLite VM steps between WAL size checks: a few milliseconds.
 const STEPS: i32 = 50_000;
 
-/// Abort conditions, checked by the reading thread.
+/// The conditions that abort a scrub. SQLite's progress handler checks them while a statement runs.
 #[derive(Debug)]
 struct Limits {
     log: PathBuf,

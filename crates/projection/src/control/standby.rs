@@ -1,5 +1,5 @@
-//! Polls a database of views that another node writes. Tells queries which tables serve each view, and which offsets
-//! they have reached.
+//! Polls a shared view database that another node writes. Tells this node's queries which build serves each view, and
+//! which offsets that build has reached.
 //!
 //! Invariant: a query sees only committed offsets, and reads its rows afterwards. So the rows are never older than the
 //! offsets that the response relies on.
@@ -42,7 +42,7 @@ pub(crate) struct PolledMetadata {
     owner: Option<String>,
     /// The remaining `phalanx_store` entries, including each shard's history fingerprints.
     notes: BTreeMap<String, String>,
-    /// Whether the server replicates another one.
+    /// Whether the PostgreSQL server is in recovery mode, as a read-only standby of another server is.
     pub(crate) is_in_recovery: bool,
 }
 
@@ -103,8 +103,8 @@ pub(crate) async fn poll_metadata(
 }
 
 impl PolledMetadata {
-    /// Fails if the database belongs to another cluster, or was built from logs that differ from this cluster's. Its
-    /// rows are then not served.
+    /// Fails if the database belongs to another cluster, or was built from logs that differ from this cluster's. The
+    /// rows of such a database are not served.
     pub(crate) fn check(&self, owner: &str, ends: &[ShardEnd]) -> Result<(), StoreError> {
         if let Some(found) = self.owner.as_ref().filter(|found| *found != owner) {
             return Err(foreign(found, owner));
@@ -161,7 +161,7 @@ impl PolledMetadata {
         Build::stored(copy, definition, self.offsets_of(stored.id), 0)
     }
 
-    /// The running rebuild that matches `definition`.
+    /// Returns the view's rebuild in progress, if it matches `definition` and has an offset for every shard.
     pub(crate) fn building(
         &self,
         definition: &Arc<ProjectionDefinition>,
@@ -187,7 +187,7 @@ impl PolledMetadata {
             if let Some(next) = self.building(definition, shared.shards) {
                 Shared::note_rebuild(entry, Arc::new(next));
             } else {
-                // Keep a rebuild that started after this poll.
+                // The poll found no rebuild, so forget the known one, unless it started after the poll began.
                 let mut rebuild = entry.rebuild.lock();
                 rebuild.take_if(|rebuild| rebuild.since < self.began);
             }
@@ -213,8 +213,8 @@ impl PolledMetadata {
                 .zip(reached)
                 .any(|(now, before)| *now < before)
         };
-        // Publish the dead-letter count before the offsets, because a query checks it as soon as its position is
-        // reached.
+        // Publish the dead-letter count before the offsets, because a query reads the count as soon as the offsets
+        // reach the position that it is waiting for.
         let letters = self.letters.iter().find(|(build, _)| *build == stored.id);
         let letters = letters.map_or(0, |(_, letters)| *letters);
         if live.id != stored.id || went_back() {
@@ -232,7 +232,7 @@ impl PolledMetadata {
             progress.set_failure(None);
             let committed = shared.feed.committed_position(shard);
             if committed > *position {
-                // Record the next event's time, for the lag.
+                // Record the timestamp of the oldest unprojected event, from which the view's lag is computed.
                 let mut cursor = FeedCursor::after(shard, *position);
                 let next = shared.feed.fetch_committed(&mut cursor, 1).await;
                 let next = next.ok().and_then(|next| Some(next.first()?.time_us));

@@ -41,7 +41,7 @@ pub struct ProjectionStatus {
     pub build: i64,
     /// The projection's state.
     pub state: Activity,
-    /// The aggregate types that it subscribes to.
+    /// The aggregate types that the projection subscribes to.
     pub aggregate_types: Vec<&'static str>,
     /// How far the projection is behind the log.
     pub lag: Lag,
@@ -80,11 +80,11 @@ pub struct RebuildStatus {
 pub struct ShardStatus {
     /// The shard's id.
     pub shard: ShardId,
-    /// Position number of the last event in the rows.
+    /// The position up to which the view has applied this shard's events.
     pub reached: u64,
-    /// Position number of the last event that is committed.
+    /// The position of this shard's last committed event.
     pub committed: u64,
-    /// Its projector's error, if the last attempt failed.
+    /// The error of this shard's projector, if its last attempt failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
@@ -96,7 +96,7 @@ impl Views {
         self.0.reader_activity.record_read();
     }
 
-    /// Every projection.
+    /// Returns the status of every projection.
     #[must_use]
     pub fn statuses(&self) -> Vec<ProjectionStatus> {
         self.0
@@ -107,7 +107,7 @@ impl Views {
             .collect()
     }
 
-    /// One projection.
+    /// Returns the status of the projection `name`, or `None` if there is no such projection.
     #[must_use]
     pub fn status(&self, name: &str) -> Option<ProjectionStatus> {
         self.0.entries.get(name).map(|entry| self.status_of(&entry))
@@ -123,7 +123,8 @@ impl Views {
         })
     }
 
-    /// In a shared database, the current or last node to project this shard of a view.
+    /// Returns the name of the node that projects `shard` into the view, or that last did so. Applies only to a shared
+    /// database.
     #[doc(hidden)]
     #[must_use]
     pub fn holder(&self, name: &str, shard: ShardId) -> Option<String> {
@@ -177,7 +178,8 @@ impl Views {
             build: live.id,
             state,
             aggregate_types: entry.definition().aggregate_types().collect(),
-            // Excludes a standby's lag behind its source, which has its own status and alerts.
+            // On a standby cluster, this excludes the cluster's lag behind its source cluster, which has its own status
+            // and alerts.
             lag: reached.lag(&live, &*self.0.feed, &*self.0.clock),
             events_handled: live.handled.load(std::sync::atomic::Ordering::Relaxed),
             events_per_second: f64::from_bits(

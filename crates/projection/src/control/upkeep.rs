@@ -107,8 +107,8 @@ impl Shared {
         })
     }
 
-    /// Whether this cluster is a promoted standby whose source had several shards. The source backed up each shard
-    /// independently, so events may have reached the standby out of time order.
+    /// Whether this cluster is a promoted standby whose source cluster had several shards. The source backed up each
+    /// shard independently, so events may have reached the standby out of time order.
     fn is_promoted_from_several_shards(&self) -> bool {
         let role = self.timeline.role();
         let promotion = role.promotion.as_ref();
@@ -127,9 +127,10 @@ impl Shared {
         let definition = entry.definition();
         let needs_rebuild =
             notes.needs_rebuild || (definition.has_zones() && notes.has_older_zones());
-        // An outdated view needs no retries: its rebuild handles those events with the current code.
+        // Do not retry the dead letters of an outdated view. Its rebuild handles their events with the current code.
         let may_retry = !build.is_outdated();
-        // A handler may have called a function that the older runtime lacked.
+        // Dead letters from an older module runtime deserve a retry: a handler may have failed by calling a function
+        // that only the current runtime has.
         let has_older_letters =
             notes.runtime.is_older() && build.letters.load(Ordering::Relaxed) > 0;
         let need = match definition.code() {

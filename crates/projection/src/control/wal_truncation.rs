@@ -1,8 +1,8 @@
-//! Keeps the write-ahead log of the read-model file short.
+//! Keeps the write-ahead log (WAL) of the read-model file short.
 //!
-//! SQLite resets the WAL only when it is fully checkpointed and has no readers. With continuously
-//! overlapping readers that never happens, and the WAL grows without bound. This module creates the
-//! gap by briefly blocking new readers; if a reader does not finish in time, it retries later.
+//! SQLite resets the WAL only when it is fully checkpointed and has no readers. If reads overlap continuously, that
+//! never happens, and the WAL grows without bound. So this module briefly blocks new readers until the active ones have
+//! finished. If they do not finish in time, it tries again later.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::store::sqlite::file::{log_length, log_of};
 /// How often the WAL size is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest that new readers wait for active ones.
+/// How long new readers are blocked, at most, while waiting for the active readers to finish.
 const READER_HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause after a failed truncation.
 const RETRY_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Divides the WAL size limit while disk space is low.
+/// The WAL size limit is divided by this number while disk space is low.
 const LOW_SPACE_DIVISOR: u64 = 8;
 
 /// Truncates the WAL whenever it exceeds `log_bytes`, until the future is dropped.
@@ -52,12 +52,12 @@ pub(super) async fn truncate_wal(shared: &Shared) -> bool {
             .ask(move |reply| Control::Checkpoint { truncate, reply });
         async { asked.await == Some(true) }
     };
-    // Do most of the work before blocking readers.
+    // Checkpoint most of the WAL first, so that readers are blocked only for the remainder.
     checkpoint(false).await;
-    // Try to truncate even if some readers are still active after the timeout. Unless there were new writes, they do
-    // not need the WAL.
+    // Try to truncate even if some readers are still active after the timeout. If nothing was written since the
+    // checkpoint above, those readers may not be using the WAL.
     let _held = shared.readers.hold(READER_HOLD_TIMEOUT).await;
-    // The writer may have other work queued, which must not block readers.
+    // Use a timeout, because the writer task may have other work queued, and readers are blocked while this waits.
     let done = tokio::time::timeout(READER_HOLD_TIMEOUT, checkpoint(true)).await;
     done.unwrap_or(false)
 }

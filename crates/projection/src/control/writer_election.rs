@@ -8,12 +8,12 @@
 //!   '--> away: the database cannot be read; retried with exponential backoff
 //! ```
 //!
-//! A standby polls the offsets: often while a query waits for one, rarely otherwise, and always
-//! with one statement however many queries wait. A notification per commit would avoid polling, but
-//! PostgreSQL serializes all commits that notify, and a lost notification would still need a poll.
+//! A standby (here: any node other than the writer) polls the views' offsets. It polls often while a query is waiting
+//! for a position, and rarely otherwise. All waiting queries share one poll. A notification per commit would avoid
+//! polling, but PostgreSQL serializes all commits that notify, and a lost notification would still need a poll.
 //!
-//! The same failure is logged at most once a minute. Invariant: projectors run only while the
-//! writer lock is held, or for the shards that the writer has [lent](super::lender) to this node.
+//! The same failure is logged at most once a minute. Invariant: this node runs projectors only while it holds the
+//! writer lock, or for the shards that the writer has [lent](super::lender) to it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -50,7 +50,8 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After releasing the writer lock, a node waits this long before competing again.
 const HANDOVER_DELAY: Duration = Duration::from_secs(3);
 
-/// How long the writer lock must have been free before a node with older projections takes it.
+/// How long the writer lock must have been free before it is taken by a node whose view versions are older than those
+/// in the database.
 const OLDER_VERSION_DELAY: Duration = Duration::from_secs(30);
 
 /// How long an operation waits for the writer lock.
@@ -68,7 +69,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct WriterElection {
     shared: Arc<Shared>,
     connector: Connector,
-    /// The poll interval while a query waits.
+    /// How often the database is polled while a query is waiting for a view to reach a position.
     interval: Duration,
     /// This node's name in the database.
     node: String,
@@ -86,9 +87,9 @@ pub(crate) struct WriterElection {
     /// This node does not compete for the writer lock before this time.
     yield_lock_until: Instant,
     next_lock_attempt: Instant,
-    /// Whether projectors run.
+    /// Whether this node started projectors as the writer, and has not stopped them yet.
     runs_projectors: bool,
-    /// Since when the writer lock has been free while this node was ineligible.
+    /// When this node first found the writer lock free but was not yet allowed to take it. See `OLDER_VERSION_DELAY`.
     free_since: Option<Instant>,
 }
 
@@ -341,7 +342,7 @@ impl WriterElection {
                 let reason = format!(
                     "the view rows from shard {shard} are not yet verified against this node's log"
                 );
-                // No sleep needed: `poll_and_check_history` has already waited.
+                // Retry without sleeping: `poll_and_check_history` has already waited for this node's log to catch up.
                 self.shared.standing.set_error(state, reason);
                 return Ok(());
             }
@@ -403,7 +404,7 @@ impl WriterElection {
                 .ask(|reply| Control::RequestLock { reply });
             lock_requested.await.unwrap_or(Err(StoreError::Stopping))?;
         }
-        // Release `planning` at once, so that a slow database cannot block deployments.
+        // Hold the `planning` lock only to read the generation, so that a slow database cannot block deployments.
         let shared = Arc::clone(&self.shared);
         let generation = *shared.planning.lock().await;
         let definitions = shared.entries.definitions();
@@ -427,7 +428,8 @@ impl WriterElection {
                 if *current == generation {
                     self.write(planned);
                 } else {
-                    // A deployment made the plan obsolete, so retry.
+                    // A deployment changed the views while the writer lock was being acquired, so `planned` is out of
+                    // date. Release the lock and try again.
                     self.next_lock_attempt = Instant::now();
                     shared
                         .writer
@@ -488,7 +490,7 @@ impl WriterElection {
                 .shared
                 .writer
                 .ask(|reply| Control::ReleaseLock { reply });
-            // A stopped writer task holds no lock.
+            // Ignore a missing reply: it means that the writer task has stopped, and so holds no lock.
             let _gone = laid.await;
             self.shared.standing.set(StoreRole::Following);
         }

@@ -1,7 +1,8 @@
-//! Waits until all shards of a standby have copied the source cluster's events up to the same point.
+//! Waits until all shards of a standby cluster have copied the source cluster's events up to the same point.
 //!
 //! A standby copies in rounds, with one batch for each shard. The batches commit independently, so one shard may
-//! show an event while another lacks an earlier one. Each batch's last record says how far the copy has got.
+//! already have an event while another still lacks an earlier one. The last record of each batch says how much of the
+//! source's history has been copied.
 
 use std::ops::Range;
 use std::time::Duration;

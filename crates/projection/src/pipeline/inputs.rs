@@ -1,8 +1,8 @@
-//! The shards that a projector reads, merged by the times of their events.
+//! Reads a projector's shards, and merges their events in time order.
 //!
-//! The merge runs in cycles, called *turns* in the code. A cycle covers the events that were committed at its start,
-//! plus any older ones that peers then report, so it never waits for an idle shard. The offsets of all shards are
-//! stored in one transaction, so a restart continues in the same order.
+//! The merge runs in cycles, called *turns* in the code. A cycle covers the events that were committed when it began,
+//! plus any older events that other nodes report during the cycle. So the merge never waits for an idle shard. The
+//! offsets of all shards are stored in one transaction, so a restart continues in the same order.
 //!
 //! The merge waits briefly for an unreadable shard, and then skips it. If that shard's events later arrive out of
 //! order, the view is marked for a rebuild. Invariant: at most one read per shard is buffered.
@@ -31,7 +31,8 @@ use crate::state::notes::Note;
 use crate::state::purges::{Positions, Purges};
 use crate::state::stored::OffsetMove;
 
-/// An event this old means that the view is catching up, so local replicas may lag too.
+/// If the next event is older than this, the view is assumed to be catching up. This node's replicas may then be
+/// lagging too, so the other members are asked where each shard's log ends.
 const CATCH_UP_AGE_US: i64 = 2_000_000;
 /// How long a view waits for a shard that cannot be read, before it goes on with the others.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +46,7 @@ pub(super) struct Inputs {
     types: Vec<&'static str>,
     passes: Box<PassReader>,
     shards: Range<ShardId>,
-    /// In the order of `shards`, as are `outages`, `stored` and `was_left_out`.
+    /// One entry per shard, in the order of `shards`. The same applies to `outages`, `stored` and `was_left_out`.
     inputs: Vec<Input>,
     outages: Vec<Outage>,
     stored: Vec<u64>,
@@ -70,7 +71,7 @@ pub(super) struct Inputs {
 /// How reliably each shard's last position is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ends {
-    /// The node may have just started, with replicas that are behind.
+    /// The last positions have not been checked yet. The node may have just started, so its replicas may be lagging.
     Unknown,
     /// The last positions were taken from the local replicas, without asking other members.
     Assumed,
@@ -90,7 +91,8 @@ struct Outage {
 }
 
 impl Inputs {
-    /// Creates the inputs for `shards`. `offsets` has an entry for every shard of the cluster, not only for those.
+    /// Creates the inputs for `shards`. `offsets` must have an entry for every shard of the cluster, including shards
+    /// outside that range.
     pub(super) fn new(
         context: ProjectorContext,
         build: Arc<Build>,
@@ -145,7 +147,8 @@ impl Inputs {
             .get_mut(shard.checked_sub(self.shards.start)? as usize)
     }
 
-    /// Discards buffered records, whose aggregates may have been purged since.
+    /// Discards the buffered records so that they are read again, because their aggregates may have been purged since
+    /// they were read.
     pub(super) fn read_again(&mut self) {
         let horizon = self.build.horizon();
         for (shard, input) in self.shards.clone().zip(&mut self.inputs) {
@@ -199,7 +202,8 @@ impl Inputs {
             return false;
         }
         self.leave_turn();
-        // After startup, `ends` stays `Unknown` until the first event.
+        // Forget the skipped shards that are readable again, unless `ends` is still `Unknown`. It stays `Unknown` from
+        // startup until the first event, and a shard may hold late events that this node has not heard of.
         if self.ends == Ends::Assumed {
             let outages = self.outages.iter().zip(&mut self.was_left_out);
             outages.for_each(|(outage, was)| {
@@ -212,7 +216,8 @@ impl Inputs {
         true
     }
 
-    /// Reads until the merge can go on, but not beyond `limits`. Returns the bytes read, or `None` if it must wait.
+    /// Reads from the shards until the merge has the records that it needs to continue, but not beyond the positions
+    /// in `limits`. Returns the number of bytes read, or `None` if the merge must wait for a shard.
     pub(super) async fn fill(
         &mut self,
         limits: Option<&Positions>,
@@ -257,8 +262,8 @@ impl Inputs {
             .filter_map(|outage| outage.left_out)
             .max();
         if let Some((newest_us, has_events)) = newest_us.zip(left_out) {
-            // If the skipped shards have only uncommitted events, those are concurrent with the events just merged.
-            // Allow them to be up to `CATCH_UP_AGE_US` older without counting as out of order.
+            // If the skipped shards have no unread committed events, anything that they deliver later is concurrent
+            // with the events just merged. It may be up to `CATCH_UP_AGE_US` older without counting as out of order.
             let passed_us = Some(newest_us - if has_events { 0 } else { CATCH_UP_AGE_US });
             self.passed_us = self.passed_us.max(passed_us);
             self.notes.push(Note::Passed(self.passed_us));
@@ -346,13 +351,13 @@ impl Inputs {
         })
     }
 
-    /// Asks the other members where each shard's log ends, and makes the merge read up to there. Local replicas catch
-    /// up independently, so one of them may still lack older events. Returns `false` if the merge must wait because a
-    /// shard's end is unknown.
+    /// Asks the other members where each shard's log ends, and makes the merge read up to there. This node's replicas
+    /// catch up independently, so one of them may still lack older events. Returns `false` if the merge must wait
+    /// because a shard's end is unknown.
     ///
-    /// On a standby, this always waits for copied batches to commit, because they may hold older events. It does not
-    /// wait for events that the source cluster has yet to upload, so it marks the view for a rebuild after the
-    /// promotion.
+    /// On a standby cluster, first waits for the batches copied from the source cluster to commit, because they may
+    /// hold older events. The source may also have older events that it has not uploaded yet. The merge does not wait
+    /// for those, so the view is marked for a rebuild after the standby's promotion.
     async fn confirm_ends(&mut self) -> bool {
         let Self { context, build, .. } = self;
         if context.timeline.mode() == Mode::Standby {
@@ -383,7 +388,8 @@ impl Inputs {
         is_known
     }
 
-    /// Whether the merge must wait for a shard that returns no records. Skips shards no longer worth waiting for.
+    /// Whether the merge must wait for a shard that returns no records. If `Outage::is_awaited` gives up on a shard,
+    /// makes the merge skip that shard instead.
     fn is_held_up(&mut self) -> bool {
         let (is_alone, mut is_held_up) = (self.count() == 1, false);
         for (input, outage) in self.inputs.iter_mut().zip(&mut self.outages) {
@@ -464,8 +470,9 @@ impl Inputs {
 }
 
 impl Outage {
-    /// Whether the merge should keep waiting for this unreadable shard. It normally gives up after `SHARD_TIMEOUT`. A
-    /// rebuild cannot finish without the shard's events, so it waits for them indefinitely, which keeps them in order.
+    /// Whether the merge should keep waiting for this unreadable shard. Normally it gives up after `SHARD_TIMEOUT`. But
+    /// if the shard has unread events (`has_events`), a rebuild waits indefinitely: it cannot finish without those
+    /// events anyway, and waiting keeps them in order.
     fn is_awaited(&mut self, build: &Build, shard: ShardId, has_events: bool) -> bool {
         let is_recent = self.since.is_some_and(|at| at.elapsed() < SHARD_TIMEOUT);
         if is_recent || (has_events && build.is_rebuild()) {

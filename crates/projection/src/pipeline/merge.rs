@@ -13,13 +13,13 @@ use phalanx_actors::names::ShardId;
 use super::reader::ShardReader;
 use crate::state::stored::RecordMark;
 
-/// One shard's part in a merge.
+/// The merge's state for one shard: its reader, and the records that are waiting to be merged.
 #[derive(Debug)]
 pub(super) struct Input {
     pub(super) reader: ShardReader,
     /// Relevant records that are read but not yet merged.
     records: VecDeque<Record>,
-    /// The grouping of `records`.
+    /// Divides `records` into the units that are merged atomically, in the same order.
     units: VecDeque<Unit>,
     /// The merge stops at this position, because later records may depend on events that are not yet visible in other
     /// shards.
@@ -27,15 +27,15 @@ pub(super) struct Input {
     /// The position that the merge must reach in this shard. A later record is merged only if it is older than a
     /// record that another shard still has to merge.
     pub(super) due: u64,
-    /// The newest record that was read, wanted or not.
+    /// Identifies the last record that was read, even if the view does not subscribe to it.
     pub(super) last: Option<RecordMark>,
 }
 
 /// Merged atomically: one record, or a transaction's relevant records.
 #[derive(Debug)]
 struct Unit {
-    /// For a transaction, its header's position. A reader resuming after the header would not recognize the
-    /// transaction.
+    /// The position at which the unit begins. For a transaction this is the position of its header record, because a
+    /// reader that resumed after the header would not recognize the transaction.
     first_position: u64,
     time_us: i64,
     /// The number of records, which is at least one.

@@ -12,7 +12,7 @@ use crate::state::reader_activity::ReaderActivity;
 
 /// The events that a projector handles between two pauses.
 pub(super) const CHUNK_EVENTS: usize = 256;
-/// How long the writer runs between two pauses: until the timer's next tick.
+/// How long the writer runs between two pauses. The timer rounds this up, so the writer runs until the next tick.
 const SLICE: Duration = Duration::from_micros(1);
 const PAUSE: Duration = Duration::from_millis(2);
 

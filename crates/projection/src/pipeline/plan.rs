@@ -1,5 +1,5 @@
-//! Plans the writing node's work: which builds serve queries and which are filled alongside them.
-//! Obsolete builds are dropped, or retired for later removal if other nodes may still read them.
+//! Decides for each view which build serves queries, and which one, if any, is filled as a rebuild. Runs on the node
+//! that writes the store. Obsolete builds are dropped, or retired for later removal if other nodes may still read them.
 
 use std::sync::Arc;
 
@@ -40,8 +40,8 @@ pub(crate) async fn plan_some(
 ) -> Result<Vec<Planned>, StoreError> {
     store.may_write()?;
     for name in served {
-        // Drop the SQL view of a removed projection. Its rows no longer update, and SQL tools would take them for
-        // current.
+        // Drop the SQL view of a removed projection. Its rows are no longer updated, and users of SQL tools would
+        // mistake them for current data.
         if !definitions.iter().any(|it| it.name == name.as_str()) {
             store.hide(name).await?;
         }
@@ -52,8 +52,8 @@ pub(crate) async fn plan_some(
         .iter()
         .filter(|it| !served.iter().any(|name| name == it.name))
     {
-        // A view that was removed earlier may have left rows behind. Drop them if the view returns with another
-        // version, which cannot update them.
+        // A view that was removed earlier may have left its tables behind. If the view is now added again with a
+        // different version, drop those tables, because the new version cannot update them.
         let is_own = |build: &StoredBuild| build.name == definition.name;
         if !stored
             .iter()
@@ -92,7 +92,7 @@ async fn plan_builds<'d>(
             Some(build) => store.load(build, definition).await?,
             None => store.create(definition, BuildState::Live).await?,
         };
-        // Create the SQL view, which the last writer may have deferred or removed.
+        // Make sure that the SQL view exists. The previous writer may have postponed its creation, or dropped it.
         store.ensure_shown(&live).await?;
         // The table definitions can differ even at the same view version, in the parts generated for search, spelling
         // variants, links or per-aggregate scope. That also needs a rebuild, but the current tables keep receiving
@@ -108,8 +108,8 @@ async fn plan_builds<'d>(
                     .eq(&definition.tables);
             let is_rebuild = build.state == BuildState::Building && fits;
             was_rebuilding |= is_rebuild;
-            // Restart a rebuild that release 0.4.0 began, instead of just dropping it. That release does not maintain
-            // the spelling variants used by search, so the live build's variants are stale and it must be replaced.
+            // If release 0.4.0 began a rebuild, start a new rebuild instead of just dropping that one. Release 0.4.0
+            // does not maintain the spelling variants used by search, so the live build's variants are stale too.
             was_rebuilding |= build.state == BuildState::Building && lacks_variants(&build.tables);
             if is_rebuild && next.is_none() && can_resume(store, &build, definition).await? {
                 next = Some(store.load(build, definition).await?);
@@ -141,8 +141,8 @@ async fn plan_builds<'d>(
 }
 
 /// Whether an interrupted rebuild can be resumed. If the binary has changed, a Rust view starts over, because its
-/// handlers may differ. A module's view can still resume if it has stored sample events, which are used to detect
-/// changes in the Rust aggregates that it reads.
+/// handlers may differ. A module's view can still resume if it has a stored sample, because comparing the sample
+/// detects changes in the Rust aggregates that the view reads.
 async fn can_resume(
     store: &mut Store,
     build: &StoredBuild,

@@ -1,12 +1,13 @@
-//! The projector: an actor that feeds committed events into one build (a set of a view's tables). A per-aggregate view
-//! has one projector per shard. Any other view has a single projector, which merges all shards by time.
+//! The projector: an actor that feeds committed events into one build (a set of a view's tables). A scoped view has one
+//! projector per shard. Any other view has a single projector, which merges all shards by time.
 //!
-//! It runs the handlers of a bounded batch, passes the changes to the writer, and continues once they are stored or buffered.
-//! When caught up it sleeps until the next commit, and pauses briefly unless a query is waiting: many small batches
-//! cost far more than a few large ones. The pause is longer while views have no readers.
+//! The projector runs the view's handlers on a bounded batch of events, passes the changed rows to the writer task, and
+//! continues once they are stored or buffered. When it has caught up, it sleeps until new events commit. Unless a query
+//! is waiting, it then pauses briefly to let more accumulate, because many small batches cost far more than a few large
+//! ones. The pause is longer while views have no readers.
 //!
-//! On failure it exits with the error, and the supervisor restarts it from the stored offsets. Invariant: between
-//! two messages it has nothing to store.
+//! On failure the projector exits with the error, and the supervisor restarts it from the stored offsets. Invariant:
+//! it holds no unstored changes between two actor messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,8 +42,8 @@ use crate::state::sample::Picks;
 use crate::state::store_status::StoreStatusCell;
 use crate::store::sqlite::disk_quota::DiskQuota;
 
-/// How many irrelevant events may pass before the offset is stored. They are reread after a crash; a clean shutdown
-/// stores the offset.
+/// How many events that do not concern the view a projector may read before it stores its offset. After a crash these
+/// events are read again. A clean shutdown stores the offset.
 const MAX_UNSTORED_EVENTS: u64 = 2_000;
 
 /// How often to recheck for free disk space, or for the end of a suspension.
@@ -62,7 +63,7 @@ const MAX_CHUNK_EVENTS: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) enum ProjectorMessage {
-    /// There may be something to do.
+    /// Makes the projector check for new events and project the next batch.
     Wake,
     /// Retries an aggregate's dead letter by id. Replies with `None` if it no longer exists.
     Retry {
@@ -71,8 +72,8 @@ pub(crate) enum ProjectorMessage {
         skip: bool,
         reply: Reply<Option<Retried>>,
     },
-    /// Deletes the rows of `streams`. These are the aggregates in the shard that were purged up to `through` and may
-    /// still have rows.
+    /// Deletes the rows of the aggregates in `streams`. The sender must list every aggregate of the shard that was
+    /// purged up to `through` and may still have rows.
     Erase {
         streams: Vec<StreamName>,
         through: Position,
@@ -130,7 +131,7 @@ pub(crate) struct ProjectorContext {
     pub(crate) reader_activity: ReaderActivity,
     /// Identifies this binary, and thus the code of its Rust views.
     pub(crate) program: u64,
-    /// Triggers `control::upkeep` early.
+    /// Notified to run `control::upkeep` now, instead of at its next periodic check.
     pub(crate) upkeep_due: Arc<Notify>,
     pub(crate) tasks: Tasks,
 }
@@ -140,7 +141,7 @@ pub(crate) struct Projector;
 
 #[derive(Debug)]
 pub(crate) struct ProjectorState {
-    /// `None` for all shards.
+    /// The shard that this projector reads, or `None` if it merges all shards.
     shard: Option<ShardId>,
     paused: watch::Receiver<bool>,
     inputs: Inputs,
@@ -163,7 +164,7 @@ enum Next {
     /// Projecting is suspended for this view build, or disk space is low.
     Blocked,
     AwaitComparison,
-    /// This process can never handle the next event.
+    /// Stops projecting, because this process lacks the view code that could handle the next event.
     Stop,
 }
 
@@ -180,7 +181,7 @@ enum ChunkEnd {
 impl Actor for Projector {
     type Msg = ProjectorMessage;
     type State = ProjectorState;
-    /// The vector holds every shard's stored offset.
+    /// The shared context, the projector's job, and the build's stored offset for every shard.
     type Arguments = (ProjectorContext, Job, Vec<u64>);
 
     async fn pre_start(
@@ -208,7 +209,7 @@ impl Actor for Projector {
         message: ProjectorMessage,
         state: &mut ProjectorState,
     ) -> Result<(), ActorProcessingErr> {
-        // A reply is dropped if its caller has stopped waiting.
+        // Errors from `reply.send` are ignored: they only mean that the caller has stopped waiting.
         match message {
             ProjectorMessage::Wake => {
                 let next = Box::pin(state.advance()).await?;
@@ -275,8 +276,8 @@ impl ProjectorState {
         let (began, mut until) = (self.inputs.begin_turn(), Instant::now() + BATCH_TIME);
         let max_rows = max_rows(&self.set.context.reader_activity);
         let deadlines = self.pacing();
-        // A throttled batch must cover all events since the previous interval, so it gets the maximum read budget even
-        // if it reads only one shard.
+        // A throttled projector runs only one batch per `unread_interval`, and that batch must cover all new events. So
+        // it gets the maximum read budget even if it reads only one shard.
         let reads = deadlines.map_or(self.inputs.count().min(MAX_BATCH_READS), |_| {
             MAX_BATCH_READS
         });
@@ -337,7 +338,8 @@ impl ProjectorState {
         is_paced.then(|| Deadlines::within(context.unread_interval))
     }
 
-    /// Decodes and handles the oldest buffered events.
+    /// Decodes and handles the oldest buffered events. Returns why the chunk ended early, or `None` if it covered all
+    /// events that can be merged for now.
     async fn handle_chunk(&mut self) -> Result<Option<ChunkEnd>, ProjectorError> {
         let (mut events, most, definition) = (Vec::new(), self.chunk_events, &*self.set.definition);
         let is_outdated = self.set.build.is_outdated();
@@ -364,8 +366,8 @@ impl ProjectorState {
     /// Stores the batch's changes and advances the offsets.
     async fn commit(&mut self, is_urgent: bool) -> Result<(), ProjectorError> {
         let moves = self.inputs.moves();
-        // Normally, offsets are stored only occasionally while no event concerns the view. Store them every time if
-        // other nodes read them, or during a bulk load, which uses them to detect that it has finished.
+        // If no event concerns the view, the offsets are normally stored only every `MAX_UNSTORED_EVENTS`. Store every
+        // advance if other nodes read the offsets, or during a bulk load, which uses them to detect that it is done.
         let is_buffered = moves.iter().any(|it| {
             self.set
                 .build
@@ -393,7 +395,8 @@ impl ProjectorState {
         Ok(())
     }
 
-    /// Replays the retry that was logged at this position, if this build has the corresponding dead letter.
+    /// Repeats a dead-letter retry that is recorded in the log at the given position, if this build has the same dead
+    /// letter.
     async fn replay_retry(
         &mut self,
         retry: Retry,
@@ -402,8 +405,8 @@ impl ProjectorState {
         let stream = retry.stream;
         if (self.set.parked_among(std::iter::once(&stream)).await?).contains(&stream) {
             self.commit(true).await?;
-            // A dead letter with zero attempts was left by a crash partway through this retry. Resume it even if
-            // its sequence number differs.
+            // A dead letter with zero attempts was left by a crash partway through this retry, and points at a later
+            // event than `retry.sequence`. Resume the retry in that case too.
             let letter = self.set.letter_of(&stream).await?;
             if let Some(letter) =
                 letter.filter(|it| it.sequence_number == retry.sequence || it.attempts == 0)
@@ -511,7 +514,8 @@ impl ProjectorState {
     }
 }
 
-/// Appends the relevant events of one record or transaction, or nothing on error.
+/// Appends to `events` the events of one record or transaction that the view subscribes to. Appends nothing if it
+/// returns an error.
 fn decode(
     definition: &ProjectionDefinition,
     is_outdated: bool,

@@ -1,7 +1,7 @@
 //! Reads one shard's committed records for a projector.
 //!
-//! A feed may end a read anywhere: pages from another node are cut by size. Invariant: the returned records never
-//! end inside a transaction, so neither does a view's commit.
+//! A read from the feed may end in the middle of a transaction, because pages from another node are cut by size.
+//! Invariant: this reader returns only whole transactions, so a view never commits part of one.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) struct ShardReader {
     cursor: FeedCursor,
     /// The records of a partly fetched transaction.
     held: Vec<Record>,
-    /// Reads only from replicas that have applied the purges up to this position.
+    /// This reader reads only from replicas that have applied the purges up to this position.
     horizon: u64,
 }
 
@@ -38,7 +38,7 @@ impl ShardReader {
         self.cursor.shard()
     }
 
-    /// The position up to which records were handed out.
+    /// The position up to which `read` has returned records. It excludes a partly fetched transaction.
     pub(super) fn position(&self) -> u64 {
         match self.held.first() {
             Some(header) => header.first_position.saturating_sub(1),
@@ -46,7 +46,8 @@ impl ShardReader {
         }
     }
 
-    /// The next read returns nothing until the feed has records after this position.
+    /// The position up to which records have been fetched from the feed, including a partly fetched transaction.
+    /// `read` returns nothing until the feed has records after it.
     pub(super) fn fetched(&self) -> u64 {
         self.cursor.position()
     }
@@ -62,7 +63,8 @@ impl ShardReader {
     ) -> Result<Vec<Record>, JournalError> {
         loop {
             if self.fetched() < self.horizon && !feed.hides_through(self.shard(), self.horizon) {
-                // Sleep here, or the caller would spin: the feed does have records.
+                // Sleep here. The caller waits only until the feed has records, which it already does, so the caller
+                // would otherwise spin.
                 tokio::time::sleep(HORIZON_POLL_INTERVAL).await;
                 return Ok(Vec::new());
             }

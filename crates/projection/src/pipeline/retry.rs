@@ -1,11 +1,11 @@
 //! Retries dead letters.
 //!
-//! A dead letter names the first event of an aggregate that could not be handled; the later ones
-//! are in the journal, on this node or another member. A retry handles them in order up to the
-//! build's offset, after which the aggregate is projected normally again.
+//! A dead letter names the first event of an aggregate that could not be handled. The aggregate's later events stay in
+//! the journal, on this node or another member. A retry handles the failed event and the later ones in order, up to the
+//! build's offset. After that the aggregate is projected normally again.
 //!
-//! Invariants: an aggregate's rows change in event order, however often it is retried. A retry that makes progress
-//! is in the log before its rows are stored, so that every other copy of the view repeats the retry.
+//! Invariants: an aggregate's rows change in event order, however often it is retried. A retry that makes progress is
+//! recorded in the cluster's log before its rows are stored, so that other nodes and later rebuilds repeat it.
 
 use std::fmt::Debug;
 
@@ -22,21 +22,21 @@ use super::working_set::WorkingSet;
 use crate::state::notes::Note;
 use crate::store::dead_letters::StoredDeadLetter;
 
-/// The maximum number of records per transaction.
+/// A `StreamPage` ends once it has this many records. A retry stores each page in one database transaction.
 const MAX_BATCH_RECORDS: usize = 512;
 
-/// A page ends once it reaches this size.
+/// A `StreamPage` ends once its records reach this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 const CANNOT_SKIP: &str = "a state view cannot skip an event; the dead letter will be resolved when a later \
     event or a code change makes the aggregate's state produce a valid row";
 
-/// How an attempt ended.
+/// The outcome of retrying or skipping a dead letter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Retried {
     /// Whether the dead letter is gone and the aggregate is projected normally again.
     pub resolved: bool,
-    /// Events that were handled.
+    /// How many events the retry handled.
     pub handled: u64,
     /// Why the attempt failed, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +45,8 @@ pub struct Retried {
 
 /// Writes retries into the cluster's log.
 pub trait RetryRecorder: Debug + Send + Sync {
-    /// Returns `false` without recording if a member's release may be too old to read the record.
+    /// Writes `retry` to the log and returns `true`. Returns `false` without writing it if a member may run a release
+    /// that is too old to read the record.
     fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<bool, Failure>>;
 }
 
@@ -155,7 +156,8 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// Handles the blocked events, one page per transaction. Returns the reason if one fails.
+    /// Handles the events that the dead letter holds back, one page per transaction. If an event fails, stops there and
+    /// returns the reason.
     async fn replay(&mut self) -> Result<Option<String>, ProjectorError> {
         loop {
             let (page, events) = self.next_page().await?;
@@ -163,7 +165,7 @@ impl<'a> Attempt<'a> {
             if refused.is_some() || page.is_last {
                 return self.conclude(done, refused).await;
             }
-            // If the attempt ends here, the dead letter points at the next event.
+            // Move the dead letter to the first event of the next page, so that an interrupted retry resumes there.
             let mut letter = StoredDeadLetter {
                 sequence_number: page.next_sequence,
                 position: (page.records.last())
@@ -172,7 +174,8 @@ impl<'a> Attempt<'a> {
                 event_type: None,
                 ..self.letter.clone()
             };
-            // Keep a "too new" reason: it triggers an automatic retry.
+            // If the reason says that the event needs newer code, keep it, because `control::upkeep` retries such dead
+            // letters automatically.
             if !self.letter.is_too_new() {
                 "an attempt ended before this event".clone_into(&mut letter.reason);
             }
@@ -180,7 +183,8 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Replays a state view's aggregate in one transaction. Only the final state must give a valid row.
+    /// Retries the dead letter of a state view by replaying the aggregate's whole stream in one transaction. Only the
+    /// final state has to produce a valid row. Returns the reason if it does not.
     async fn refold(&mut self) -> Result<Option<String>, ProjectorError> {
         self.sequence = 1;
         let mut refused = None;

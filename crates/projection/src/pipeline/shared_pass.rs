@@ -23,7 +23,8 @@ use crate::state::build::Build;
 
 /// The total size of the cached pages, assuming one `Pass` per shard.
 const WINDOW_BYTES: usize = 16 << 20;
-/// A projector's longest wait for slower readers. The allowance refills while it is not waiting.
+/// The longest that a projector waits for slower readers of the same `Pass`. Waiting uses up this allowance, and time
+/// spent not waiting restores it.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A new reader does not start from a cached page older than this, because the page may contain aggregates that have
@@ -44,7 +45,7 @@ struct Pass {
     /// Consecutive pages, oldest first.
     pages: Mutex<VecDeque<Arc<Page>>>,
     members: Mutex<Vec<Weak<Member>>>,
-    /// Where the next page begins. It changes only under the lock of `pages`.
+    /// The position after which the next page begins. It changes only while `pages` is locked.
     end: AtomicU64,
     fetching: tokio::sync::Mutex<()>,
 }

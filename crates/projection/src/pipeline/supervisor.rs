@@ -72,10 +72,10 @@ pub(crate) enum SupervisorMessage {
 pub(crate) struct Job {
     pub(super) build: Arc<Build>,
     pub(super) definition: Arc<ProjectionDefinition>,
-    /// `None` for all shards.
+    /// The shard that the projector reads, or `None` if it merges all shards.
     pub(super) shard: Option<ShardId>,
     pub(super) paused: watch::Receiver<bool>,
-    /// The workers that the build's projectors share.
+    /// Limits how many workers the build's projectors may use at once, taken together.
     pub(super) share: Arc<Semaphore>,
 }
 
@@ -209,7 +209,8 @@ impl SupervisorState {
                 if let Some(filled) = self.filled.iter_mut().find(|it| it.job.build.id == build) {
                     let sharing = &filled.job.build.sharing;
                     if sharing.borrowed.is_some() {
-                        // The sender has lost the writer lock meanwhile.
+                        // This node now only projects shards delegated to it, so it has lost the writer lock since
+                        // the message was sent. Drop the message.
                         return Ok(());
                     }
                     if !sharing.holds(shard) {
@@ -221,7 +222,7 @@ impl SupervisorState {
                 if let Some(running) =
                     running.find(|it| it.job.build.id == build && it.job.shards().contains(&shard))
                 {
-                    // The sender notices that its reply is dropped.
+                    // If the projector has stopped, the message's reply channel is dropped, which tells the caller.
                     let _failed = running.actor.send_message(message);
                 }
             }
@@ -283,8 +284,8 @@ impl SupervisorState {
             .any(|filled| Arc::ptr_eq(&filled.job.build, build))
     }
 
-    /// Whether a projector is already running for `job`. While a failed projector waits for its restart, all of the
-    /// view's projectors may have been restarted for another reason.
+    /// Whether a projector is already running for `job`. This can be true when a failed projector is due for its
+    /// restart, because all of the view's projectors may have been restarted for another reason in the meantime.
     fn runs(&self, job: &Job) -> bool {
         let same = |running: &Running| {
             Arc::ptr_eq(&running.job.build, &job.build) && running.job.shard == job.shard
@@ -393,7 +394,7 @@ impl SupervisorState {
             return Ok(());
         }
         if offsets.len() < job.build.shards.len() {
-            // The store cannot be read now.
+            // The stored offsets could not be read, so try again later.
             let failures = failures + 1;
             myself.send_after(MAX_BACKOFF, move || SupervisorMessage::Restart {
                 job,

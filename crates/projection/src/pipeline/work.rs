@@ -24,8 +24,9 @@ use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::server::{ShardEnd, WriterLock};
 use crate::store::purges::Inventory;
 
-/// The maximum number of rows per batch or transaction. It keeps waits short for queries. While nobody reads the
-/// views, the limit is higher, so that frequently changed rows are written less often.
+/// The maximum number of rows per batch or transaction. The limit keeps transactions short, so that queries do not
+/// wait long for a commit. While nobody reads the views the limit is higher, so that frequently changed rows are
+/// written less often.
 pub(crate) fn max_rows(reader_activity: &ReaderActivity) -> usize {
     if reader_activity.is_idle() {
         16_384
@@ -50,7 +51,7 @@ pub(crate) struct Update {
     pub(crate) moves: Vec<OffsetMove>,
     /// Holds the changed rows. The writer hands the workspace back in its reply.
     pub(crate) workspace: Option<Box<Workspace>>,
-    /// Dead letters to store, or delete if `None`, in order.
+    /// Changes to dead letters, applied in order. `Some` stores the aggregate's dead letter, and `None` deletes it.
     pub(crate) letters: Vec<(StreamName, Option<StoredDeadLetter>)>,
     pub(crate) notes: Vec<Note>,
     /// Candidates for the view's event sample, which is used to detect that a new binary produces different rows. A
@@ -59,7 +60,7 @@ pub(crate) struct Update {
     pub(crate) purges: Purges,
     /// The number of events handled.
     pub(crate) events: u64,
-    /// Rows change without moving an offset, as in the retry of a dead letter.
+    /// Whether the update changes rows without moving an offset, as the retry of a dead letter does.
     pub(crate) is_out_of_turn: bool,
     /// Commit without waiting for other batches, because the projector has more work.
     pub(crate) is_urgent: bool,
@@ -67,7 +68,8 @@ pub(crate) struct Update {
     pub(crate) paced_until: Option<tokio::time::Instant>,
 }
 
-/// All requests of a failed transaction share its error.
+/// The result of a request to the writer. The error is in an `Arc` because all requests in a failed transaction get
+/// the same error.
 pub(crate) type Outcome<T> = Result<T, Arc<StoreError>>;
 
 /// A queued update.
@@ -84,10 +86,11 @@ impl Batch {
     }
 }
 
-/// The rows found by key, and by each scan.
+/// The reply to `Read::Rows`: the rows looked up by key, and one list of rows for each scan that was run.
 pub(crate) type Found = (Vec<Loaded>, Vec<Vec<Loaded>>);
 
-/// A projector's read. It goes through the writer, since only that connection is sure to see the last commit.
+/// A projector's read from the store. It goes through the writer, because only the writer's connection is sure to see
+/// the last commit.
 pub(crate) enum Read {
     /// Reads `keys`, and as many of `scans` as the prefetch limit allows.
     Rows {
@@ -114,7 +117,7 @@ pub(crate) enum Control {
         original: Option<Arc<Build>>,
         reply: oneshot::Sender<Result<Build, StoreError>>,
     },
-    /// Replaces `old` with `new` unless `new` is behind; replies whether it did.
+    /// Makes `new` the live build in place of `old`, unless `new` lags behind `old`. Replies whether it did so.
     Swap {
         new: Arc<Build>,
         old: Arc<Build>,
@@ -141,7 +144,7 @@ pub(crate) enum Control {
         definitions: Vec<Arc<ProjectionDefinition>>,
         reply: oneshot::Sender<Result<Vec<Planned>, StoreError>>,
     },
-    /// Checkpoints the WAL; with `truncate`, replies whether it is empty afterwards.
+    /// Checkpoints the WAL. With `truncate`, also tries to truncate it, and replies whether the WAL is now empty.
     Checkpoint {
         truncate: bool,
         reply: oneshot::Sender<bool>,
@@ -164,7 +167,7 @@ pub(crate) enum Control {
     ReleaseLock {
         reply: oneshot::Sender<()>,
     },
-    /// Asks the lock's holder to release it.
+    /// Asks the node that holds the writer lock to release it.
     RequestLock {
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
@@ -197,7 +200,8 @@ pub(crate) enum PurgeWork {
         with_view: bool,
         reply: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Compacts storage to remove deleted rows' bytes. Dropping the `Arc` behind `wanted` cancels it.
+    /// Compacts the store, so that no bytes of deleted rows remain on disk. Dropping the `Arc` that `wanted` points to
+    /// cancels the compaction.
     Compact {
         wanted: Weak<()>,
         reply: oneshot::Sender<Result<(), StoreError>>,
@@ -207,7 +211,7 @@ pub(crate) enum PurgeWork {
 /// Requests for dividing a view's projection work among nodes, by shard. On failure, the writer drops `reply`.
 pub(crate) enum LoanWork {
     /// Announces which views this node can help to project. `filled` lists the view builds that it is still helping
-    /// with. The cached state of all others is dropped.
+    /// with. The writer task drops its cached state for all other builds.
     Offer {
         offer: Offer,
         filled: Vec<BuildId>,
@@ -264,7 +268,7 @@ impl WriterHandle {
         (handle, receiver, waiting_seen)
     }
 
-    /// Hands over an update and waits until it is stored, or part of a bulk load.
+    /// Sends an update to the writer, and waits until it is stored or has been buffered by a bulk load.
     pub(crate) async fn store(
         &self,
         build: &Arc<Build>,
@@ -329,7 +333,8 @@ impl WriterHandle {
         self.ask(|reply| Control::Loans(work(reply))).await
     }
 
-    /// Stores any purge records in `records`. Call it before the offset passes them.
+    /// Notes any purge records among `records` in the store. Call this before storing an offset beyond those records,
+    /// or a crash could lose the purge.
     pub(crate) async fn note_purges(
         &self,
         shard: ShardId,

@@ -1,7 +1,8 @@
-//! Shares the processor among the projectors whose handlers take long.
+//! Shares the CPU among projectors whose handlers take a long time.
 //!
-//! Handlers run in time slices, on blocking threads. Neither one view build nor all rebuilds together may occupy every
-//! worker. That leaves a worker for live views, and a JavaScript engine for commands.
+//! Handlers run in time slices, on blocking threads, and each slice occupies one worker. No single view build may
+//! occupy every worker, nor may all rebuilds together. That leaves a worker for live views, and a JavaScript engine for
+//! commands.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use phalanx_actors::projection::{DecodedEvent, Slice, Workspace};
 use phalanx_base::util::blocking;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The time slice, checked between events.
+/// The length of a time slice. It is checked only between events, so a slow handler can overrun it.
 const TURN_TIME: Duration = Duration::from_millis(10);
 
 /// The workers of a node. Cheap to clone.
@@ -79,7 +80,7 @@ impl Turn {
     }
 }
 
-/// Events to be applied to some rows.
+/// A chunk of events, together with the workspace whose rows they are applied to.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) workspace: Box<Workspace>,
@@ -107,7 +108,7 @@ impl Job {
         self.events.len().saturating_sub(self.next)
     }
 
-    /// Runs on this thread.
+    /// Applies events on the calling thread until `until`, or until a handler cannot proceed.
     pub(crate) fn run(&mut self, until: Instant) -> Slice {
         let (began, parked) = (Instant::now(), &self.parked);
         let skip = |it: &DecodedEvent| {

@@ -24,7 +24,8 @@ use crate::store::dead_letters::StoredDeadLetter;
 use crate::store::postgres::as_stored;
 use crate::store::postgres::indexes::MAX_BYTES;
 
-/// Chunks within these limits run inline, which gives live views priority.
+/// A chunk of events within these limits runs on the projector's own task, without queueing for a worker. This favours
+/// views that have caught up, whose chunks are small.
 const QUICK_EVENTS: usize = 64;
 const QUICK_TIME: Duration = Duration::from_millis(1);
 
@@ -65,7 +66,7 @@ impl WorkingSet {
         }
     }
 
-    /// An upper bound on pending rows and dead letters.
+    /// An upper bound on the number of changed rows and dead letters that are not stored yet.
     pub(super) fn changed(&self) -> usize {
         let rows = self.update.workspace.as_ref().map_or(0, |it| it.changed());
         rows + self.update.letters.len()
@@ -86,7 +87,8 @@ impl WorkingSet {
         Job::new(workspace, events)
     }
 
-    /// Handles events. A refused event becomes a dead letter, which blocks its aggregate's later events.
+    /// Runs the view's handlers on `events`. An event that fails becomes a dead letter, which holds back its
+    /// aggregate's later events.
     pub(super) async fn handle_events(
         &mut self,
         events: Vec<DecodedEvent>,
@@ -117,7 +119,8 @@ impl WorkingSet {
                 }
             }
             if let Some((event, reason)) = job.events.get(job.next).zip(refusal) {
-                // A failed erasure gets a fresh dead letter, so delete the old one.
+                // If an erasure fails for an aggregate that already has a dead letter, delete that dead letter. The one
+                // created below replaces it.
                 if !job.parked.insert(event.stream.clone()) && event.is_erasure() {
                     self.update.letters.push((event.stream.clone(), None));
                 }
@@ -138,7 +141,8 @@ impl WorkingSet {
         Ok(())
     }
 
-    /// Handles events, ignoring dead letters, until one is refused. Returns how many preceded it.
+    /// Handles events, even those of aggregates that have a dead letter, until one fails. Returns the number of events
+    /// handled, and the failed event with its reason, if any.
     pub(super) async fn attempt(
         &mut self,
         events: Vec<DecodedEvent>,

@@ -1,12 +1,12 @@
-//! The writer: the only task that changes read models. It runs no handler.
+//! The writer: the only task that changes read models. It runs no view handlers.
 //!
-//! It stores the batches of many projectors in one transaction (group commit), and reads rows for them in between.
-//! Before a commit it waits briefly for more, unless a query is waiting for a view. Small batches take turns with
-//! large ones, so a view that catches up delays the others by one bounded transaction. A rebuild that is far behind
-//! is buffered instead (`bulk`).
+//! It stores the batches of many projectors in one transaction (group commit), and serves their row reads between
+//! transactions. Before a commit it waits briefly for more batches, unless a query is waiting for a view. Transactions
+//! of small batches alternate with those of large ones, so a view that is catching up delays the others by at most one
+//! bounded transaction. The batches of a rebuild that is far behind are buffered in memory instead (see `bulk`).
 //!
 //! A batch that does not start at the stored offset is rejected, so no event is applied twice. Invariant: after a
-//! failed transaction, the `ledger` of each of its builds is loaded again.
+//! failed transaction, the cached state (`Ledger`) of every build in that transaction is reloaded from the store.
 
 mod budget;
 mod bulk;
@@ -48,14 +48,14 @@ const MAX_GROUP: usize = 256;
 /// A batch with at most this many rows counts as small.
 const SMALL_ROWS: usize = 256;
 
-/// The longest wait for batches from projectors that woke together.
+/// The longest that a commit is delayed to collect the batches of projectors that woke up at the same time.
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
 
 /// Unless a query or subscriber is waiting, the time between SQLite commits is this multiple of the last commit's
 /// duration.
 const TIME_PER_COMMIT_TIME: u32 = 16;
-/// Upper limits on the time between commits, as a number of commit intervals and as a duration. That time is never less
-/// than one interval.
+/// Upper limits on the time between commits: `MAX_INTERVALS` as a multiple of the commit interval, and `MAX_SPACING` as
+/// a duration. The time between commits is never less than one interval, even if that exceeds `MAX_SPACING`.
 const MAX_INTERVALS: u32 = 4;
 const MAX_SPACING: Duration = Duration::from_millis(60);
 
@@ -102,7 +102,7 @@ pub(crate) struct Writer {
     /// See [`WriterHandle::take_purge_notice`].
     purge_notice: Arc<AtomicBool>,
     receiver: mpsc::Receiver<Work>,
-    /// The oldest first.
+    /// The batches that are waiting to be committed, oldest first.
     pending: Vec<Batch>,
     /// When the pending batches are to be committed.
     due: Option<Instant>,
@@ -110,7 +110,7 @@ pub(crate) struct Writer {
     waiting: watch::Receiver<usize>,
     options: WriterOptions,
     metrics: WriterMetrics,
-    /// Throttled, since a handler may fail for millions of aggregates.
+    /// Throttles the logging of new dead letters, because a handler may fail for millions of aggregates.
     letter_log: LogThrottle,
 }
 
@@ -205,7 +205,8 @@ impl Writer {
         );
         let due = match self.last.filter(|_| !batch.update.is_urgent) {
             None => now,
-            // All projectors woke together; wait for the slowest.
+            // While the views have no readers, all projectors wake up at the same time. Wait for their batches, so that
+            // they share one commit.
             Some(last) if self.options.reader_activity.is_idle() && now - last.ended > together => {
                 now + together
             }
@@ -279,7 +280,7 @@ impl Writer {
         }
         let mut batches = Vec::new();
         for build in builds.into_iter().filter(|build| !build.is_unknown()) {
-            // On error, the events are merely reread later.
+            // Skip the build on error. The only cost is that its projectors reread some events after a restart.
             let Ok((ledger, _)) = self.ledger(&build).await else {
                 continue;
             };
@@ -310,7 +311,7 @@ impl Writer {
     }
 
     async fn read(&mut self, build: &Build, read: Read) {
-        // A projector that is gone needs no answer.
+        // Errors from `reply.send` are ignored: they only mean that the projector has stopped.
         match read {
             Read::Rows { keys, scans, reply } => {
                 let read = Box::pin(self.read_rows(build, keys, scans)).await;
@@ -426,7 +427,7 @@ impl Writer {
             .iter()
             .flat_map(|batch| &batch.update.letters)
             .filter(|_| letters > before);
-        // Omit the reason: it may quote the event, and log output cannot be purged.
+        // Do not log the failure's reason. It may quote the event's data, which a purge could not remove from the logs.
         if let Some((stream, Some(letter))) = new.find(|(_, letter)| letter.is_some())
             && self.letter_log.should_log(&build.name)
         {

@@ -3,9 +3,9 @@
 //! Invariant: rows and dead letters come from one snapshot, and a row whose aggregate has a dead letter grants
 //! nothing, because the dead letter may be holding back the event that removes the row.
 //!
-//! An outdated view may get no updates until its rebuild ends, so a lookup does not wait for it to catch up. It
-//! replays the aggregates with missing events under the current code, into an *overlay* that replaces those
-//! aggregates' rows.
+//! An outdated view may get no updates until its rebuild ends, so a lookup does not wait for it to catch up. Instead,
+//! the lookup finds the aggregates whose latest events the view lacks, and replays them in memory with the view's
+//! current code. The resulting rows form an *overlay*, which takes precedence over those aggregates' stored rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +31,8 @@ use crate::store::dead_letters;
 /// The maximum number of rows read per principal, so that one principal cannot delay the others.
 pub const MAX_CLAIM_ROWS: u32 = 4096;
 
-/// Limits the aggregates replayed in memory per shard. Beyond it, lookups fail until the view advances.
+/// The maximum number of aggregates per shard that are replayed into an overlay. If more have changed, claim lookups
+/// fail until the view advances.
 const MAX_OVERLAY_OWNERS: u32 = 10_000;
 /// Log bytes per read when searching for changed aggregates.
 const SEARCH_BYTES: usize = 256 << 10;
@@ -65,7 +66,8 @@ impl Views {
         self.is_current(view) || entry.is_some_and(|it| takes_overlay(&it.live(), &it.definition()))
     }
 
-    /// Returns the claim's values for each principal. `fresh` holds each shard's commit position.
+    /// Returns the claim's values for each principal. `fresh` holds each shard's commit position, and the result
+    /// reflects all events up to those positions.
     #[doc(hidden)]
     pub async fn claim_values(
         &self,
@@ -118,8 +120,8 @@ impl Views {
         Box::pin(self.read_claim(entry, source, principals, fresh(offsets), Some(&*overlay))).await
     }
 
-    /// Updates the in-memory rows to include all events up to the shard positions in `heads`. Returns the offsets that
-    /// the view's stored rows must have reached before the two can be combined.
+    /// Updates `overlay` to include all events up to the shard positions in `heads`. Returns the offsets that the
+    /// view's stored rows must have reached before they can be combined with the overlay.
     async fn update_overlay(
         &self,
         entry: &Entry,
@@ -147,8 +149,8 @@ impl Views {
                 .shards
                 .get_mut(shard as usize)
                 .ok_or(ViewError::Unknown)?;
-            // Discard the rows computed in memory once the stored rows are newer. Keep them if they include an
-            // aggregate with a dead letter, which would have to be replayed again.
+            // Clear this shard's overlay once the stored rows have advanced past it. Keep it if it includes an
+            // aggregate with a dead letter, because that aggregate would have to be replayed again.
             if part.searched < number && !set_aside.iter().any(|it| part.owners.contains_key(it)) {
                 part.searched = number;
                 part.owners.clear();
@@ -219,7 +221,7 @@ impl Views {
         let table = definition.tables.first().ok_or(ViewError::Unknown)?;
         let columns = source.columns(table).map_err(away)?;
         let workspace = match self.0.on_demand.fold(definition, owner, end).await {
-            // One of the events failed and will become a dead letter, so grant nothing.
+            // One of the aggregate's events failed and will become a dead letter, so its rows grant nothing.
             Err(ViewError::Store(_)) => return Ok(Vec::new()),
             folded => folded?,
         };
@@ -345,7 +347,8 @@ impl Views {
     }
 }
 
-/// Reads a row, given the indexes of the claim's two columns.
+/// Converts a view row into a `Membership`. `principal` and `value` are the indexes of the claim's two columns, and
+/// `kind` is the type of the aggregate that owns the row.
 fn membership(
     table: &Table,
     (principal, value): (usize, usize),

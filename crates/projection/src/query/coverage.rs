@@ -1,4 +1,5 @@
-//! Queries wait briefly for a view that has not caught up, and are then refused with the cause.
+//! Handles queries of a view that has not caught up: they wait briefly, and then fail with an error that gives the
+//! cause.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +15,7 @@ use crate::state::reader_activity::CATCH_UP_TIMEOUT;
 use crate::state::store_status::StoreRole;
 
 impl Views {
-    /// `None` if there is no such view.
+    /// Returns how up to date the view's rows are, or `None` if there is no such view.
     #[doc(hidden)]
     pub fn coverage(&self, view: &str) -> Option<Coverage> {
         let stored = self.0.entries.get(view).map(|entry| entry.coverage());
@@ -30,14 +31,14 @@ impl Views {
             || self.0.on_demand.get(view).is_some()
     }
 
-    /// The `lag.outdated` value for a response that read no rows.
+    /// Whether the view needs a rebuild. Supplies `lag.outdated` for a response that is sent without reading any rows.
     #[doc(hidden)]
     pub fn is_outdated(&self, view: &str) -> bool {
         (self.0.entries.get(view)).is_some_and(|entry| entry.live().needs_rebuild())
     }
 
-    /// Waits while coverage is `Partial`. Allows at least `CATCH_UP_TIMEOUT`, enough for a small view after
-    /// startup.
+    /// Waits while the view's coverage is `Partial`, up to the deadline `until`. The deadline is extended to at least
+    /// `CATCH_UP_TIMEOUT` from now, which is enough for a small view to catch up after startup.
     #[doc(hidden)]
     pub async fn await_coverage(&self, view: &str, until: Instant) {
         let Ok(entry) = self.entry(view) else {

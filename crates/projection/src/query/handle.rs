@@ -1,4 +1,4 @@
-//! Routes to a node's views: which store answers for each, and whether that store is on this node.
+//! Maps each view to the store that serves its queries, and tells whether this node hosts that store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +15,10 @@ use crate::state::error::ViewError;
 pub struct StoreDirectory {
     /// The stores that are open, by name.
     pub stores: BTreeMap<String, Views>,
-    /// By view name, including views hosted only on other members.
+    /// The route of each view, by view name. Includes views hosted only on other members.
     pub routes: BTreeMap<&'static str, ViewRoute>,
-    /// The stores in use that this node does not host, with their `nodes` setting.
+    /// The stores that some view uses but this node does not host. Maps each store's name to its `nodes` setting, the
+    /// ids of the nodes that host it.
     pub elsewhere: BTreeMap<String, Vec<u64>>,
     pub report: StoreReport,
 }
@@ -27,7 +28,7 @@ pub struct StoreDirectory {
 pub struct ViewRoute {
     /// The store that currently serves the view's queries.
     pub store: String,
-    /// The store that takes over once it has caught up.
+    /// The store that the view is moving to, if any. It serves the queries once the view has caught up there.
     pub moving_to: Option<&'static str>,
     pub location: ViewLocation,
 }
@@ -51,14 +52,15 @@ pub struct StoreReport {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ViewReport {
-    /// The store that the node's code declares.
+    /// The store that the view's definition on the reporting node assigns it to.
     pub store: String,
     /// Whether the view has caught up in `store`. `None` if the node does not host that store.
     pub is_whole: Option<bool>,
 }
 
 impl StoreReport {
-    /// The request target for fetching this report. Earlier releases refuse it as an invalid URI.
+    /// The request target (in place of a URI) with which one member asks another for this report. Earlier releases
+    /// refuse it as an invalid URI.
     pub const TARGET: &str = "<stores>";
 }
 

@@ -2,7 +2,7 @@
 
 use phalanx_actors::projection::{ColumnKind, Table, Value, float_from_stored};
 
-/// The columns that an answer shows, in the table's order: index, name and kind.
+/// The columns included in a response, in the table's order. Each is given by its index, name and kind.
 #[derive(Debug)]
 pub(super) struct Layout<'a>(Vec<(usize, &'a str, ColumnKind)>);
 
@@ -20,7 +20,7 @@ impl<'a> Layout<'a> {
         self.0.retain(|(at, ..)| places.contains(at));
     }
 
-    /// Appends the members of a row's object, without the braces.
+    /// Appends a row as the `"name":value` members of a JSON object, without the enclosing braces.
     pub(super) fn append_members(&self, out: &mut Vec<u8>, values: &[Value]) {
         for (count, (at, name, kind)) in self.0.iter().enumerate() {
             if count > 0 {

@@ -1,4 +1,4 @@
-//! Adds to a page the rows of other views that its rows link to.
+//! Follows the links from a page's rows into other views, and adds the linked rows to the page.
 //!
 //! Invariant: a linked row that the reader may not see looks like one that does not exist.
 
@@ -43,7 +43,8 @@ impl LinkGrants {
         grants.unwrap_or(Self::Only(BTreeMap::new()))
     }
 
-    /// The filter of a linked view's rows, if the reader may not see them all.
+    /// Returns the filter that limits which rows of the linked `view` the reader may see, or `None` if the reader may
+    /// see them all. Fails if the grants do not include `view`.
     pub(super) fn filter(&self, view: &str) -> Result<Option<&RowFilter>, ViewError> {
         let Self::Only(views) = self else {
             return Ok(None);

@@ -1,8 +1,8 @@
 //! Support for live queries in the view store. The `updates` module reports which rows have changed. The `interest`
 //! module describes which changes can affect a query's result.
 //!
-//! These types travel between nodes as JSON. Invariant: the offsets of a result are those of the snapshot that its rows
-//! come from.
+//! The public types in these modules are sent between nodes as JSON. Invariant: a result's offsets and its rows come
+//! from the same snapshot of the store.
 
 mod interest;
 mod offsets;
@@ -37,15 +37,15 @@ pub struct LiveQuery {
     pub key: Option<String>,
     pub pairs: Vec<(Cow<'static, str>, Cow<'static, str>)>,
     pub rows: Option<RowFilter>,
-    /// The linked views that the requesting node watches for changes. `None` only if that node runs release 0.4.0
-    /// without an access policy.
+    /// The linked views that the query may read, all of which the requesting node watches for changes. `None` only if
+    /// that node runs release 0.4.0 without an access policy.
     pub links: Option<LinkGrants>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LiveResult {
-    /// The result as a JSON object, or empty if the requested row is missing or not visible. The caller replaces its
-    /// `lag` field. Between nodes, it is sent separately from the other fields.
+    /// The result as a JSON object, or empty if the requested row is missing or not visible. The caller replaces the
+    /// object's `lag` field. Between nodes, the body is sent separately from the other fields of this struct.
     #[serde(skip)]
     pub body: Vec<u8>,
     pub cursor: LiveCursor,
@@ -73,8 +73,8 @@ impl LiveSlots {
     }
 }
 
-/// Forbids all links. Used for live groupings sent by release 0.4.0, which would not watch their linked views for
-/// changes.
+/// Forbids all links. Used for live grouping queries from a node that runs release 0.4.0, because such a node would not
+/// watch the linked views for changes.
 static NO_LINKS: LinkGrants = LinkGrants::Only(BTreeMap::new());
 
 fn row_body(members: &[u8]) -> Vec<u8> {
@@ -82,7 +82,8 @@ fn row_body(members: &[u8]) -> Vec<u8> {
 }
 
 impl Views {
-    /// Runs a query once a permit is free. `None` if it then takes longer than `timeout`.
+    /// Runs a live query once it has a permit from `LiveSlots`. Returns `None` if the query takes longer than
+    /// `timeout`, not counting the wait for the permit.
     #[doc(hidden)]
     pub async fn run_live(
         &self,

@@ -37,7 +37,7 @@ pub struct LookedUp {
 
 #[derive(Debug, Default)]
 pub(crate) struct LookupOptions {
-    /// The events that must be in the row.
+    /// The positions of the events that the returned row must reflect.
     pub(super) after: Vec<Position>,
     pub(super) visible: Option<RowFilter>,
     /// Whether to return the offsets of the row's snapshot. If so, the whole batch has to run in a transaction.
@@ -55,7 +55,7 @@ pub(crate) struct PendingLookup {
 #[derive(Debug, Default)]
 pub(crate) struct LookupBatcher {
     queue: Mutex<Queue>,
-    /// Statements cached between serving tasks.
+    /// The SQL statements of the last lookup, kept for the next task that drains the queue.
     known: tokio::sync::Mutex<CachedSql>,
 }
 
@@ -90,7 +90,7 @@ impl LookupBatcher {
             std::mem::replace(&mut queue.is_served, true)
         };
         if !was_served {
-            // A separate task, so that cancelling this caller does not strand the others.
+            // Drain the queue in a separate task, so that the other lookups still finish if this caller is cancelled.
             tokio::spawn(serve(views.clone(), Arc::clone(entry)));
         }
         let lost = |_| Err(ViewError::Store("the row lookup was aborted".to_owned()));
@@ -109,7 +109,8 @@ impl LookupBatcher {
     }
 }
 
-/// Resets the queue if the serving task ends early.
+/// A guard that resets the queue if the task that drains it panics or is cancelled. The waiting lookups then fail, and
+/// the next lookup starts a new task.
 struct Serving<'a> {
     batcher: &'a LookupBatcher,
     is_over: bool,

@@ -28,7 +28,8 @@ pub(crate) struct OnDemand {
     views: RwLock<BTreeMap<&'static str, Arc<ProjectionDefinition>>>,
     /// A value that is unique to this node and changes with each deployment.
     epoch: AtomicU64,
-    /// The minimum position to read to in each shard, since local replicas may lag. `None` until known.
+    /// The position in each shard that a replay must read up to, at least. A lagging local replica's own commit
+    /// position may be lower. `None` until the positions are known.
     ends: watch::Sender<Option<Vec<u64>>>,
     streams: Arc<dyn Streams>,
     workers: Workers,
@@ -113,7 +114,7 @@ impl OnDemand {
         }
     }
 
-    /// Runs for one time slice. Skips a failing event and returns its error.
+    /// Runs `job` for one time slice. If an event fails, advances the job past it and also returns the error message.
     async fn run(&self, job: Job) -> Result<(Job, Option<String>), ViewError> {
         let (mut job, slice) = self.workers.turn(None, false).await.run(job).await;
         match slice.halt {
@@ -172,7 +173,8 @@ impl Views {
         })
     }
 
-    /// The row, and the position replayed to. Both are `None` if the key has no valid aggregate id.
+    /// Computes the row with this key by replaying its aggregate. Returns the row's values, if it exists, and the
+    /// position that the replay read up to. Both are `None` if the key does not contain a valid aggregate id.
     pub(super) async fn fold_values(
         &self,
         definition: &ProjectionDefinition,
@@ -192,7 +194,8 @@ impl Views {
         Ok((found.and_then(|it| it.values).map(Vec::from), Some(until)))
     }
 
-    /// The position up to which a stream is read. Positions of other shards in `after` are irrelevant.
+    /// Returns the position up to which `stream` must be replayed for a query. First waits for the positions in
+    /// `fresh.after` that are in the stream's shard, and ignores the others.
     async fn end_for(
         &self,
         stream: &StreamName,

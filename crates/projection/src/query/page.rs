@@ -158,7 +158,8 @@ impl Views {
         Ok((page, cursor))
     }
 
-    /// Validates a query before any waiting. Returns its view and the linked views that it uses.
+    /// Validates a query, so that an invalid one fails without waiting for views to catch up. Returns the queried view
+    /// and the linked views that the query uses.
     fn involved(
         &self,
         entry: &Arc<Entry>,
@@ -177,7 +178,7 @@ impl Views {
         Ok(entries)
     }
 
-    /// Runs a statement without values or rows.
+    /// Runs a statement that has no parameters and returns no rows, such as `BEGIN`.
     pub(super) async fn run(
         &self,
         mut connection: Connection<'_>,
@@ -286,8 +287,8 @@ impl Views {
     }
 }
 
-/// Parses a query for the live build, which may still lack a column, a search, a link or an index that the code
-/// declares.
+/// Parses a query against the tables of the live build. During a rebuild, those may still lack a column, search, link
+/// or index that the view's current code declares. A query that needs one of these fails with `ViewError::Away`.
 fn parse(entry: &Entry, build: &Build, pairs: &Pairs<'_>) -> Result<Selection, ViewError> {
     Selection::parse(view_table(build)?, build.version, pairs).map_err(|error| {
         let definition = entry.definition();
@@ -362,7 +363,7 @@ impl<'a> PageWriter<'a> {
         true
     }
 
-    /// The array, and the cursor of the next page.
+    /// Returns the finished JSON array, and the cursor of the next page if there is one.
     fn finish(mut self) -> Result<(Vec<u8>, Option<String>), ViewError> {
         let mut next_cursor = None;
         if self.is_cut {

@@ -1,7 +1,7 @@
 //! Divides the memory budget among bulk loads.
 //!
 //! Bulk loads that do not fit in memory together run one after another. If they ran concurrently, each would be
-//! flushed many times, and the other loads' reads would force its transactions to end early.
+//! flushed many times, and each flush would have to end its transactions early to serve the other loads' reads.
 
 use super::bulk_load::{BulkLoad, Phase};
 
@@ -9,8 +9,8 @@ pub(super) fn used(loads: &[BulkLoad]) -> usize {
     loads.iter().map(BulkLoad::bytes).sum()
 }
 
-/// Starts flushing the largest bulk load when memory is nearly full. Starting early leaves room for the other loads to
-/// keep buffering while its rows are written to the staging table.
+/// Starts flushing the largest bulk load when the memory budget is nearly used up. Starting before the limit lets the
+/// other loads keep buffering while the largest one's rows are written to the staging table.
 pub(super) fn evict(loads: &mut [BulkLoad], budget: usize) {
     let is_staging = loads.iter().any(|it| matches!(it.phase, Phase::Staging(_)));
     let limit = if is_staging {

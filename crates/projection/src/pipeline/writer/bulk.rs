@@ -19,10 +19,10 @@ use crate::state::error::StoreError;
 use crate::state::notes::Note;
 use crate::store::sqlite::commit_digest;
 
-/// A flush commits its transaction after this time, or once other work waits.
+/// A flush commits its transaction after this time, or earlier if other work is waiting for the writer.
 const TRANSACTION_TIME: Duration = Duration::from_millis(250);
-/// Replaces `TRANSACTION_TIME` while views have no readers. Longer transactions are cheaper, because each commit
-/// rewrites most pages of any index on scattered values.
+/// Replaces `TRANSACTION_TIME` while views have no readers. Fewer, longer transactions are cheaper: if rows arrive in
+/// no particular index order, each commit rewrites most pages of that index.
 const UNREAD_TRANSACTION_TIME: Duration = Duration::from_secs(4);
 /// The maximum pause between two transactions of a flush. Pausing lets the projectors of live views read and commit.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
@@ -41,7 +41,8 @@ enum Need {
     Flush,
 }
 
-/// `None` if `work` is independent of bulk loads.
+/// Returns the build that `work` concerns, and whether a bulk load of that build must be flushed before `work` can run.
+/// Returns `None` if `work` is independent of bulk loads.
 fn need(work: &Work) -> Option<(&Arc<Build>, Need)> {
     let (build, is_plain) = match work {
         Work::Batch(batch) => {
@@ -139,7 +140,7 @@ impl Writer {
         }
     }
 
-    /// Reads rows, from the build's buffer first.
+    /// Reads rows for a projector. If the build has a bulk load, its buffered rows take precedence over stored ones.
     pub(super) async fn read_rows(
         &mut self,
         build: &Build,
@@ -206,7 +207,8 @@ impl Writer {
         load.held
     }
 
-    /// Ends all bulk loads. If time allows, stages their rows for the next writer to apply.
+    /// Ends all bulk loads at shutdown. If time allows, writes their buffered rows to the staging table, from which the
+    /// next writer applies them.
     pub(super) async fn stage_loads(&mut self) {
         let deadline = Instant::now() + STAGING_TIMEOUT;
         while let Some(mut load) = self.loads.pop() {
@@ -229,7 +231,8 @@ impl Writer {
         !self.receiver.is_empty() || !self.pending.is_empty()
     }
 
-    /// Returns whether a transaction was committed. If not, the rebuild's status says why.
+    /// Runs one transaction of `load`'s flush, and returns whether it committed. If it did not, the reason is shown in
+    /// the rebuild's status.
     async fn flush(&mut self, load: &mut BulkLoad) -> bool {
         let mut failure = match self.store.is_shared() {
             true => None,

@@ -4,8 +4,11 @@
 //! buffer -> stage the rows as slices -> seal those and move the offsets -> apply and delete each slice
 //! ```
 //!
-//! Invariants: a failed transaction loses nothing that was buffered, and the build's progress moves only when the last
-//! slice is applied.
+//! A *slice* is a batch of rows in the staging table. *Sealing* writes a marker row, which says that all slices have
+//! been staged.
+//!
+//! Invariants: a failed transaction loses nothing that was buffered, and the build's published progress advances only
+//! once the last slice has been applied to the view's tables.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,8 +27,8 @@ use crate::state::stored::OffsetMove;
 use crate::store::Store;
 use crate::store::staged::{SEAL, StagedTable};
 
-/// A bulk load is flushed at this age, which bounds the work lost in a crash. The time is long because each flush may
-/// rewrite all rows.
+/// A bulk load is flushed when it reaches this age, which bounds the work lost in a crash. The limit is generous
+/// because each flush may rewrite all of the view's rows.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The estimated size of a `Note`, including its stream name.
@@ -56,7 +59,8 @@ pub(super) struct BulkLoad {
     pub(super) is_evicted: bool,
     pub(super) table: StagedTable,
     notes: Vec<Note>,
-    /// Slices removed from `rows`, retained until their staging commits.
+    /// Slices of rows that have been taken out of `rows`. They are kept until the transaction that writes them to the
+    /// staging table commits, so that a rollback loses nothing.
     slices: Vec<String>,
     /// Each shard's commit position when the bulk load began.
     ends: Vec<u64>,
@@ -118,7 +122,8 @@ impl BulkLoad {
         }
     }
 
-    /// Whether to flush regardless of free memory.
+    /// Whether the load must be flushed even if memory is left: it has reached `ends`, the build may no longer buffer
+    /// rows, or the load has reached `MAX_AGE`.
     pub(super) fn is_due(&self) -> bool {
         let mut shards = self.build.shards.iter().zip(&self.ends);
         shards.all(|(progress, end)| progress.handled() >= *end)
@@ -126,7 +131,8 @@ impl BulkLoad {
             || self.began.elapsed() >= MAX_AGE
     }
 
-    /// Buffers an update atomically.
+    /// Adds an update to the buffer. Fails without changing anything if the update does not start at the buffered
+    /// offsets.
     pub(super) fn absorb(&mut self, update: &mut Update) -> Result<(), StoreError> {
         for moved in &update.moves {
             if self.moves[moved.shard as usize].to != moved.from {

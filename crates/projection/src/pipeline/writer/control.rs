@@ -140,7 +140,8 @@ impl Writer {
         Box::pin(plan(&mut self.store, definitions)).await
     }
 
-    /// Handles writer-lock requests. Cached state is valid only while the lock is held.
+    /// Handles writer-lock requests. Discards the builds' cached state when the lock is acquired or lost, because
+    /// another writer may change the store in between.
     pub(super) async fn handle_lock(&mut self, work: Control) {
         match work {
             Control::AcquireLock {

@@ -1,7 +1,7 @@
 //! The writer's in-memory state for one view build: SQL statements, offsets, metadata and digests.
 //!
-//! Invariant: it equals the stored state plus the changes of the open transaction, and is discarded if that
-//! transaction fails. If nodes share the build, this applies only to this node's shards.
+//! Invariant: a `Ledger` equals the stored state plus the changes of the open transaction, and is discarded if that
+//! transaction fails. If several nodes project the build, this holds only for the shards that this node projects.
 
 use std::collections::HashMap;
 
@@ -23,7 +23,7 @@ use crate::store::sqlite::commit_digest::CommitDigest;
 use crate::store::staged::{self, Decoder};
 use crate::store::terms::Terms;
 
-/// Prefetching for later events stops after this many scanned rows.
+/// A read stops running further scans once it has found this many rows. Those scans only prefetch for later events.
 pub(super) const MAX_PREFETCHED_ROWS: usize = 10_000;
 
 pub(super) struct Ledger {
@@ -105,7 +105,7 @@ impl Ledger {
         Ok(found)
     }
 
-    /// Reads rows by key. `rows` is sorted by table.
+    /// Reads rows by table index and key. `rows` should be sorted by table index, so that each table is read once.
     pub(super) async fn read(
         &self,
         store: &mut Store,
@@ -125,14 +125,15 @@ impl Ledger {
         Ok(loaded)
     }
 
-    /// Writes the batches, except for their offsets. No two change the same row.
+    /// Writes the batches, except for their offsets. No two of the batches may change the same row.
     pub(super) async fn write(
         &mut self,
         store: &mut Store,
         build: &Build,
         batches: &mut [Batch],
     ) -> Result<(), StoreError> {
-        // Removing old checksums and search terms requires the old rows.
+        // The previous values of overwritten rows are needed to update SQLite's checksums, to remove old search terms,
+        // and to report changes to subscribers.
         let needs_old_rows =
             !store.is_shared() || !self.terms.is_empty() || build.changes.is_tracking();
         let (mut notes, mut out_of_turn) = (self.notes.clone(), 0);

@@ -69,7 +69,8 @@ impl Writer {
             load.begin_flush();
             return Ok(());
         }
-        // Load the build's state before other nodes can change it, because they report only relative changes.
+        // Load the build's state before other nodes can change it. Their reports hold only differences, such as the
+        // number of new dead letters, which are added to this state.
         self.ledger(&build).await?;
         self.store.lend(build.id, &loan).await?;
         build.sharing.set_loan(Some(loan));
@@ -118,8 +119,8 @@ impl Writer {
         Ok(has_more)
     }
 
-    /// Commits batches for shards delegated to this node. If the writing node has taken a shard back, its batch fails
-    /// and is removed.
+    /// Commits batches for shards delegated to this node. If the writing node has taken a shard back, that shard's
+    /// batch gets an error reply and is removed from `batches`.
     pub(super) async fn try_commit_borrowed(
         &mut self,
         batches: &mut Vec<Batch>,

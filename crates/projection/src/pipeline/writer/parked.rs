@@ -48,7 +48,8 @@ impl Parked {
         Ok(Self { digest, ..parked })
     }
 
-    /// Stores or deletes an aggregate's dead letter. A replacement keeps the id and `parked_us`.
+    /// Stores an aggregate's dead letter, or deletes it if `letter` is `None`. A dead letter that replaces an existing
+    /// one keeps that one's id and `parked_us`.
     pub(super) async fn set(
         &mut self,
         store: &mut Store,
@@ -59,7 +60,7 @@ impl Parked {
             true => store.letter_of(self.build, stream).await?,
             false => None,
         };
-        // Leave the bitmap alone: other aggregates may share the bit.
+        // Remove the old dead letter from the counts, but leave its bit set, because other aggregates may share it.
         if let Some(old) = &old {
             self.digest.take(old.sum());
             self.too_new = self.too_new.saturating_sub(old.is_too_new().into());
@@ -77,7 +78,7 @@ impl Parked {
         }
     }
 
-    /// The dead-letter counts: all, and those for events too new to read.
+    /// Returns the total number of dead letters, and the number whose events are too new for this binary to read.
     pub(super) fn counts(&self) -> [i64; 2] {
         [self.digest.rows, self.too_new].map(u64::cast_signed)
     }

@@ -1,4 +1,5 @@
-//! The changed rows of a bulk load, encoded and in key order. They take precedence over the stored ones.
+//! A bulk load's in-memory buffer of changed rows, encoded and in key order. When a projector reads a row, the buffered
+//! version takes precedence over the stored one.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::store::staged::{Decoder, encode, encode_row};
 const SLICE_ROWS: usize = 1024;
 const SLICE_BYTES: usize = 256 << 10;
 
-/// A row's share of the tree's nodes, and the overhead of its two allocations.
+/// The estimated memory overhead per buffered row: its share of the `BTreeMap`'s nodes, plus the allocator's overhead
+/// for its key and its values.
 const ROW_OVERHEAD_BYTES: usize = 120;
 
 /// A key with its first bytes inline, so that few comparisons follow a pointer.
@@ -88,7 +90,8 @@ impl RowBuffer {
         Some(slice)
     }
 
-    /// Serves a projector's read. Scans must select by owning aggregate.
+    /// Serves a projector's read from the buffer and the stored rows. Each scan must select the rows of one aggregate
+    /// (`Scan::OWNER`).
     pub(super) async fn read(
         &self,
         ledger: &Ledger,

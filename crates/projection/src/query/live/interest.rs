@@ -17,7 +17,8 @@ use crate::query::views::{Views, view_table};
 use crate::state::changes::Noted;
 use crate::state::error::ViewError;
 
-/// The hash of a column and one of its values or list items. Comparable only within one process.
+/// The hash of a column together with one of its values or list items. Two terms are comparable only if the same
+/// process computed them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Term(u64);
 
@@ -70,7 +71,8 @@ impl Views {
         Ok(Interest(terms.collect()))
     }
 
-    /// The hashes of the rows' old and new values. `None` if any was not recorded.
+    /// Returns the terms for the changed rows: their keys, and the old and new values of their `tracked` columns.
+    /// Returns `None` if any of those values was not recorded.
     pub(super) fn changed_terms(
         &self,
         table: &Table,

@@ -1,6 +1,7 @@
-//! A stateless long poll for a view's changes. The caller passes its last `Mark`.
+//! A stateless long poll for a view's changes. The caller passes the `Mark` that its previous poll returned.
 //!
-//! Invariant: an update covers every change between that `Mark` and the offsets of the returned one.
+//! Invariant: the returned `ViewUpdate` covers every change after the caller's `Mark`, up to the offsets in the new
+//! `Mark`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,14 +18,15 @@ use crate::query::views::{Views, view_table};
 use crate::state::coverage::Coverage;
 use crate::state::error::ViewError;
 
-/// Log bytes scanned per shard for an on-demand view's changes. Beyond this, all aggregates count as changed.
+/// The maximum number of log bytes scanned per shard to find an on-demand view's changes. If a shard has more new data
+/// than this, all aggregates count as changed.
 const MAX_SCAN_BYTES: usize = 1 << 20;
 
 /// How far a caller has followed a view's changes. The caller passes it to the next poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Changes when all results may be invalid, as after a rebuild, node change, dead-letter retry or linked row
-    /// change.
+    /// Changes whenever every result for the view may have become invalid: after a rebuild, a dead-letter retry or a
+    /// change to a linked view's rows, or when a different node answers the poll.
     epoch: Vec<u64>,
     /// The number of the next entry to read from the view's buffer of recent changes.
     next: u64,
@@ -54,7 +56,8 @@ pub struct ViewUpdate {
 }
 
 impl Views {
-    /// Returns when the first view or one of its linked views changes, or after `wait`.
+    /// Waits up to `wait` for a change since the mark `since`, and reports what changed. `views` holds the queried
+    /// view, followed by its linked views.
     #[doc(hidden)]
     pub async fn poll_live(
         &self,
