@@ -1,4 +1,4 @@
-//! The calls to a shard's leader, in JSON. Each is safe to repeat.
+//! The outbox's requests to a shard's leader, encoded as JSON. Each is safe to repeat.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) enum Request {
         #[serde(skip)]
         reply: Reply<BTreeMap<String, Definition>>,
     },
-    /// Changes a definition in the registry shard; returns whether this created it.
+    /// Changes a subscription's definition in the registry shard. Returns whether the subscription is new.
     Change {
         name: String,
         change: Change,
@@ -38,7 +38,8 @@ pub(super) enum Request {
     Head(#[serde(skip)] Reply<u64>),
     /// Each subscription's [`ShardStatus`] by name.
     Status(#[serde(skip)] Reply<BTreeMap<String, ShardStatus>>),
-    /// Waits for a message to pull, and returns when it became ready.
+    /// Waits up to `wait_ms` for a message that can be pulled. Returns the time at which the message became
+    /// ready, in microseconds, or `None` if there is no message.
     Ready {
         name: String,
         wait_ms: u64,
@@ -111,7 +112,8 @@ pub(super) enum Change {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Ack {
     pub(super) lease: u64,
-    /// Random. Distinguishes a retried call from a client reusing a token.
+    /// A random id that stays the same when this call is retried. It lets the leader accept such a retry,
+    /// but refuse a client that acknowledges the same lease twice.
     pub(super) request_id: u64,
     /// The ids of events that the consumer cannot handle.
     pub(super) refused: Vec<String>,

@@ -25,7 +25,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 pub struct Context {
     pub router: Router,
     pub model: CommandModel,
-    /// The local replicas, which only the leader of a shard reads.
+    /// This node's replicas. The outbox reads only those of the shards that this node leads.
     pub journal: Arc<dyn Journal>,
     pub feed: Arc<dyn Feed>,
     pub erasures: Erasures,
@@ -62,7 +62,7 @@ impl Context {
         calls.into_iter().map(flatten_refusal).collect()
     }
 
-    /// Changes a definition. Returns whether this created it.
+    /// Changes a subscription's definition. Returns whether the subscription is new.
     pub(super) async fn change(&self, name: &str, change: Change) -> Result<bool, OutboxError> {
         let name = name.to_owned();
         let request = |reply| Request::Change {
@@ -81,7 +81,7 @@ async fn flatten_refusal<T>(call: Asking<Result<T, Refusal>>) -> Result<T, Outbo
 /// The shard's leader calls this before writing a purge record. Once it succeeds, the outbox writes no more records
 /// that quote messages of the aggregates erased so far.
 pub async fn prepare_purge(router: &Router, shard: ShardId) -> Result<(), Failure> {
-    // If the outbox is not running yet, it will remove the erased data itself when it loads the shard.
+    // An outbox that is not running yet removes the erased data itself when it later loads the shard.
     if !router.serves_leader_calls(Request::SERVICE) {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! Endpoints: the HTTP services that modules call.
 //!
-//! Invariant: a request stays below its endpoint's URL, whatever a module has returned.
+//! Invariant: a request's URL is always under its endpoint's base URL, whatever path a module asks for.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -37,7 +37,8 @@ const RESERVED_HEADERS: [&str; 10] = [
     "proxy-authorization",
 ];
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Shorter values may be ordinary reply data, such as words or dates, and stay unmasked.
+/// Header values at least this long are masked as secrets in replies. Shorter ones could match ordinary
+/// data, such as words or dates.
 const MIN_HEADER_SECRET_BYTES: usize = 12;
 const MIN_URL_SECRET_BYTES: usize = 20;
 
@@ -50,7 +51,8 @@ pub struct EndpointError {
 }
 
 impl EndpointError {
-    /// A settings key that every endpoint has. It is used to find where this endpoint is configured.
+    /// The name of this endpoint's `url` setting. Every endpoint has one, so it can be used to find where
+    /// the endpoint is configured.
     pub fn key(&self) -> String {
         format!("endpoints.{}.url", self.name)
     }
@@ -199,7 +201,8 @@ fn join_url(base: &Uri, target: &str) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Strings to mask in replies, longest first.
+/// The parts of the endpoint's URL and headers that may be secrets, longest first. They are masked in
+/// replies.
 fn secrets(url: &Uri, headers: &[HeaderValue]) -> Vec<String> {
     let target = url.path_and_query().map_or("", |it| it.as_str());
     let of_url = target

@@ -15,7 +15,8 @@ use super::store::{Changes, Content, StoreError, encode};
 #[derive(Debug)]
 pub(super) struct Erased {
     pub(super) stream: StreamName,
-    /// The tombstone's position, or `u64::MAX` if the log has none. Earlier messages are dropped.
+    /// The tombstone's position, or `u64::MAX` if the log has none. The aggregate's messages before this
+    /// position are dropped.
     pub(super) position: u64,
 }
 
@@ -24,7 +25,7 @@ pub(super) struct Erased {
 pub struct Erasures(pub Journal);
 
 impl Erasures {
-    /// Watches the shard's newest erasure position, which changes before the feed shows the erasure.
+    /// Watches the position of the shard's newest erasure. It is updated before the feed returns that erasure.
     pub(super) fn watch(&self, shard: ShardId) -> watch::Receiver<u64> {
         let watched = self.0.watch_erasures(shard);
         watched.unwrap_or_else(|| watch::channel(0).1)
@@ -56,8 +57,9 @@ impl Erasures {
         self.0.read_blocking(look_up).await
     }
 
-    /// Clears the in-memory reasons of erased aggregates' dead letters, so the store cannot write them again after a
-    /// purge. The dead letters stay until their worker drops them.
+    /// Clears `reason`, which may quote event data, in erased aggregates' dead letters. This changes only
+    /// `content` in memory, and keeps the store from writing those reasons again after a purge. The dead
+    /// letters stay until their worker drops them.
     pub(super) async fn redact_reasons(
         &self,
         shard: ShardId,

@@ -73,7 +73,7 @@ use phalanx_cluster::routing::LeaderService;
 /// How long a call waits for a new leader to load its store.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 const LOAD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-/// How long delivery pauses for a leader transfer, before resuming if the transfer failed.
+/// How long delivery pauses for a leader transfer. If this node still leads afterwards, delivery resumes.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(3);
 
 /// The loaded shards, by shard and term.

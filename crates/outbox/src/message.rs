@@ -24,9 +24,9 @@ use super::model::Place;
 pub(super) const MEDIA_TYPE: &str = "application/cloudevents+json";
 /// The size limit of one message, chosen so that a pulled batch fits the smallest `transport.max_message_bytes`.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
-/// Aggregate states that one subscription caches, over all shards.
+/// The maximum number of aggregate states that one subscription caches, divided among all shards.
 const MAX_CACHED_STATES: usize = 131_072;
-/// How often a worker polls for a module revision's installation.
+/// How often a worker checks whether the module revision that it needs has been installed.
 const REVISION_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// A public event on its way to a sink, or a record that could not be mapped.
@@ -44,11 +44,12 @@ pub(super) struct Message {
     pub(super) body: Bytes,
     /// Why the message cannot be sent, if that is so. The aggregate is parked once this message is next in its queue.
     pub(super) defect: Option<String>,
-    /// A lower bound on the module revision that mapped this message.
+    /// The module revision that was active just before this message was mapped. A newer one may have done
+    /// the mapping.
     pub(super) revision: u64,
     /// The `traceparent` that is stored with the event.
     pub(super) trace: Option<TraceContext>,
-    /// The `traceparent` header of one attempt; only while tracing is on.
+    /// The `traceparent` header to send with the current delivery attempt. `None` while tracing is off.
     pub(super) outgoing_trace: Option<TraceContext>,
 }
 
@@ -87,8 +88,8 @@ struct CloudEvent<'a> {
     data: &'a RawValue,
 }
 
-/// The attributes that the events of a record share. A tombstone has only its time, so that its message
-/// is the same before and after the purge.
+/// The CloudEvents attributes that all events of a record share. For a tombstone only `time` is set, so
+/// that its message is the same before and after the purge.
 #[derive(Default)]
 struct Attributes {
     time: jiff::Timestamp,
@@ -138,7 +139,7 @@ impl Mapper {
         }
     }
 
-    /// Events of erased aggregates skipped since the last call.
+    /// Returns how many events of erased aggregates were skipped since the last call.
     pub(super) fn take_erased(&mut self) -> u64 {
         std::mem::take(&mut self.erased)
     }

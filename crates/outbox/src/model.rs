@@ -17,12 +17,13 @@ pub(super) const DEFINITION: &str = "definition/";
 pub(super) const REVISION: &str = "revision";
 /// `assignment/<name>` is an [`Assignment`].
 pub(super) const ASSIGNMENT: &str = "assignment/";
-/// The key for the `REVISION` at which this shard last copied the subscription definitions.
+/// The key whose value is the registry's `REVISION` as of this shard's last copy of the definitions.
 pub(super) const ASSIGNED_REVISION: &str = "assigned-revision";
 /// The key `checkpoint/<name>` holds a subscription's checkpoint position. If the key is missing, delivery begins at
 /// `Assignment::start`.
 pub(super) const CHECKPOINT: &str = "checkpoint/";
-/// `parked/<name>` is a list of [`Parked`]. The purge redacts their reasons (`phalanx_actors::format::erasure`).
+/// The key `parked/<name>` holds a list of [`Parked`]. A purge redacts the `reason` of those whose
+/// aggregate is erased; see `phalanx_actors::format::erasure`.
 pub(super) const PARKED: &str = "parked/";
 /// `ahead/<name>/<type>/<id>` is an [`Ahead`].
 pub(super) const AHEAD: &str = "ahead/";
@@ -74,11 +75,12 @@ impl Start {
     }
 }
 
-/// The events after a checkpoint that were delivered before resharding.
+/// Records which events after a subscription's checkpoint were already delivered before resharding, so
+/// that they are not delivered again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delivered {
-    /// The number of groups. An aggregate's group is its shard hash modulo this number, which usually equals the shard
-    /// that it was in before resharding.
+    /// The number of groups into which aggregates are divided. An aggregate's group is its shard hash modulo
+    /// this number, and is usually the number of the shard that held it before resharding.
     pub(super) groups: u64,
     /// The last delivered position of each group of aggregates; see `groups`.
     pub(super) until: BTreeMap<u64, u64>,
@@ -138,8 +140,8 @@ pub(super) type Place = (u64, usize);
 /// An aggregate's acknowledged progress beyond the checkpoint.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Ahead {
-    /// The [`Assignment::start_id`] under which this entry was written. It reveals stale entries, which earlier
-    /// releases leave behind after a seek.
+    /// The [`Assignment::start_id`] when this entry was written. If that has changed since, the entry is
+    /// stale: earlier releases do not delete entries after a seek.
     pub(super) start_id: u64,
     /// The entry is obsolete once the checkpoint reaches this position.
     pub(super) position: u64,
@@ -160,8 +162,8 @@ pub(super) fn ahead_prefix(name: &str) -> String {
     format!("{AHEAD}{name}/")
 }
 
-/// A dead letter: holds back an aggregate's events, starting at a failed message. It points into the journal, so
-/// a retry uses the current mapping code.
+/// A dead letter. It holds back an aggregate's messages from a failed one onwards. It stores that
+/// message's position, not its content, so a retry maps the event again with the current code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parked {
     /// `<shard>-<position>-<part>` of the message that failed.
@@ -192,7 +194,7 @@ impl Parked {
         StreamName::new(&self.aggregate_type, &self.aggregate_id).ok()
     }
 
-    /// A copy for the message's new shard and position.
+    /// A copy of this dead letter for a message that has moved to `position` in `shard`.
     pub(super) fn moved_to(&self, shard: ShardId, position: u64) -> Self {
         let part = self.id.rsplit('-').next().unwrap_or_default();
         Self {

@@ -1,4 +1,4 @@
-//! API operations. They run on any node, and call the relevant leaders.
+//! The API's operations on subscriptions. They run on any node, and call the shards' leaders.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use super::model::{Definition, Parked, REGISTRY_SHARD, Start};
 
 /// How long a status request or pull waits before skipping a shard.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest that a pull waits on one shard's leader at a time. It is short, because that leader keeps waiting even
-/// after another shard has served the pull.
+/// The time limit of each wait that a pull starts on the shards' leaders. It is short, because the other
+/// leaders keep waiting after one of them has served the pull.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent calls when retrying all dead letters.
 const CONCURRENT_RETRIES: usize = 16;
@@ -33,7 +33,8 @@ const CONCURRENT_RETRIES: usize = 16;
 pub enum StartAt {
     Beginning,
     Now,
-    /// After these positions. Unlisted shards are unchanged by a seek, and start at `Now` on creation.
+    /// After these positions. In shards that are not listed, a seek changes nothing, and a new subscription
+    /// starts at `Now`.
     After(Vec<Position>),
 }
 
@@ -47,7 +48,7 @@ pub struct Subscription {
     paused_reason: Option<String>,
     #[serde(flatten)]
     status: ShardStatus,
-    /// Shards missing from `status`.
+    /// The shards that reported no status, and so are not counted in `status`.
     unavailable_shards: Vec<ShardId>,
 }
 
@@ -105,7 +106,8 @@ pub struct Pulled {
     /// An array of CloudEvents.
     events: Box<RawValue>,
     token: AckToken,
-    /// The context and subscription name; `None` once the consumer has the batch.
+    /// The context and subscription name, which `drop` needs to release the lease. `None` once the consumer
+    /// has the batch.
     owner: Option<(Arc<Context>, String)>,
 }
 
@@ -203,8 +205,8 @@ impl Operations {
             .map(drop)
     }
 
-    /// Persists every subscription's checkpoints, so that a restore to this moment redelivers nothing. Errors are
-    /// ignored, because they only cause duplicate deliveries.
+    /// Stores every subscription's checkpoints, so that a cluster restored to this moment redelivers nothing.
+    /// Errors are ignored, because an outdated checkpoint only causes duplicate deliveries.
     pub async fn store_checkpoints(&self) {
         join_all(self.context.call_all(Request::Save, SHARD_TIMEOUT)).await;
     }
@@ -284,11 +286,11 @@ impl Operations {
         self.context.call(shard, request, CALL_TIMEOUT).await
     }
 
-    /// Retries or skips the dead letters that are parked now, and returns them. After a failure, some
-    /// may have been started.
+    /// Retries or skips all current dead letters, and returns them. If this returns an error, some of the
+    /// retries may already have started.
     pub async fn retry_all(&self, name: &str, skips: bool) -> Result<Vec<Parked>, OutboxError> {
-        // Retry each dead letter by its id, so that a repeated call cannot skip a message that was parked in the
-        // meantime.
+        // Send one request per dead letter id. A single "skip all" request, if repeated, could skip a message
+        // that was parked in the meantime.
         let mut letters = self.dead_letters(name).await?;
         letters.retain(|letter| !letter.is_retrying);
         let mut started = Vec::new();
@@ -309,7 +311,7 @@ impl Operations {
         Ok(started)
     }
 
-    /// Leases a batch of one shard. `None` if there was none in time. Safe to cancel.
+    /// Leases a batch from one shard. Returns `None` if no messages arrive within `pull.wait`. Safe to cancel.
     pub async fn pull(&self, name: &str, pull: Pull) -> Result<Option<Pulled>, OutboxError> {
         let Ok(_permit) = self.pulls.try_acquire() else {
             let detail = "too many subscription pulls are waiting on this node";
@@ -322,7 +324,7 @@ impl Operations {
                 shards.extend(self.next_ready_shard(name, deadline).await);
             }
             for shard in shards {
-                // Another consumer may have been quicker, or the shard may have lost its leader.
+                // Leasing fails if another consumer took the messages first, or the shard lost its leader.
                 if let Some(pulled) = self.lease(name, shard, pull).await {
                     return Ok(Some(pulled));
                 }
@@ -335,7 +337,8 @@ impl Operations {
 
     async fn lease(&self, name: &str, shard: ShardId, pull: Pull) -> Option<Pulled> {
         let (context, name) = (Arc::clone(&self.context), name.to_owned());
-        // Spawned, so the reply is received and the lease released if the consumer disconnects.
+        // A separate task survives the consumer's disconnecting. It then still receives the batch, and drops
+        // it, which releases the lease.
         let leased = tokio::spawn(async move {
             let request = |reply| Request::Lease {
                 name: name.clone(),
@@ -418,7 +421,7 @@ impl Operations {
         let name = name.to_owned();
         let request = |reply| Request::Extend { name, lease, reply };
         match self.context.call(shard, request, CALL_TIMEOUT).await {
-            // A leader of an earlier release cannot read the call.
+            // A leader that runs an earlier release cannot decode `Request::Extend`, and reports an internal error.
             Err(OutboxError::Failed(failure))
                 if failure.kind == FailureKind::Internal
                     && !self.context.journal.accepts_format_3() =>

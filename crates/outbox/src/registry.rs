@@ -1,7 +1,7 @@
 //! The definitions of subscriptions, kept by the leader of the registry shard.
 //!
-//! A change is committed here first, and then copied to every shard until each has it. A new leader
-//! copies again, so any node may die at any point, and no shard has to poll.
+//! A change is committed in that shard first. The leader then sends it to every shard, and retries until each confirms
+//! it. A new leader sends the definitions again, so a crash at any point loses nothing, and no shard has to poll.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use super::model::{DEFINITION, Definition, REVISION, key};
 use super::store::{Changes, Content, Store, StoreError, encode};
 
 const MAX_SUBSCRIPTIONS: usize = 100;
-/// How long a change waits for all shards before replying. Leaderless shards get it later.
+/// How long the reply to a change waits for all shards to confirm it. Shards without a leader get the
+/// change later.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 const COPY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 

@@ -1,9 +1,9 @@
 //! Carries subscriptions and sources into a restored cluster. They start paused, because the original cluster may
 //! still be running. Their checkpoints are adjusted to the restored shards.
 //!
-//! Invariant: a restored subscription delivers exactly the restored events after its old checkpoints and dead letters,
-//! except those that an [`Ahead`] records as already acknowledged. Duplicates are possible if an `Ahead` is omitted,
-//! or a backup with boundaries is resharded.
+//! Invariant: a restored subscription delivers exactly the restored events that come after its old checkpoints or are
+//! held back by its dead letters, except those that an [`Ahead`] records as already acknowledged. Duplicates are
+//! possible if an `Ahead` is omitted, or if a backup with boundaries is resharded.
 
 mod cursors;
 mod moves;
@@ -118,7 +118,7 @@ impl OldShard {
 }
 
 impl Carryover {
-    /// Resharding keeps a temporary file in `directory`.
+    /// `directory` is where a temporary file is kept if the restore reshards.
     pub fn new(directory: &Path) -> Self {
         Self {
             old: BTreeMap::new(),
@@ -127,7 +127,8 @@ impl Carryover {
         }
     }
 
-    /// Call with every restored record, in each shard's order.
+    /// Tracks the positions and the subscription store of a shard in the backup. Call this for every
+    /// restored record, in log order within each shard.
     pub fn observe(&mut self, shard: ShardId, record: &Record) -> Result<(), CarryoverError> {
         let old = self.old.entry(shard).or_default();
         if record.first_position > old.head + 1 {
@@ -174,7 +175,8 @@ impl Carryover {
         })?)
     }
 
-    /// The records to append to the shards; none if there never was a subscription or a source.
+    /// Returns the records that recreate the subscriptions and sources, each with the shard to append it to.
+    /// Returns none if there never was a subscription or a source.
     pub fn finish(
         mut self,
         old_layout: &Layout,
@@ -236,7 +238,8 @@ fn reshard(
     Ok(all.into_iter().map(Resharding::finish).collect())
 }
 
-/// Builds each shard's store. All are replaced entirely, so revision numbers can restart.
+/// Builds the content of each shard's subscription store. Every store is replaced entirely, so the
+/// revision of the definitions can safely restart at 1.
 fn stores(
     definitions: BTreeMap<String, Definition>,
     cursors: Vec<Vec<Cursor>>,

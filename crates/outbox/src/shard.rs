@@ -49,7 +49,8 @@ impl Breakers {
     }
 }
 
-/// Writes run in the shard's own task, so a cancelled caller cannot interrupt them.
+/// A request to write to the store. It runs in the shard's own task, so that cancelling the caller cannot
+/// interrupt the write.
 #[derive(Debug)]
 pub(super) enum Write {
     Change(String, Change, Responder<bool>),
@@ -189,7 +190,7 @@ impl LedShard {
         Ok(())
     }
 
-    /// Starts a worker for each assignment that has no task, and tells the others about pauses.
+    /// Starts a worker for each assignment that has none, and updates the pause flag of the running workers.
     fn start_workers(
         &self,
         assignments: BTreeMap<String, Assignment>,
@@ -322,8 +323,8 @@ impl LedShard {
         cut.await.map_err(OutboxError::internal)
     }
 
-    /// The last committed position. The feed alone is not enough, because clients can get their replies slightly before
-    /// it shows their events.
+    /// The last committed position. The feed's position alone may be too low, because a client can get its
+    /// reply slightly before its events appear in the feed.
     fn head(&self) -> u64 {
         let released = self.context.model.released_position(self.shard);
         released.max(self.context.feed.committed_position(self.shard))
@@ -415,7 +416,7 @@ async fn ask<M, T>(
     message: impl FnOnce(Responder<T>) -> M,
 ) -> Result<T, OutboxError> {
     let (responder, response) = oneshot::channel();
-    // If the task is gone, the responder is dropped with the message.
+    // If the task is gone, the responder is dropped with the message, and `response` fails below.
     drop(task.send(message(responder)).await);
     let stopped =
         "delivery in this shard has stopped or moved; see the subscription's `last_error`";

@@ -38,7 +38,7 @@ pub(super) trait Sink: Debug + Send + Sync {
 pub(super) struct SinkLimits {
     /// The maximum number of messages in one call of [`Sink::deliver`].
     pub(super) batch_messages: usize,
-    /// Concurrent calls.
+    /// The maximum number of concurrent calls of `Sink::deliver`.
     pub(super) batches_in_flight: usize,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct SinkLimits {
 pub(super) struct Delivery {
     /// How many messages were accepted, counting from the first.
     pub(super) acknowledged: usize,
-    /// Why the next message failed.
+    /// Why the first unaccepted message failed. `None` if all were accepted.
     pub(super) error: Option<DeliveryError>,
 }
 
@@ -120,7 +120,8 @@ impl SinkError {
         Self { section, source }
     }
 
-    /// The `kind` key of the failing sink or source, used to find where it is configured. All of them require this key.
+    /// The name of the failing sink's or source's `kind` setting. Each has one, so it can be used to find
+    /// where the sink or source is configured.
     pub fn key(&self) -> String {
         format!("{}.kind", self.section)
     }
@@ -161,7 +162,7 @@ impl Sinks {
         Ok(Self(sinks))
     }
 
-    /// Gives each attempt a span, and its message a `traceparent` header.
+    /// Wraps every sink so that each delivery attempt gets a span, and sends a `traceparent` header.
     pub fn trace_with(&mut self, tracer: &Tracer) {
         for (name, sink) in &mut self.0 {
             *sink = Arc::new(traced::Traced {

@@ -51,7 +51,7 @@ const FIRST_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Workers = BTreeMap<String, Arc<Worker>>;
 
-/// The clients for the sections `[sources.NAME]` of a node.
+/// The broker clients, one for each `[sources.NAME]` section in this node's settings.
 #[derive(Debug)]
 pub struct SourceReaders(Vec<Arc<Source>>);
 
@@ -84,7 +84,8 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// The returned task runs until it is aborted. A node without sources needs none.
+    /// Also returns the task that announces this node's sources to the leader, or `None` if the node has no
+    /// sources. The task runs until it is aborted.
     pub(crate) fn start(
         context: &Arc<Context>,
         readers: SourceReaders,
@@ -115,7 +116,7 @@ impl Sources {
     }
 
     pub async fn list(&self) -> Result<Vec<SourceStatus>, SourceError> {
-        // The leader may run a release that has no sources.
+        // Until every member is upgraded, the leader may run a release that does not support sources.
         if let Err(failure) = self.deps.context.router.require_format(5, "a source").await {
             let mut all = self.configured();
             for status in &mut all {
@@ -183,7 +184,7 @@ impl Sources {
         }
     }
 
-    /// Starts the workers for a term of shard 0. They run until the result is dropped.
+    /// Starts the workers when this node becomes the leader of shard 0. They run until the result is dropped.
     pub(crate) async fn lead(
         &self,
         store: &Arc<tokio::sync::Mutex<Store>>,

@@ -1,7 +1,8 @@
 //! What the [store](super::store) of shard 0 holds about each source.
 //!
-//! The outcomes of messages are stored in other shards, so a restore may keep an offset but lose outcomes that came
-//! before it. Each checkpoint therefore records the log positions that it depends on, and some older ones are kept.
+//! The outcomes of messages are stored in other shards, so a restore may keep an offset but lose the outcomes of
+//! messages before it. Each checkpoint therefore records the log positions of those outcomes. Some older checkpoints
+//! are kept, so that a restore can fall back to one whose outcomes all survived.
 //!
 //! Values are JSON. A later release may add fields that have defaults, and must rename none.
 
@@ -23,13 +24,15 @@ const HEADER: &str = "source/";
 const CHECKPOINT: &str = "source-checkpoint/";
 /// `source-parked/<name>/<id>` is a [`ParkedEntry`].
 const PARKED: &str = "source-parked/";
-/// `source-waiting/<name>/<partition>` is the partition with the offsets of its waiting messages.
+/// `source-waiting/<name>/<partition>` is a pair: the partition's number, and the offsets of its messages
+/// that were read but could not be applied yet.
 const WAITING: &str = "source-waiting/";
 
 /// The maximum number of parked messages per source. It is limited because the whole outbox store must fit into one
 /// log record.
 pub(crate) const MAX_PARKED: usize = 1000;
-/// The most offsets of waiting messages that are stored for one source, for the same reason.
+/// The most offsets of waiting messages that are stored for one source. It is limited because the whole
+/// outbox store must fit into one log record.
 const MAX_STORED_WAITING: usize = 16_000;
 /// The slot of the checkpoint at which reading started. No later checkpoint replaces it.
 const START_SLOT: &str = "start";
@@ -54,8 +57,9 @@ pub(crate) struct Header {
     pub(crate) truncated: Option<String>,
     /// The timeline that the stored log positions belong to. It is `None` after a restore or a promotion.
     pub(crate) timeline: Option<u64>,
-    /// The message with the highest offset that was read from each partition. It may be ahead of the partition's
-    /// offset, so that it also covers the messages that were handled or parked while an earlier one waited.
+    /// The last message read from each partition, for detecting that the broker has lost or replaced messages.
+    /// It may be ahead of the partition's offset, so that the check also covers messages that were handled or
+    /// parked while an earlier one awaited a retry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) last_read: BTreeMap<u32, Fingerprint>,
 }
@@ -65,7 +69,7 @@ pub(crate) struct Header {
 pub(crate) struct Fingerprint {
     pub(crate) offset: u64,
     pub(crate) time_ms: i64,
-    /// A hash of the body. No purge removes it, so it is kept too short to identify the content.
+    /// A hash of the body. An erasure does not remove it, so it is deliberately too short to reveal the content.
     pub(crate) checksum: u16,
 }
 
@@ -103,8 +107,9 @@ pub struct ParkedMessage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ParkedEntry {
     pub(crate) message: ParkedMessage,
-    /// Where a successful retry stored its outcomes. The entry is kept in case a restore loses them. A skipped
-    /// message has no positions here, and its entry keeps it from being applied if its offset is read again.
+    /// `None` while the message is parked. After a successful retry, the positions of its outcomes: the entry
+    /// is kept in case a restore loses them. After a skip, an empty map: the entry then keeps the message from
+    /// being applied if its offset is read again.
     pub(crate) retried: Option<ShardPositions>,
 }
 
@@ -114,10 +119,11 @@ pub(crate) struct StoredSource {
     pub(crate) current: Checkpoint,
     /// The stored checkpoints by slot.
     history: BTreeMap<String, Checkpoint>,
-    /// Indexed by partition and offset.
+    /// The parked messages, including those since retried or skipped, keyed by partition and offset.
     pub(crate) entries: BTreeMap<(u32, u64), ParkedEntry>,
-    /// The partitions and offsets of the messages that were read but could not be applied yet. Without this, a message
-    /// that the broker deletes would look like any other unused offset.
+    /// The partitions and offsets of the messages that were read but could not be applied yet. If the broker
+    /// deletes such a message, this set reveals the loss, which would otherwise look like a normal gap in the
+    /// offsets.
     pub(crate) waiting: BTreeSet<(u32, u64)>,
 }
 
@@ -202,8 +208,8 @@ impl StoredSource {
         self.history = BTreeMap::from([(START_SLOT.to_owned(), self.current.clone())]);
     }
 
-    /// The next offset to handle. A partition that was added later starts at 0, so that a loss of its first messages
-    /// is noticed.
+    /// The next offset to handle. A partition that was added after the source started begins at 0, so that the
+    /// source notices if the broker has already dropped its first messages.
     pub(crate) fn offset(&self, partition: u32) -> u64 {
         self.current.offsets.get(&partition).copied().unwrap_or(0)
     }
@@ -273,8 +279,8 @@ impl StoredSource {
         true
     }
 
-    /// Removes the entry of a message that was retried or skipped. If it was retried, the later checkpoints take over
-    /// the log positions of its outcomes, so that the message is read again if a restore loses them.
+    /// Removes the entry of a message that was retried or skipped. If it was retried, the checkpoints past the
+    /// message now depend on its outcomes' log positions, so it is read again if a restore loses the outcomes.
     fn evict(&mut self, partition: u32, offset: u64) {
         let entry = self.entries.remove(&(partition, offset));
         let Some(positions) = entry.and_then(|it| it.retried).filter(|it| !it.is_empty()) else {
@@ -286,9 +292,9 @@ impl StoredSource {
                 continue;
             }
             if slot == START_SLOT {
-                // Every restore can fall back to the start checkpoint, so that checkpoint must not depend on any log
-                // position. It can only be past this message because of an earlier restore. Move its offset back to
-                // the message instead.
+                // Every restore must be able to fall back to the start checkpoint, so it must not depend
+                // on any log position. Move its offset back to this message instead. It is past the
+                // message only if an earlier restore moved it there.
                 checkpoint.offsets.insert(partition, offset);
             } else {
                 checkpoint.depend_on(&positions);
@@ -303,8 +309,8 @@ impl StoredSource {
         }
     }
 
-    /// Moves the offsets back to the newest checkpoint for which no message's outcome was lost. For each shard,
-    /// `complete` is the position up to which the log is intact. All stored log positions are then cleared.
+    /// Moves the offsets back to the newest checkpoint whose outcomes all survived, and clears all stored log
+    /// positions. `complete` holds, for each shard, the position up to which the log is intact.
     pub(crate) fn rewind(&mut self, complete: &[u64]) {
         let has_survived = |positions: &ShardPositions| {
             let mut positions = positions.iter();
@@ -323,7 +329,8 @@ impl StoredSource {
                 return !is_passed;
             }
             let is_applied = entry.retried.take().is_some_and(|it| has_survived(&it));
-            // A message at or after the offset is read again, and parked again if it still fails or is gone.
+            // A message at or after the rewound offset is read again, so mark it as waiting. It is parked
+            // again if it still fails, or if the broker has deleted it.
             if !is_applied && !is_passed {
                 self.waiting.insert((*partition, *offset));
             }

@@ -26,7 +26,8 @@ pub(super) const READ_RECORDS: usize = 256;
 /// New values by key; `None` removes one.
 pub(super) type Changes = BTreeMap<String, Option<String>>;
 
-/// The hidden aggregate. It decides nothing and keeps no state: [`Store`] is its only writer.
+/// The hidden aggregate whose events hold the outbox's store. It accepts every write and keeps no state,
+/// since [`Store`] is its only writer.
 #[derive(Debug)]
 pub struct OutboxLog;
 
@@ -254,7 +255,8 @@ impl Store {
     }
 }
 
-/// Binary-searches for the largest `n` where `exists` holds for `1..=n`; 0 if none.
+/// Binary-searches for the largest `n` such that `exists` holds for all of `1..=n`. Returns 0 if
+/// `exists(1)` is false.
 async fn last_existing<F>(exists: impl Fn(u64) -> F) -> Result<u64, JournalError>
 where
     F: Future<Output = Result<bool, JournalError>>,

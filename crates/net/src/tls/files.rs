@@ -27,7 +27,7 @@ pub struct TlsFiles {
     pub certificate: PathBuf,
     /// Its private key.
     pub private_key: PathBuf,
-    /// The CA of all members.
+    /// The CA that signs the certificates of all members.
     pub ca: PathBuf,
 }
 
@@ -69,7 +69,7 @@ pub enum TlsError {
     Unfit {
         /// The file.
         file: PathBuf,
-        /// Why, and what to do.
+        /// Why peers would refuse it, and how to fix that, worded to complete the error message.
         clause: String,
     },
 }

@@ -2,7 +2,8 @@
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 
-/// A certificate's DNS names, verbatim: wildcards are not expanded, so they match no node. The common name is excluded.
+/// A certificate's DNS names, without its common name. Wildcards are returned verbatim, so they match
+/// no node.
 pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(parsed) = webpki::EndEntityCert::try_from(certificate) else {
         return Vec::new();
@@ -16,8 +17,8 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     names
 }
 
-/// The wildcard names. webpki lists those with at least three labels, and exposes others, such as `*.phalanx`, only in
-/// a name-mismatch error.
+/// The certificate's wildcard names. `valid_dns_names` omits those with fewer than three labels, such as
+/// `*.phalanx`, so this provokes a name-mismatch error, which lists them all.
 fn wildcards(certificate: &webpki::EndEntityCert<'_>) -> Vec<String> {
     let Ok(nobody) = ServerName::try_from("nobody.invalid") else {
         return Vec::new();

@@ -16,7 +16,7 @@ use super::files::{Contents, TlsError};
 use super::{Tls, diagnostics};
 use crate::metrics;
 
-/// Changed files are loaded once two consecutive polls agree.
+/// How often the files are read. A change is loaded once two consecutive polls see the same contents.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long before expiry warnings begin, capped at a quarter of the certificate's lifetime.
 const WARN_BEFORE_S: u64 = 14 * 24 * 3600;

@@ -29,7 +29,7 @@ pub(crate) struct Socket {
 pub(crate) struct Refusal(Arc<OnceLock<String>>);
 
 impl Refusal {
-    /// The reason; the caller prepends the peer's name.
+    /// The reason for the refusal, worded to follow the peer's name in a message.
     pub(crate) fn get(&self) -> Option<&str> {
         self.0.get().map(String::as_str)
     }
@@ -46,7 +46,7 @@ enum Stream {
 }
 
 impl Socket {
-    /// A plain connection that this node opened: a peer with TLS answers it with an alert.
+    /// An outbound plaintext connection. If the peer expects TLS, its first byte will be a TLS alert.
     pub(super) fn opened(stream: TcpStream) -> Self {
         Self::new(Stream::Plain(stream), true)
     }
@@ -80,7 +80,7 @@ impl Socket {
         }
     }
 
-    /// A handle to the peer's eventual refusal.
+    /// A handle from which the reason can be read later, if the peer refuses the connection.
     pub(crate) fn refusal(&self) -> Refusal {
         self.refusal.clone()
     }

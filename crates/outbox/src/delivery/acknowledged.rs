@@ -60,7 +60,7 @@ impl Acknowledged {
         Ok(loaded)
     }
 
-    /// The aggregate's first `Place` that may still need delivery.
+    /// The `Place` of the aggregate's first message that may still need delivery.
     pub(super) fn next(&self, stream: &StreamName) -> Place {
         self.entries.get(stream).map_or((0, 0), |it| it.ahead.next)
     }
@@ -103,7 +103,8 @@ impl Acknowledged {
         }
     }
 
-    /// The changes to write to `content`, within its size limit.
+    /// The changes to write to the store. New keys are left out once `content`, the store's current
+    /// content, would reach `MAX_AHEAD_STORE_BYTES`.
     pub(super) fn changes(&self, content: &Content) -> Changes {
         let removals = self.obsolete.iter().map(|key| (key.clone(), None));
         let mut changes: Changes = removals.collect();

@@ -29,13 +29,15 @@ const REPLAY_RECORDS: usize = 32;
 #[derive(Debug)]
 struct Letter {
     parked: Parked,
-    /// Where the retry resumes once its queued messages are acknowledged.
+    /// How far the retry has read the stream. It reads on from here once the messages that it has queued
+    /// are acknowledged.
     read_to: Option<Place>,
     /// Whether the retry has caught up with the shard's feed, which then supplies the aggregate's later events.
     has_caught_up: bool,
     probe_at: Option<Instant>,
     is_probing: bool,
-    /// The module revision that failed to map the message; 0 if an earlier worker parked it.
+    /// For a mapping failure, the module revision that failed, or 0 if the dead letter was loaded from the
+    /// store. A later revision triggers a retry.
     unmapped_by: Option<u64>,
     /// The `Attempts` with which the next retry's first message starts.
     attempts: Option<Attempts>,
@@ -62,10 +64,10 @@ pub(super) struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// Provisional dead letters are retried at `probe_at`.
+    /// Restores the `stored` dead letters, and schedules the provisional ones for a retry at `probe_at`.
     pub(super) fn new(shard: ShardId, stored: Vec<Parked>, probe_at: Instant) -> Self {
         let letter = |mut parked: Parked| {
-            // This leader may run a newer binary, which can read the event.
+            // Retry an event that the previous leader was too old to read: this node may run a newer build.
             parked.is_retrying |= parked.event_type.is_none() && needs_newer_build(&parked.reason);
             let stream = parked.stream()?;
             let mut letter = Letter::new(parked);
@@ -98,7 +100,8 @@ impl DeadLetters {
             && self.letters.remove(stream).is_some()
     }
 
-    /// Whether this aggregate's feed records are skipped.
+    /// Whether to skip this aggregate's records in the feed, because it is parked or its retry has not
+    /// caught up yet.
     pub(super) fn holds_back(&self, stream: &StreamName) -> bool {
         self.letters.get(stream).is_some_and(|it| !it.has_caught_up)
     }
@@ -185,7 +188,7 @@ impl DeadLetters {
         true
     }
 
-    /// Advances the aggregate's dead letter, if any, past an accepted message.
+    /// If the aggregate has a dead letter, moves its resume point past `message`, which the consumer accepted.
     pub(super) fn acknowledge(&mut self, message: &Message) {
         if let Some(letter) = self.letters.get_mut(&message.stream) {
             let parked = &mut letter.parked;
@@ -218,7 +221,8 @@ impl DeadLetters {
         has_started
     }
 
-    /// Advances each retry by one step. `read` is the feed position. Returns whether any advanced.
+    /// Advances each retry by one step. `read` is the position up to which the worker has read the feed.
+    /// Returns whether any retry advanced.
     pub(super) async fn replay(
         &mut self,
         journal: &dyn Journal,

@@ -15,7 +15,7 @@ const REMEMBERED_ACKS: usize = 256;
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) runs: Vec<Run>,
-    /// The `Policy` counters at grant time.
+    /// The subscription's success and failure counts when the lease was granted.
     pub(super) counts: Counts,
     pub(super) duration: Duration,
     until: Instant,
@@ -41,7 +41,7 @@ impl Leases {
         id
     }
 
-    /// Renews a lease and returns its duration; `None` if stale.
+    /// Renews a lease and returns its duration, or `None` if the lease is no longer held.
     pub(super) fn extend(&mut self, lease: u64) -> Option<Duration> {
         let lease = self.held.get_mut(&lease)?;
         lease.until = Instant::now() + lease.duration;

@@ -21,7 +21,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_RETR
 /// A message is parked permanently only after this many rounds in which it failed while other messages succeeded. Two
 /// rounds are not enough, because two sink outages in a row would look the same.
 const ROUNDS_TO_PARK: u32 = 3;
-/// The tolerated probability that random sink failures park a message.
+/// The highest acceptable probability of parking a good message because the sink fails at random.
 const MAX_FALSE_POSITIVE_RATE: f64 = 1e-9;
 const PROVISIONAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 /// The retry delay for a pull consumer's provisional dead letters. It is long, because each attempt may crash the
@@ -47,7 +47,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// The minimum values of `Attempts::reached` and `Attempts::strikes` for parking a message. `None` if this kind of
+    /// The minimum `(Attempts::reached, Attempts::strikes)` for parking a message. `None` if this kind of
     /// failure cannot be blamed on a single message.
     fn limits(self) -> Option<(u32, u32)> {
         match self {
@@ -83,7 +83,7 @@ pub(super) struct Counts {
     random_failures: u64,
 }
 
-/// Allows one request.
+/// The circuit breaker's permission to send one request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Permit {
     pub(super) counts: Counts,
@@ -131,7 +131,8 @@ impl Attempts {
         }
     }
 
-    /// The failure counts that the next message inherits when a batch has been split into single messages.
+    /// When a batch has been split into single messages, the `Attempts` with which the next one starts after
+    /// this one is acknowledged.
     pub(super) fn inherited(self) -> Self {
         Self {
             count: self.count.min(EXPIRIES_TO_SPLIT),
@@ -216,12 +217,12 @@ impl Policy {
     /// began.
     pub(super) fn passed(&mut self, attempts: &Attempts, sent: Counts, now: Instant) {
         self.counts.passed += 1;
-        // Add 1 for the first failure, which `strikes` rarely includes. Otherwise the failure rate would be
-        // underestimated.
+        // Add 1 for the message's first failure, which is rarely counted as a strike. Without it, the sink's
+        // random failure rate would be underestimated.
         let random_failures = attempts.reached.min(attempts.strikes.saturating_add(1));
         self.counts.random_failures += u64::from(random_failures);
         self.passed_after = self.passed_after.max(sent.failed);
-        // A late success from before an outage does not end the outage.
+        // An open breaker stays open if the successful request was sent before the outage began.
         if !self.is_open() || sent.failed >= self.failing_since {
             self.forget_failing();
             self.close(now);
@@ -254,7 +255,8 @@ impl Policy {
         }
     }
 
-    /// Decides whether to retry or park. `sent` holds the totals at send time; `jitter` is from 0.5 to 1.
+    /// Records a failed attempt, and decides whether to retry or park the message. `sent` holds the
+    /// subscription's counts from when the attempt began. `jitter` is from 0.5 to 1.
     pub(super) fn failed(
         &mut self,
         attempts: &mut Attempts,
@@ -323,7 +325,7 @@ impl Policy {
         Verdict::RetryAfter(RETRY_BACKOFF.after(failures).mul_f64(jitter))
     }
 
-    /// Returns whether other messages were accepted since this one's previous failure.
+    /// Counts a failed attempt. Returns whether other messages were accepted since this one last failed.
     fn count_failure(&mut self, attempts: &mut Attempts, sent: Counts) -> bool {
         let is_first = attempts.count == 0;
         if is_first {

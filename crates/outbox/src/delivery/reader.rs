@@ -31,7 +31,7 @@ pub(super) struct Reader {
     fetched: VecDeque<Record>,
     /// The last feed position processed.
     pub(super) read: u64,
-    /// Events delivered before resharding, which are skipped.
+    /// The events that were already delivered before resharding. The reader skips them.
     pub(super) delivered: Delivered,
 }
 
@@ -137,7 +137,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns how many records it has fetched.
+    /// Queues as much of one aggregate's backlog as fits, and puts the rest back. Returns the number of
+    /// records fetched from the journal.
     async fn read_backlog(
         &mut self,
         window: &mut Window,

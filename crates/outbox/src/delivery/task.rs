@@ -51,7 +51,7 @@ pub(crate) struct Progress {
     /// Events read but unacknowledged.
     pub(crate) pending: u64,
     pub(crate) oldest_us: Option<i64>,
-    /// When the next message to pull became ready.
+    /// When the next message for a pull consumer became ready, if there is one.
     pub(crate) ready_us: Option<i64>,
     pub(crate) parked: u64,
     /// Why the worker cannot run.
@@ -116,7 +116,8 @@ pub(crate) async fn run(mut deps: WorkerDeps) {
     }
 }
 
-/// Reports a failed worker's lag from the time of its first unread event.
+/// Sets `oldest_us`, if unset, to the time of the first unread event, so that a failed worker still
+/// reports its lag.
 async fn report_oldest_unread(feed: &dyn Feed, shard: ShardId, progress: &watch::Sender<Progress>) {
     let Progress {
         read,

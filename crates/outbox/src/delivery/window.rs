@@ -30,7 +30,7 @@ const HALF: Size = Size::new(1024, 2 << 20);
 const RESERVE: Size = Size::new(3072, 6 << 20);
 /// Once the window reaches `HALF`, the queue of an aggregate without failures may only grow to this size.
 const STREAM_SHARE: Size = Size::new(64, 128 << 10);
-/// The batch size limit, unless one message is larger. Kafka accepts 1 MiB by default.
+/// The size limit of a batch. A larger message is sent alone. Kafka accepts 1 MiB by default.
 const MAX_BATCH_BYTES: usize = 512 << 10;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -130,7 +130,7 @@ pub(super) struct Window {
     unacknowledged: BTreeMap<(u64, usize), i64>,
     size: Size,
     backlog_events: u64,
-    /// Dropped messages of erased aggregates.
+    /// How many messages of erased aggregates were dropped since the last `take_erased`.
     erased: u64,
 }
 
@@ -148,7 +148,8 @@ impl Window {
         self.size.messages as u64 + self.backlog_events
     }
 
-    /// The position and time of the first event that holds the checkpoint back.
+    /// The position and time of the oldest unacknowledged event, which the checkpoint must not pass.
+    /// Ignores messages replayed for a dead letter.
     pub(super) fn oldest(&self) -> Option<(u64, i64)> {
         let ((position, _), time_us) = self.unacknowledged.first_key_value()?;
         Some((*position, *time_us))
@@ -191,7 +192,8 @@ impl Window {
         free.max(STREAM_SHARE.messages).min(reserve).max(1)
     }
 
-    /// Replayed messages must come before all others of their aggregate.
+    /// Appends a message to its aggregate's queue. `is_replayed` marks a dead letter's retry, whose messages
+    /// must be pushed before any others of that aggregate.
     pub(super) fn push(&mut self, message: Message, is_replayed: bool) {
         self.size.add(&message);
         if !is_replayed {
@@ -251,9 +253,9 @@ impl Window {
         Some((stream, backlog))
     }
 
-    /// Picks the stream for a circuit-breaker probe. Every other probe uses the newest stream among those with the
-    /// fewest attempts, which is least likely to be at fault itself. The rest use the oldest, so that no stream
-    /// starves.
+    /// Puts the stream for the next circuit-breaker probe at the front of `queue`. Probes alternate between
+    /// two choices: the newest of the streams with the fewest attempts, which is least likely to be at fault
+    /// itself; and the oldest stream, so that none starves.
     pub(super) fn choose_probe(&mut self, queue: Queue) {
         let is_newest = &mut self.has_probed_newest[queue as usize];
         *is_newest = !*is_newest;
@@ -302,7 +304,8 @@ impl Window {
         runs
     }
 
-    /// Returns a message that is first in its stream but cannot be sent. The stream then counts as in flight.
+    /// Takes a message that is first in its stream, but cannot be sent because it failed to map. The stream
+    /// then counts as in flight.
     pub(super) fn take_defective(&mut self) -> Option<Arc<Message>> {
         self.defective.pop()
     }

@@ -37,8 +37,8 @@ use crate::store::encode;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// The wait before the first checkpoint after a quiet time, so that it covers a whole burst.
 const CHECKPOINT_DELAY: Duration = Duration::from_millis(200);
-/// A checkpoint is forced after reading this many records. Checkpoints are records too, but there are too few of them
-/// to keep triggering each other.
+/// A checkpoint is forced after reading this many records. Each checkpoint is itself a record in the
+/// log, but the limit is high enough that checkpoints cannot keep triggering one another.
 const CHECKPOINT_RECORDS: usize = 10_000;
 const PAUSE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -59,7 +59,7 @@ pub(super) struct Worker<'a> {
     leases: Leases,
     tasks: JoinSet<Finished>,
     retries_in_flight: usize,
-    /// The last failed aggregate and its error, while still being retried.
+    /// The aggregate whose delivery failed most recently, and its error. Cleared when its retries end.
     failing: Option<(StreamName, String)>,
     is_paused: bool,
     /// A pause was requested; nothing is sent meanwhile.
@@ -71,7 +71,7 @@ pub(super) struct Worker<'a> {
     saved_at: Option<Instant>,
     records_since_save: usize,
     newest_erasure: watch::Receiver<u64>,
-    /// The newest erasure that `drop_erased` has handled.
+    /// The position of the newest erasure that `drop_erased` has handled.
     seen_erasure: Option<u64>,
     metrics: DeliveryMetrics,
 }
@@ -191,7 +191,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Returns whether the retry of a dead letter has advanced.
+    /// Reads backlogs, new events and retried dead letters into the window. Returns whether the retry of
+    /// any dead letter has advanced.
     async fn fill_window(&mut self) -> Result<bool, WorkerError> {
         self.reader.read_backlogs(&mut self.window).await?;
         self.reader.fetch(&self.window).await?;
@@ -202,8 +203,8 @@ impl<'a> Worker<'a> {
         let read = reader.read_feed(window, &self.letters, &self.acknowledged);
         self.records_since_save += read.await?;
         let journal = &*self.deps.context.journal;
-        // After resharding, the reader skips events that were already delivered. Do not retry dead letters until it is
-        // past them: once an aggregate is retried, none of its events may be skipped.
+        // After resharding, the reader skips events that were already delivered. Retry dead letters only once
+        // it is past those events. Otherwise it could skip some that a parked aggregate has yet to deliver.
         let has_replayed = reader.read >= reader.delivered.end()
             && (self.letters)
                 .replay(journal, &mut reader.mapper, window, reader.read)
@@ -214,7 +215,8 @@ impl<'a> Worker<'a> {
         Ok(has_replayed)
     }
 
-    /// Applies a pause or resume, and expires leases and delays.
+    /// Notices whether the subscription was paused or resumed, and handles the leases, delays and automatic
+    /// retries that are due.
     fn advance_time(&mut self) {
         let is_paused = *self.deps.is_paused.borrow_and_update();
         if std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
@@ -271,7 +273,8 @@ impl<'a> Worker<'a> {
         None
     }
 
-    /// The queue that may send now, or when to ask the breaker again.
+    /// Picks a ready queue that the breaker allows to send. Otherwise returns when to ask the breaker
+    /// again, or `Err(None)` if no queue is eligible.
     fn admit(&self, may_retry: bool) -> Result<(Queue, Permit), Option<Instant>> {
         let mut earliest: Option<Instant> = None;
         let queues = self.window.ready_queues();

@@ -22,16 +22,16 @@ pub(super) struct Cursor {
     pub(super) ahead: BTreeMap<u64, (StreamName, Ahead)>,
 }
 
-/// Translates one subscription's cursors to the new shards.
+/// Translates one subscription's cursors from the old shards to the new ones.
 #[derive(Debug)]
 pub(super) struct Resharding {
     old: Vec<Cursor>,
     new: Vec<Cursor>,
     /// For each new shard, whether an undelivered event has been seen. Its checkpoint cannot advance past that event.
     has_undelivered: Vec<bool>,
-    /// The `(new shard, hash group)` pairs in which an undelivered event has been seen. All later events of such a
-    /// pair count as undelivered. This can cause duplicates with `cluster.boundaries`, where a group may span several
-    /// old shards.
+    /// The `(new shard, hash group)` pairs in which an undelivered event has been seen. All later events of
+    /// such a pair count as undelivered. With `cluster.boundaries`, a group may span several old shards, so
+    /// some of those events may have been delivered already, and are then delivered twice.
     undelivered_groups: BTreeSet<(usize, u64)>,
 }
 

@@ -1,7 +1,7 @@
-//! Where each record went when the number of shards changed, kept in a temporary file.
+//! A temporary file that maps each record's old shard and position to its new ones, when a restore reshards.
 //!
-//! Checkpoints are logged after the events that they cover, and a seek can move a checkpoint to any position. The
-//! mapping is therefore needed until the whole log has been read, and it is too large for memory.
+//! The mapping is used to translate checkpoints, whose final values are known only once the whole log has been read. A
+//! seek can move a checkpoint to any position, so the whole mapping must be kept, and it is too large for memory.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};

@@ -1,7 +1,8 @@
-//! Carries subscriptions and sources into a standby.
+//! Carries subscriptions, and Kafka and NATS sources, into a standby.
 //!
-//! Each standby shard mirrors the subscription store of the source shard that feeds it. The mirror holds source
-//! positions, which are translated at promotion. Records keep their order, so one checkpoint per shard stays exact.
+//! Each standby shard copies one shard of the source cluster, and mirrors that shard's subscription store. The mirror
+//! holds the source cluster's positions, which are translated at promotion. Copying keeps the order of records, so a
+//! single translated checkpoint per shard still separates delivered from undelivered events exactly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +17,13 @@ use crate::model::{Ahead, DEFINITION, Definition, PARKED, Parked, REGISTRY_SHARD
 use crate::source_state;
 use crate::store::{Changes, Content, READ_RECORDS, StoreError, encode, generation_of, stream_of};
 
-/// A source position, translated to a standby shard.
+/// A position in the source cluster, translated to a standby shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
-    /// The matching position in the standby shard. It separates the events up to the source position from the later
-    /// ones.
+    /// The matching position in the standby shard. Events up to here were at or before the source position,
+    /// and later ones were after it.
     pub position: u64,
-    /// Whether the event at the old position is in this shard, at `position`.
+    /// Whether the event at the source position was itself copied to this shard, where it is at `position`.
     pub is_exact: bool,
 }
 
@@ -35,8 +36,8 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Takes a stream of the source cluster's subscription store. Returns its generation number, and the name that the
-    /// stream has in the standby's `shard`.
+    /// Given a stream of the source cluster's subscription store, returns its generation number and its name
+    /// in the standby's `shard`.
     pub fn stream(old: &StreamName, shard: ShardId, shards: u32) -> Option<(u64, StreamName)> {
         let generation = generation_of(old)?;
         Some((generation, stream_of(generation, shard, shards)))
@@ -134,7 +135,7 @@ impl Handover {
         })
     }
 
-    /// The source positions that `finish` needs translated for this shard.
+    /// The source cluster's positions that the caller must translate for `shard`, and pass to `finish`.
     pub fn positions(&self, shard: ShardId) -> BTreeSet<u64> {
         let mut positions = BTreeSet::new();
         for cursor in self.cursors.iter().filter_map(|it| it.get(shard as usize)) {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::DeliveryError;
 
-/// How long a connection failure is cached for waiting callers.
+/// How long a failure to connect is cached, so that waiting callers share it instead of each trying again.
 const FAILURE_LIFETIME: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
@@ -25,7 +25,8 @@ impl<T> Connection<T> {
         Self(Mutex::new(None))
     }
 
-    /// The open connection if it `is_usable`, or else the result of `connect`.
+    /// Returns the open connection if `is_usable` accepts it, or a very recent failure to connect. Otherwise
+    /// runs `connect` and caches its result.
     pub(crate) async fn get(
         &self,
         is_usable: impl Fn(&T) -> bool,

@@ -39,7 +39,8 @@ pub(super) struct Kafka {
     settings: SinkSettings,
     discovery: Discovery,
     metadata: Connection<Metadata>,
-    /// Connections to the current leaders. A broker handles one request per connection at a time.
+    /// One connection to each broker that leads a partition. Each is locked, because a broker handles one
+    /// request per connection at a time.
     links: Mutex<BTreeMap<Address, Arc<tokio::sync::Mutex<Link>>>>,
 }
 
@@ -47,7 +48,7 @@ pub(super) struct Kafka {
 struct Metadata {
     /// The broker that supplied this metadata.
     source: Address,
-    /// Indexed by partition.
+    /// The leader of each partition, if it has one, indexed by partition.
     leaders: Vec<Option<Address>>,
     read: Instant,
     has_failed: AtomicBool,
@@ -143,7 +144,8 @@ impl Kafka {
                 return Err(DeliveryError::unavailable(reason));
             }
         }
-        // The connection is put back only after a response, so failures and timeouts close it.
+        // Take the connection out of `link`, and put it back only after a response. A failure or a timeout
+        // then drops it, which closes it.
         let open = link.broker.take();
         let attempt = async {
             // Brokers close idle connections, so reconnect if a reused one fails.
@@ -209,7 +211,8 @@ impl Sink for Kafka {
                     deliveries.push(Delivery::of(run.len(), outcome));
                     continue;
                 }
-                // The batch may be too large as a whole; single records show which one is refused.
+                // The broker refused the whole batch, perhaps only for its total size. Resend the messages one
+                // at a time, to find out which of them it refuses, if any.
                 let delivery = self.produce_singly(&metadata, partition, run).await;
                 if let Some(error) = &delivery.error {
                     outcomes.insert(partition, Err(error.clone()));
@@ -254,8 +257,9 @@ fn is_refusal(outcome: &Result<(), DeliveryError>) -> bool {
     matches!(outcome, Err(DeliveryError::Refused(_)))
 }
 
-/// The partition that Java's producer picks for a key: MurmurHash2 with Kafka's seed, without its
-/// sign bit. Other clients differ, and topics that are joined by key must agree.
+/// The partition that Java's producer picks for a key: MurmurHash2 with Kafka's seed, without its sign
+/// bit. Kafka clients differ in their hash. This follows Java's, because topics that are joined by key
+/// must be partitioned alike.
 fn partition_of(key: &[u8], partitions: usize) -> usize {
     const SEED: u32 = 0x9747_b28c;
     const MULTIPLIER: u32 = 0x5bd1_e995;

@@ -1,6 +1,7 @@
 //! NATS JetStream: one structured CloudEvent per message, with its id in `Nats-Msg-Id`.
 //!
-//! A server may refuse one message and accept the next, so an aggregate has one in flight at a time.
+//! A server may refuse one message and accept the next. To keep their order, each aggregate has only one message in
+//! flight at a time.
 
 pub(crate) mod client;
 

@@ -54,7 +54,8 @@ impl Sender {
         })
     }
 
-    /// Adds the file's headers, in place of any of the same names. Returns their values, which are secret.
+    /// Adds a default `User-Agent`, and the headers from `headers_file`, which replace any with the same name.
+    /// Returns the values from the file, which are secret.
     pub(crate) fn add_headers(&self, all: &mut HeaderMap) -> Vec<HeaderValue> {
         let agent = HeaderValue::from_static(concat!("phalanx/", env!("CARGO_PKG_VERSION")));
         all.entry(USER_AGENT).or_insert(agent);
@@ -69,7 +70,8 @@ impl Sender {
     }
 }
 
-/// The `Retry-After` delay. A date is relative to the response's `Date`, because clocks may differ.
+/// The `Retry-After` delay. If that header holds a date, the delay is measured from the response's `Date`
+/// header, because the server's clock may differ from ours.
 pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let date = headers.get(DATE).and_then(|it| it.to_str().ok());
     let date = date.and_then(|it| jiff::fmt::rfc2822::parse(it).ok());

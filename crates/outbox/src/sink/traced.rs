@@ -16,8 +16,9 @@ pub(super) struct Traced {
 }
 
 impl Traced {
-    /// Adds the `traceparent` header. If the trace is not sampled, the event's stored trace context is passed on
-    /// unchanged, so that the receiver does not sample it either.
+    /// Starts a span for one delivery attempt, and returns it with a copy of the message that has
+    /// `outgoing_trace` set. If the trace is not sampled, there is no span, and the event's stored trace
+    /// context is passed on unchanged, so that the receiver does not sample it either.
     fn start(&self, message: &Arc<Message>) -> (Arc<Message>, Option<Span>) {
         let Some(stored) = message.trace else {
             return (Arc::clone(message), None);

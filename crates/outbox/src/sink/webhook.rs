@@ -131,7 +131,7 @@ impl Sink for Webhook {
     }
 }
 
-/// Reads up to the size and time limits.
+/// Reads as much of the body as `MAX_RESPONSE_BYTES` and `RESPONSE_BODY_TIMEOUT` allow.
 async fn read_body(mut body: Incoming) -> Vec<u8> {
     let mut bytes = Vec::new();
     let read = async {

@@ -10,10 +10,11 @@ use super::reader::Message;
 use crate::source_state::ShardPositions;
 
 pub trait SourceInbox: Debug + Send + Sync {
-    /// Applies messages of one partition. No aggregate gets a command while an earlier one for it has no outcome.
+    /// Applies messages of one partition. A command is sent to an aggregate only once all earlier commands
+    /// for that aggregate have an outcome.
     ///
     /// Returns an outcome for at least the first message, and that outcome is never [`MessageOutcome::Postponed`].
-    /// Also returns the highest position of a stored outcome in each shard.
+    /// Also returns, for each shard, the highest log position at which an outcome is stored.
     fn apply<'a>(
         &'a self,
         inbox: &'a str,
@@ -31,7 +32,7 @@ pub struct SourceMessage {
     /// The Kafka record's key, or the NATS subject.
     pub key: Option<Bytes>,
     pub headers: Vec<(String, Bytes)>,
-    /// `None` for a tombstone.
+    /// `None` for a Kafka tombstone: a record whose value is null.
     pub body: Option<Bytes>,
 }
 

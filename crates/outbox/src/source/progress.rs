@@ -1,6 +1,7 @@
 //! Tracks a source's offsets and problems, and decides what to read and what to park. It does no I/O.
 //!
-//! Invariant: an offset passes only messages that are handled, ignored or parked, unless an operator accepts a gap.
+//! Invariant: an offset moves past a message only once it is handled, ignored or parked, unless an operator accepts
+//! the loss of messages with `accept_gap`.
 
 #[cfg(test)]
 mod tests;
@@ -32,11 +33,12 @@ pub(super) struct Partition {
     /// A fetch has found that the broker dropped the messages before this offset.
     dropped_before: u64,
     pub(super) blocker: Option<Blocker>,
-    /// The messages after the offset that need no more work.
+    /// The offsets of messages that are already handled, ignored or parked, but lie beyond the partition's
+    /// stored offset.
     finished: BTreeSet<u64>,
-    /// When each waiting message was first rejected.
+    /// When each message that awaits a retry got its first retryable rejection, keyed by offset.
     rejected_at: BTreeMap<u64, Instant>,
-    /// When the last message that was read was last compared with the broker's.
+    /// When the partition's `last_read` message was last checked against the broker's copy.
     verified_at: Option<Instant>,
 }
 
@@ -75,7 +77,7 @@ impl Progress {
         }
     }
 
-    /// Why the stored offsets do not apply to the broker's topic.
+    /// If the topic was replaced or truncated, returns why the stored offsets no longer apply to it.
     pub(super) fn replaced(&self) -> Option<String> {
         let truncated = self.stored.header.truncated.as_ref();
         self.mismatch.as_ref().or(truncated).cloned()
@@ -146,8 +148,8 @@ impl Progress {
         if self.mismatch.is_some() {
             return;
         }
-        // Forget the stored topic id if the broker reports none. The same NATS stream may report a different id later,
-        // which must not look as if it had been recreated.
+        // If the broker reports no topic id, this forgets the stored one. After such a report, the same NATS
+        // stream may come back with a different id, and must not be mistaken for a recreated stream.
         self.stored.header.identity.clone_from(&topic.identity);
         for bounds in &topic.partitions {
             self.partitions.entry(bounds.partition).or_default().end = bounds.end;
@@ -199,7 +201,8 @@ impl Progress {
         self.partitions.entry(partition).or_default().blocker = blocker;
     }
 
-    /// The message to compare with the broker's before the result of a fetch is used, if a comparison is due.
+    /// Returns the last message read from the partition, which the caller must check against the broker's copy
+    /// before it uses a fetch's result. `None` if nothing was read, or an idle partition was checked recently.
     pub(super) fn message_to_verify(&self, partition: u32, is_idle: bool) -> Option<Fingerprint> {
         let verified_at = self.partitions.get(&partition)?.verified_at;
         if is_idle && verified_at.is_some_and(|it| it.elapsed() < IDLE_VERIFY_INTERVAL) {
@@ -252,8 +255,8 @@ impl Progress {
         has_added
     }
 
-    /// Parks the waiting messages that the broker has deleted, and returns whether there were any. This must succeed
-    /// before `advance` gets `fetched`, or the offset would pass them.
+    /// Parks the messages that the broker deleted while they awaited a retry, and returns whether there were
+    /// any. This must succeed before `fetched` is passed to `advance`, which would otherwise skip them.
     pub(super) fn park_deleted(
         &mut self,
         partition: u32,

@@ -47,7 +47,8 @@ pub(crate) struct Topic {
     pub(crate) partitions: Vec<Bounds>,
 }
 
-/// The offsets that can be read in a partition. In a stream, they are sequence numbers and start at 1.
+/// The range of offsets that can be read in a partition. In a JetStream stream, offsets are sequence
+/// numbers and start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Bounds {
     pub(crate) partition: u32,
@@ -90,7 +91,7 @@ pub(crate) struct Message {
     pub(crate) key: Option<Bytes>,
     /// Names keep their case and may repeat. Headers whose value is null are left out.
     pub(crate) headers: Vec<(String, Bytes)>,
-    /// `None` for a tombstone.
+    /// `None` for a Kafka tombstone: a record whose value is null.
     pub(crate) body: Option<Bytes>,
 }
 
@@ -104,7 +105,7 @@ impl Message {
         }
     }
 
-    /// Whether this is a different message at the offset of `read`.
+    /// Whether this message has the same offset as `read`, which was read earlier, but another fingerprint.
     fn replaces(&self, read: Fingerprint) -> bool {
         self.offset == read.offset && self.fingerprint() != read
     }
@@ -135,7 +136,7 @@ impl From<DeliveryError> for ReadError {
 trait Backend: Debug + Send + Sync {
     fn describe(&self) -> BoxFuture<'_, Result<Topic, ReadError>>;
 
-    /// Also returns the identity of the topic that the messages came from.
+    /// Reads messages from `offset` on, and returns them with the identity of the topic that they came from.
     fn fetch(
         &self,
         partition: u32,
@@ -174,7 +175,7 @@ impl Reader {
 
     /// Reads from `offset` on. If there is nothing to read, it waits for up to [`LONG_POLL`].
     ///
-    /// If the topic has been replaced, this fails until `describe` has told the caller so.
+    /// If the topic has been replaced, this fails until the caller has seen the new identity through `describe`.
     pub(crate) async fn fetch(&self, partition: u32, offset: u64) -> Result<Fetched, ReadError> {
         let expected = self.described.lock().clone();
         let first = self.backend.fetch(partition, offset);
@@ -186,8 +187,8 @@ impl Reader {
         Ok(fetched)
     }
 
-    /// Fails with [`ReadError::Diverged`] if the partition now ends before a message that was read earlier, or has
-    /// something else at its offset. A message that retention or compaction has deleted passes the check.
+    /// Checks `read`, a message that was read earlier. Fails with [`ReadError::Diverged`] if the partition now
+    /// ends before it, or has something else at its offset. Succeeds if retention or compaction has deleted it.
     pub(crate) async fn verify(&self, partition: u32, read: Fingerprint) -> Result<(), ReadError> {
         let first = self.backend.verify(partition, read);
         retry_once(first, self.backend.verify(partition, read)).await

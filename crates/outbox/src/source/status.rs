@@ -77,7 +77,7 @@ pub struct SourcePartition {
 }
 
 impl SourceStatus {
-    /// A status that has only what the settings say.
+    /// A status with only the fields that come from the settings filled in.
     pub(super) fn configured(name: &str, settings: &SourceSettings) -> Self {
         Self {
             name: name.to_owned(),
@@ -93,7 +93,7 @@ impl SourceStatus {
         }
     }
 
-    /// Sets the state, unless the current one takes precedence.
+    /// Sets the state and its reason, but only if `state` comes later in `SourceState` than the current one.
     pub(super) fn report(&mut self, state: SourceState, reason: String) {
         if state > self.state {
             (self.state, self.reason) = (state, Some(reason));

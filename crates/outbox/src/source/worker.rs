@@ -55,7 +55,8 @@ pub(super) struct Worker {
     source: Arc<Source>,
     store: Arc<tokio::sync::Mutex<Store>>,
     pub(super) progress: Mutex<Progress>,
-    /// A partition holds a permit from its fetch until it has recorded the outcomes.
+    /// Limits the partitions in progress. Each holds a permit from the start of a fetch until the outcomes of
+    /// the fetched messages are recorded.
     permits: Semaphore,
     /// Wakes the partitions' tasks after each refresh of the topic's metadata, and after each operator request. The
     /// value is `false` until the first refresh.
@@ -131,8 +132,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Moves the offsets back after a recovery from a lost quorum. A recovery keeps the stored offsets, but may lose
-    /// the end of any shard's log, and with it the outcomes of messages. Gap records then fill the lost positions.
+    /// After the cluster has recovered from a lost quorum, moves the offsets back so that messages whose
+    /// outcomes were lost are read again. A recovery keeps the stored offsets, but may lose the end of any
+    /// shard's log. It fills the lost positions with gap records, which is how the loss is detected here.
     async fn rewind_after_recovery(&self) -> Result<(), Failure> {
         let (context, current) = (&self.deps.context, Some(self.deps.timeline.start()));
         if self.progress.lock().stored.header.timeline == current {
@@ -212,13 +214,14 @@ impl Worker {
             progress.partitions.get(&partition)?,
             progress.stored.offset(partition),
         );
-        // If permits are scarce, an idle partition must not hold one while it waits for a message.
+        // With more partitions than permits, do not long-poll idle ones: each would hold a permit while it waits.
         let may_poll = progress.partitions.len() <= CONCURRENT_PARTITIONS as usize;
         let is_due = may_poll || state.end != offset || state.blocker.is_some();
         (is_due && progress.blocker().is_none()).then_some(offset)
     }
 
-    /// Returns whether all fetched messages are finished.
+    /// Fetches from a partition and applies the messages. Returns whether all of them were handled, ignored or
+    /// parked.
     async fn fetch_and_apply(&self, partition: u32, must_save: &mut bool) -> bool {
         let _permit = self.permits.acquire().await;
         let Some(offset) = self.next_offset(partition) else {
@@ -358,8 +361,8 @@ impl Worker {
 
     async fn retry(&self, id: &str) -> Result<(), SourceError> {
         let (partition, offset) = self.find_parked(id)?;
-        // Refuse until `rewind_after_recovery` has run. It checks only the highest stored position of each shard, so
-        // the position that a retry adds would hide the lost ones.
+        // Refuse until `rewind_after_recovery` has run. It detects losses by looking at the highest position that
+        // the source depends on in each shard. A retry would add a higher, intact position, and so hide a loss.
         if self.progress.lock().stored.header.timeline != Some(self.deps.timeline.start()) {
             return Err(
                 not_ready("the source is still checking its offsets after a recovery").into(),

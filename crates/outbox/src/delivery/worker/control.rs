@@ -28,7 +28,7 @@ impl Worker<'_> {
             }
             Control::Acknowledge(ack, responder) => {
                 let result = self.end_lease(&ack).await;
-                // Refill now, in case the next pull is non-blocking.
+                // Refill the window before replying, so that an immediate non-blocking pull finds messages.
                 self.reader.read_backlogs(&mut self.window).await?;
                 self.respond(responder, result);
             }
@@ -68,7 +68,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Stops sending, and waits for in-flight deliveries.
+    /// Stops sending for `time`, or permanently if it is `None`. Waits up to `STOP_TIMEOUT` for in-flight
+    /// deliveries.
     async fn stop(&mut self, time: Option<Duration>) -> Result<(), WorkerError> {
         if self.is_stopped {
             return Ok(());
@@ -96,7 +97,7 @@ impl Worker<'_> {
         Ok(parked)
     }
 
-    /// Publishes progress first, so the caller sees it with the reply.
+    /// Updates `Progress` before replying, so that the caller never reads progress older than the reply.
     fn respond<T>(&self, responder: Responder<T>, result: Result<T, OutboxError>) {
         self.report();
         drop(responder.send(result));

@@ -8,7 +8,8 @@ use crate::delivery::task::WorkerError;
 use crate::erasures::Erased;
 
 impl Worker<'_> {
-    /// Does nothing unless the shard has a new erasure, or the worker has just started.
+    /// Drops the data that this worker holds for erased aggregates. It checks only after a new erasure in
+    /// the shard, and once when the worker starts.
     pub(super) async fn drop_erased(&mut self) -> Result<(), WorkerError> {
         let (erasures, shard) = (&self.deps.context.erasures, self.deps.shard);
         let newest = Some(*self.newest_erasure.borrow());
@@ -36,7 +37,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Counts the events that were dropped since the last call, and lets the checkpoint pass them.
+    /// Adds the erased events dropped since the last call to the metric, and schedules a checkpoint so that
+    /// it can move past them.
     pub(super) fn count_erased(&mut self) {
         let dropped = self.window.take_erased() + self.reader.mapper.take_erased();
         if dropped > 0 {

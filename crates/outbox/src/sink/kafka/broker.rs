@@ -33,7 +33,7 @@ use super::super::{SetupError, read_secret};
 use super::key;
 use crate::message::{MEDIA_TYPE, Message};
 
-/// This also limits the size of a record batch that a source can fetch.
+/// The size limit of a broker's response, and therefore of a record batch that a source can fetch.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// `acks` for all in-sync replicas.
 const ALL_REPLICAS: Int16 = Int16(-1);
@@ -110,7 +110,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Unpin> Socket for T {}
 
-/// A broker's response to batches.
+/// A broker's response to a produce request.
 #[derive(Debug)]
 pub(super) struct Produced {
     /// Each partition's error, or `None` if the broker stored the partition's batch.
@@ -122,7 +122,7 @@ pub(super) struct Produced {
 /// A topic's metadata from one broker.
 #[derive(Debug)]
 pub(crate) struct Topic {
-    /// The leader of each partition, if it has one; never an empty list.
+    /// The leader of each partition, or `None` for a partition without one. The list is never empty.
     pub(crate) leaders: Vec<Option<Address>>,
     /// The brokers that hold any partition.
     pub(super) replicas: BTreeSet<Address>,
@@ -155,7 +155,8 @@ impl Broker {
         Ok(Self(messenger))
     }
 
-    /// With `may_create`, this creates the topic if the broker has auto-creation enabled.
+    /// Fetches the topic's metadata. With `may_create`, a broker with auto-creation enabled creates a missing
+    /// topic.
     pub(crate) async fn topic(&self, topic: &str, may_create: bool) -> Result<Topic, BrokerError> {
         let name = String_(topic.to_owned());
         let request = MetadataRequest {

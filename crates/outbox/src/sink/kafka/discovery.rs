@@ -1,7 +1,8 @@
-//! Chooses the brokers that are asked for a topic's leaders.
+//! Chooses which brokers to ask for the leaders of a topic's partitions.
 //!
-//! A broker that is cut off from its cluster keeps answering with the leaders that it last knew, and the metadata
-//! that rskafka reads has no leader epochs. So after a failure other brokers are asked, until all have had their turn.
+//! A broker that is cut off from its cluster keeps answering with outdated leaders. The metadata that rskafka reads has
+//! no leader epochs, so such an answer cannot be recognized. After a failure, the next lookup therefore avoids the
+//! brokers involved, until no others are left to ask.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::super::{DeliveryError, within};
 use super::broker::{Address, Broker, BrokerError, Topic};
 use super::failed;
 
-/// An auto-created topic appears a moment after the request.
+/// How long to wait before asking again for a missing topic, since auto-creation takes a moment.
 const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Default)]
@@ -23,7 +24,8 @@ pub(crate) struct Discovery {
     may_create: bool,
     /// The brokers that hold a partition of the topic, according to the last metadata response.
     replicas: Mutex<BTreeSet<Address>>,
-    /// Leaders that have failed, and the brokers that named them.
+    /// The brokers to avoid in lookups: partition leaders that have failed, and the brokers that reported
+    /// them as leaders.
     suspects: Mutex<BTreeSet<Address>>,
 }
 
@@ -44,7 +46,8 @@ impl Discovery {
         *self.suspects.lock() = BTreeSet::from([broker.clone()]);
     }
 
-    /// Returns the metadata and its source. Suspects are queried only if no other broker responds.
+    /// Returns the broker that answered, and the topic's metadata. `suspects` are asked only if no other
+    /// broker responds.
     pub(crate) async fn read(
         &self,
         settings: &SinkSettings,

@@ -16,8 +16,8 @@ use super::super::{DeliveryError, SetupError};
 const SILENT_PINGS: u32 = 3;
 const MIN_PING_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_PING_INTERVAL: Duration = Duration::from_secs(5);
-/// A client reconnects automatically, even to discovered servers, but keeps its original credentials and hides failure
-/// reasons. After this many attempts it is replaced.
+/// After this many failed reconnects, the `async_nats` client is replaced. It reconnects by itself, even to
+/// servers that it has discovered, but it keeps its original credentials and does not say why it fails.
 const MAX_RECONNECTS: usize = 10;
 const LOST: &str = "the connection to NATS is lost";
 
@@ -73,9 +73,9 @@ impl Health {
         let next = match event {
             Event::Connected => Self::Up,
             Event::Disconnected => Self::Reconnecting,
-            // Replace the connection on any server error. If permission to publish is denied, this error arrives
-            // instead of a reply. If the subscription to the reply inbox is denied, it arrives only once, and only a
-            // new connection subscribes again.
+            // Replace the connection on any server error. If publishing is denied, the error arrives instead
+            // of a reply. If subscribing to the reply inbox is denied, the error arrives only once, and the
+            // subscription is not tried again except on a new connection.
             Event::ServerError(error) => Self::Ended(error.to_string()),
             Event::ClientError(ClientError::MaxReconnects) => Self::Ended(LOST.to_owned()),
             _ => return false,
@@ -121,7 +121,7 @@ impl Client {
             .max_reconnects(MAX_RECONNECTS.max(settings.servers.len()))
             .tls_client_config(tls);
         let has_tls_url = settings.servers.iter().any(|it| it.starts_with("tls://"));
-        // A TLS configuration alone makes the client insist on TLS.
+        // Setting `tls_client_config` makes the client require TLS, unless it is explicitly made optional.
         let options = match settings.uses_tls() || has_tls_url {
             true => options.require_tls(true),
             false => options.tls_optional(),
@@ -165,7 +165,8 @@ impl Client {
     }
 }
 
-/// Rejects a `.creds` file: used as a token, it would send its private key to the server.
+/// Parses a token file. Rejects a `.creds` file given by mistake, because sending it as a token would
+/// reveal its private key to the server.
 fn token(text: &str) -> Result<String, Expected> {
     let expected = "a token; to use a `.creds` file, set `credentials_file` instead";
     match creds(text) {

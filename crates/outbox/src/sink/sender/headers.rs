@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use phalanx_base::util::secret::Expected;
 use phalanx_net::webhook_signature::{ID, SIGNATURE, TIMESTAMP};
 
-/// Headers that describe the message itself.
+/// Headers that the node sets for each request, and that the file therefore must not contain.
 const RESERVED: [&str; 5] = [
     "content-length",
     "transfer-encoding",

@@ -9,7 +9,7 @@ use http::{HeaderValue, Uri};
 /// The maximum length of an excerpt. It leaves room for the HTTP status in a dead letter's reason.
 const MAX_CHARS: usize = 200;
 const MASK: &str = "***";
-/// Masking a shorter text, such as the path `/` or the value `1`, would only garble the answer.
+/// Shorter texts, such as the path `/` or the value `1`, are not masked: that would only garble the answer.
 const MIN_SECRET_BYTES: usize = 4;
 /// Shorter path or query parts are assumed not to be secrets.
 const MIN_URL_TOKEN_BYTES: usize = 12;

@@ -45,7 +45,7 @@ pub(super) struct Kafka {
 struct Metadata {
     /// The broker that supplied this metadata.
     source: Address,
-    /// Indexed by partition.
+    /// The leader of each partition, if it has one, indexed by partition.
     leaders: Vec<Option<Address>>,
     read: Instant,
     is_outdated: AtomicBool,
@@ -102,7 +102,8 @@ impl Kafka {
         within(self.settings.timeout(), metadata).await
     }
 
-    /// Runs `exchange` on a connection of its own. The connection is reused only if the exchange succeeds.
+    /// Runs `exchange` on a connection that nothing else is using. The connection is kept for reuse only if
+    /// the exchange succeeds.
     async fn call<T, F>(
         &self,
         metadata: &Metadata,
@@ -208,7 +209,7 @@ impl Backend for Kafka {
                 return Err(ReadError::Unavailable(reason));
             };
             if batches.end.is_none() {
-                // A throttled response has no offsets, and must not look like a partition without lag.
+                // A throttled response has no end offset. Ask for it, or the partition would seem to have no lag.
                 let bounds = self.bounds(&metadata, leader, vec![partition]).await?;
                 batches.end = bounds.first().map(|it| it.end);
             }

@@ -4,8 +4,8 @@
 //! leader for a single message. That is also the fallback if the consumer delivers nothing although the stream has
 //! more messages.
 //!
-//! Subjects are filtered here. With a filter on the server, the offset would not advance past other subjects, and their
-//! expiry would look like lost messages.
+//! Subjects are filtered here, not on the server. With a server-side filter, the offset would not advance past messages
+//! on other subjects, and when those expired, the source would seem to have lost messages.
 
 mod api;
 mod consumer;
@@ -27,10 +27,11 @@ pub(super) struct Nats {
     api: Api,
     name: String,
     subjects: Vec<String>,
-    /// A fetch takes the consumer out while it pulls, so that a cancelled or failed pull abandons it.
+    /// The idle consumer. A fetch removes it while pulling, and puts it back only on success, so a cancelled
+    /// or failed pull abandons it.
     consumer: Mutex<Option<Consumer>>,
-    /// The offsets at which the next fetch may create a consumer. The range is empty after a failed pull, so that a
-    /// message which no consumer can deliver is read singly.
+    /// The offsets at which the next fetch may create a consumer. The range is empty after a failed pull, so
+    /// that the next fetch requests the message directly, in case no consumer can deliver it.
     consumer_starts: Mutex<Range<u64>>,
 }
 
@@ -45,7 +46,8 @@ impl Nats {
         })
     }
 
-    /// Reads through a consumer if this fetch continues or repeats the previous one, or has to wait for new messages.
+    /// Reads through a consumer if this fetch continues or repeats the previous one, or has to wait for new
+    /// messages. Otherwise returns no messages.
     async fn pull(&self, offset: u64, end: u64) -> Result<Vec<Message>, ReadError> {
         let starts = std::mem::take(&mut *self.consumer_starts.lock());
         let current = self.consumer.lock().take_if(|it| it.can_continue(offset));
@@ -104,7 +106,8 @@ impl Backend for Nats {
                 messages.push(message);
             }
             let next = messages.last().map_or(bounds.end, |last| last.offset + 1);
-            // The server skips missing messages silently. Make sure that retention did not overtake this fetch.
+            // The server skips missing messages silently. If any were skipped, check that retention did not
+            // delete the messages at `offset` during this fetch.
             if offset + messages.len() as u64 != next {
                 self.api.stream_info().await?.bounds()?.check(offset)?;
             }
@@ -126,7 +129,8 @@ impl Backend for Nats {
     fn verify(&self, _partition: u32, read: Fingerprint) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(async move {
             let offset = read.offset;
-            // Get the end first, or a stream that grows in between would make a lost message look deleted.
+            // Get the stream's end before the message. In the other order, a truncated stream could grow past
+            // `offset` in between, and the lost message would be mistaken for one that was deleted normally.
             let end = self.api.stream_info().await?.bounds()?.end;
             let found = self.api.message_at(offset).await?;
             if found.map_or(end <= offset, |it| it.replaces(read)) {

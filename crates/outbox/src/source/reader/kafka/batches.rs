@@ -17,7 +17,8 @@ const MAX_BATCH_BYTES: usize = 64 << 20;
 const TOO_LARGE: &str = "the batch is larger than 64 MiB when decompressed";
 /// Decoding stops once the messages occupy this much memory. The next fetch continues there.
 const MAX_DECODED_BYTES: usize = 4 * FETCH_BYTES;
-/// Further headers of a record are ignored, since each takes far more space in memory than in a batch.
+/// A record's headers beyond this number are ignored, since each takes far more space in memory than in a
+/// batch.
 const MAX_HEADERS: i64 = 1000;
 
 // These are the bits of a batch's attributes.
@@ -29,7 +30,8 @@ const CONTROL: u16 = 0x20;
 /// One partition's part of a fetch response.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Batches {
-    /// The first batch may start before the requested offset, and the last one may be cut short.
+    /// The encoded record batches. The first may start before the requested offset, and the last may be cut
+    /// short.
     pub(super) bytes: Bytes,
     /// The first offset and the producer of each aborted transaction that overlaps these batches.
     pub(super) aborted: BTreeSet<(u64, i64)>,
@@ -66,14 +68,16 @@ impl Batches {
         })
     }
 
-    /// Checks that nothing else has taken the offset of `read`. The batches must have been fetched from that offset.
+    /// Checks that `read`, a message that was read earlier, has not been replaced by another at its offset.
+    /// These batches must have been fetched from that offset.
     pub(super) fn verify(mut self, read: Fingerprint) -> Result<(), ReadError> {
         let offset = read.offset;
         let Ok((base, batch)) = split_batch(&mut self.bytes) else {
             if self.end > Some(offset) {
                 return Ok(());
             }
-            // This proves no loss: the response may be throttled, or a new leader's last stable offset may lag.
+            // An empty response does not prove that the message is lost: the response may be throttled, or a
+            // new leader's last stable offset may lag.
             let reason =
                 format!("the broker did not return offset {offset}, which was read before");
             return Err(ReadError::Unavailable(reason));
@@ -134,7 +138,7 @@ impl Decoder {
             return Err(invalid("the batch's checksum does not match its contents"));
         }
         let attributes = batch.try_get_u16()?;
-        // Compaction removes records, but keeps the batch's last offset.
+        // Compaction removes records but keeps the batch's last offset, so use that instead of the count.
         let end = base.saturating_add(u64::from(batch.try_get_u32()?) + 1);
         let (base_time_ms, max_time_ms) = (batch.try_get_i64()?, batch.try_get_i64()?);
         let producer = batch.try_get_i64()?;
@@ -168,7 +172,8 @@ impl Decoder {
         Ok(())
     }
 
-    /// This must be called for every batch in order, because it tracks where transactions start and end.
+    /// Whether a batch holds committed records, rather than a transaction marker or aborted records. Call this
+    /// for every batch in order, because it tracks where transactions start and end.
     fn is_committed_data(&mut self, attributes: u16, producer: i64, end: u64) -> bool {
         while let Some(&(first_offset, owner)) = self.aborted.first()
             && first_offset < end

@@ -1,7 +1,7 @@
 //! The requests that a consumer makes of a Kafka broker.
 //!
-//! rskafka implements `Fetch` and `Metadata` only up to version 4. Both are encoded here in version 10, which is the
-//! first to allow zstd and the first to report topic ids, respectively.
+//! rskafka implements `Fetch` and `Metadata` only up to version 4, so both are encoded here in version 10. That is the
+//! first version in which `Fetch` allows zstd, and in which `Metadata` reports topic ids.
 
 use std::io::{self, Read};
 

@@ -18,7 +18,8 @@ use super::super::{Bounds, Identity, Message, ReadError};
 use crate::sink::nats::client::{Client, Connected};
 use crate::sink::{DeliveryError, SetupError, within};
 
-/// In a cluster, a stream and its messages may get their times from different servers.
+/// The tolerance when comparing a stream's creation time with the times of its messages. In a NATS cluster,
+/// they may come from different servers' clocks.
 const MAX_CLOCK_SKEW_MS: i64 = 1000;
 
 #[derive(Debug)]
@@ -171,8 +172,8 @@ pub(super) struct StoredMessage {
 }
 
 impl StoredMessage {
-    /// Accepts any header bytes. The client drops its connection when a consumer delivers malformed headers, so such
-    /// a message can only be read this way.
+    /// Decodes the message, tolerating malformed headers. `async_nats` drops its connection when a consumer
+    /// delivers such headers, so such a message can be read only through `STREAM.MSG.GET` and this function.
     pub(super) fn decode(self) -> Result<Message, base64::DecodeError> {
         let block = STANDARD.decode(&self.hdrs)?;
         let mut headers = Vec::new();

@@ -1,7 +1,7 @@
 //! A temporary pull consumer without acknowledgements, which the server removes when it is no longer used.
 //!
-//! NATS may lose deliveries, for example during a reconnect. The server numbers them, and a consumer is abandoned at
-//! the first number that is out of sequence.
+//! NATS may lose deliveries, for example during a reconnect. The server numbers its deliveries, so the consumer is
+//! abandoned as soon as one arrives out of sequence.
 
 use std::time::Duration;
 
@@ -118,10 +118,11 @@ impl Consumer {
                 Ok(_) => break Some(unavailable("the JetStream consumer did not answer")),
                 Err(error) => break Some(ReadError::from(error)),
             };
-            // Only the status that ends a pull has no reply subject.
+            // Every delivery has a reply subject, so this is the status message that ends the pull.
             if reply.reply.is_none() {
                 let status = reply.status.unwrap_or(StatusCode::OK).as_u16();
-                // After some messages, 409 means that the next one would exceed `max_bytes`.
+                // 404 and 408 end a pull normally. So does 409 once messages have arrived: it then means that
+                // the next one would exceed `max_bytes`.
                 if matches!(status, 404 | 408) || (status == 409 && !messages.is_empty()) {
                     break None;
                 }
