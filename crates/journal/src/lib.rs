@@ -98,7 +98,8 @@ pub enum Storage {
 pub struct Journal(Arc<Inner>);
 
 struct Inner {
-    // Fields drop in this order: the threads are joined, then the disk closes, then the lock is released.
+    // Fields drop in declaration order: the threads are joined, then the disk in `shared` closes, and last
+    // `directory` releases the data directory's lock.
     threads: Mutex<Vec<JoinHandle<()>>>,
     shared: Arc<Shared>,
     pool: ReadPool,
@@ -116,7 +117,7 @@ impl fmt::Debug for Journal {
 }
 
 impl Journal {
-    /// Opens or formats a journal, checks every shard's end, and starts the writer.
+    /// Opens or formats a journal, checks the end of every shard's log, and starts the writer.
     ///
     /// # Errors
     /// [`OpenError`] when nothing can be served. Damage to a single shard only takes that shard out of service:
@@ -238,7 +239,7 @@ impl Journal {
         });
     }
 
-    /// Saves Raft's last purged log id. Nothing is removed: the log is the event log.
+    /// Saves Raft's last purged log id. No entries are removed, because the Raft log is also the event store.
     pub fn save_purged(&self, shard: ShardId, purged: Bytes, done: Done) {
         self.log_work(shard, done, |_, log| {
             log.purged = Some(purged.clone());
@@ -246,7 +247,7 @@ impl Journal {
         });
     }
 
-    /// Removes the entries after `last_kept`, or all of them.
+    /// Removes the entries after the index `last_kept`, or all entries if it is `None`.
     pub fn truncate_after(&self, shard: ShardId, last_kept: Option<u64>, done: Done) {
         let shared = &self.0.shared;
         self.log_work(shard, done, |state, log| {
@@ -285,7 +286,8 @@ impl Journal {
         });
     }
 
-    /// Queues log work in the order in which the shard's state changed.
+    /// Runs `change` on the shard's log state, and queues the disk write that it returns. Both happen under the
+    /// log's lock, so writes are queued in the order of the changes.
     fn log_work(
         &self,
         shard: ShardId,
@@ -363,7 +365,7 @@ impl Journal {
         }
     }
 
-    /// Whether a damaged database was [set aside](JournalOptions::is_replicated) and is still there.
+    /// Whether the quarantine directory holds a [damaged database](JournalOptions::is_replicated).
     #[must_use]
     pub fn has_set_aside(&self) -> bool {
         let directory = self.0.directory.as_ref();
@@ -521,8 +523,8 @@ impl Journal {
         self.0.shared.is_full()
     }
 
-    /// Whether replication to this replica should pause. It should if the replica is replaceable and the disk
-    /// reserve is nearly used up, since other shards need the remaining space.
+    /// Whether replication to the local replica of `shard` should pause, to leave the remaining disk space to other
+    /// shards. True if the disk reserve is nearly used up and the shard can keep running without this replica.
     #[must_use]
     pub fn must_spare(&self, shard: ShardId) -> bool {
         let shared = &self.0.shared;
@@ -531,8 +533,8 @@ impl Journal {
             && state.is_some_and(|state| state.is_replaceable.load(Ordering::Relaxed))
     }
 
-    /// Sets whether most of a shard's voters are out of space. Commands must then be refused, regardless of
-    /// local space.
+    /// Sets whether full disks leave the shard without a quorum of voters that can append. Commands must then be
+    /// refused, even if this node has space.
     pub fn set_short(&self, shard: ShardId, is_short: bool) {
         if let Some(state) = self.0.shared.shard(shard) {
             state.is_short.store(is_short, Ordering::Relaxed);
@@ -555,8 +557,8 @@ impl Journal {
         self.0.shared.clock.time_of_day()
     }
 
-    /// Sets how far the local clock is ahead of the slowest member's clock, by which idempotency keys expire.
-    /// Set `awaits` to suspend expiry while some member's time is unknown.
+    /// Sets how far the local clock is ahead of the slowest member's clock. Idempotency keys expire by that slowest
+    /// clock. Pass `awaits = true` to suspend expiry while some member's time is unknown.
     pub fn set_clock_lead(&self, lead: Duration, awaits: bool) {
         self.0.shared.clock.set_lead(lead, awaits);
     }
@@ -567,7 +569,7 @@ impl Journal {
         self.0.shared.writer.sync_lasts()
     }
 
-    /// Checks free space. Only needed without a writer thread.
+    /// Checks the free disk space. Callers need this only in simulations, where no writer thread does it.
     pub fn look_for_space(&self) {
         self.0.shared.writer.look_for_space(&self.0.shared);
     }
@@ -617,7 +619,7 @@ impl Inner {
             return;
         }
         for thread in threads {
-            // A callback may hold the last clone; the writer cannot wait for itself.
+            // If a `Done` callback drops the last `Journal`, this runs on a writer thread, which cannot join itself.
             if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
                 phalanx_base::error!("the journal's writer panicked");
             }

@@ -1,11 +1,11 @@
 //! Opens the journal: locks the directory, opens the disk, and checks that each shard still has all
 //! acknowledged data.
 //!
-//! A shard is refused if its log or votes end before the high-water mark, its tail is corrupt, or
-//! its index does not match its log. Opening fails altogether if the disk cannot be read for these
+//! A shard is taken out of service if its log or votes end before the high-water mark, its log's tail is
+//! corrupt, or its index does not match its log. Opening fails altogether if the disk cannot be read for these
 //! checks.
 //!
-//! Invariant: a refused shard keeps its mark, so it stays refused after a restart.
+//! Invariant: such a shard keeps its high-water mark, so it stays out of service after a restart.
 
 mod builds;
 pub(super) mod directory;
@@ -59,7 +59,7 @@ pub(crate) struct Opened {
     pub(crate) incarnation: Uuid,
     pub(crate) layout: Layout,
     pub(crate) builds: Builds,
-    /// Dropped last: it holds the lock.
+    /// Must be dropped after `disk`, because it holds the data directory's lock.
     pub(crate) directory: Option<Directory>,
 }
 
@@ -88,8 +88,8 @@ fn open_or_quarantine(
 ) -> Result<RocksDisk, OpenError> {
     let open = |directory: &Directory| {
         let mark = directory.mark_file()?;
-        // A killed process may have left the high-water mark's newest slot unsynced. Sync it before the other
-        // is overwritten, so that one survives a power loss.
+        // A killed process may have left the high-water mark's newest slot unsynced. Sync it before the other slot
+        // is overwritten, so that a power loss leaves at least one valid slot.
         mark.sync_data()
             .map_err(|error| io(&options.data_dir, error))?;
         RocksDisk::open(options, directory.database(), mark, clock)
@@ -200,7 +200,8 @@ fn load_shard(disk: &dyn Disk, id: ShardId, mark: ShardMark) -> Result<Shard, Op
     let shard = Shard::new(id, LogState::default(), 0);
     match error.report(&shard) {
         JournalError::Corrupt { .. } => Ok(shard),
-        // Fail startup: an I/O error triggers no repair, so the shard would stay unavailable until a restart.
+        // Fail startup. Unlike corruption, an I/O error triggers no repair, so if the node started anyway, the
+        // shard would stay unavailable until the next restart.
         JournalError::Io(source) => Err(OpenError::Unreadable { shard: id, source }),
     }
 }
@@ -243,7 +244,7 @@ pub(crate) fn check_shard(
         return Err(damage("the log", reason));
     }
     let first = first_index.unwrap_or(end);
-    // Each entry after the first is also checked against its predecessor's positions.
+    // Reading the log's last entries verifies them, including that their positions have no gaps.
     let tail_from = end.saturating_sub(VERIFIED_TAIL).max(first);
     let tail = read_rows(disk, id, tail_from..end, usize::MAX)?;
     let applied = read_applied(disk, id)?;

@@ -28,7 +28,7 @@ use super::write::queue::{LogWork, LogWorkKind, ReplicaEpoch};
 use super::write::shard::Shard;
 use super::write::shared::Shared;
 
-/// A scan that changes nothing saves its cursor after this many bytes.
+/// While a purge scan finds nothing to redact, it saves its cursor only after reading this many bytes.
 const SAVE_INTERVAL_BYTES: usize = 64 << 20;
 
 impl Journal {
@@ -72,17 +72,18 @@ impl Journal {
     }
 }
 
-/// A journal's purge state. `Journal::reclaim` locks it too, to avoid copying an old row over a redacted one.
+/// A journal's purge state. `Journal::reclaim` also takes its mutex, so that reclaiming cannot copy an old row over
+/// one that the purge has just redacted.
 #[derive(Debug, Default)]
 pub(crate) struct Purger {
-    /// Writes that are queued and not yet synced.
+    /// The number of purge writes that are queued and not yet synced.
     writes: Arc<AtomicUsize>,
     /// The cached scanner, with the replica and the purge record position that it was created for.
     scanner: Option<((ReplicaEpoch, u64), Scanner)>,
     unsaved_bytes: usize,
     /// Shards whose scan has failed. They are skipped until the others are done.
     failed: BTreeSet<ShardId>,
-    /// Whether the files are known to hold no overwritten rows. False at startup.
+    /// Whether the database files are known to hold no old versions of redacted rows. False at startup.
     is_cleaned_up: bool,
     /// The replicas that the running clean-up covers, each with the `purged` position to store when it
     /// completes.
@@ -123,12 +124,13 @@ impl Purger {
                 Some(cursor) if !is_settled(shard, cursor) => wait("the replica is behind"),
                 Some(_) if shared.is_full() => {
                     wait("the disk is full");
-                    // The scan itself may have filled the disk, since old row versions remain.
+                    // The scan itself may have filled the disk, since the old versions of redacted rows remain.
+                    // A clean-up frees their space.
                     is_due |= !self.is_cleaned_up && progress.scan.is_some();
                 }
                 Some(cursor) => return self.scan(shared, epoch, progress, cursor, max_bytes),
-                // A crash has rolled the index back, so it still holds effects that the purge record removes.
-                // Wait for it to catch up.
+                // A crash has rolled the index back to before the purge record, so the index still holds
+                // effects that this record removes. Delay the clean-up until the index has caught up.
                 None if indexed < progress.redacted && progress.redacted > progress.purged => {
                     wait("the replica is behind");
                 }
@@ -159,8 +161,8 @@ impl Purger {
         let wanted = (epoch, cursor.until.position);
         self.scanner.take_if(|(made_for, _)| *made_for != wanted);
         if self.scanner.is_none() {
-            // Make earlier snapshot deletions durable. The scan does not see deleted snapshots, so it would
-            // miss any that a crash brings back.
+            // Flush, to make earlier snapshot deletions durable. The scan cannot delete a snapshot that already
+            // appears deleted, so one that a crash brought back would survive the purge.
             shared.disk.flush().map_err(disk_failed)?;
         }
         let chunk = match self.read_chunk(shared, epoch, progress.purged, cursor, max_bytes) {
@@ -289,8 +291,8 @@ impl Purger {
     }
 }
 
-/// The scan to resume or start, if any. A new scan waits for the previous scan's clean-up, so that clean-ups
-/// cannot starve.
+/// The scan to resume or start, if any. A new scan starts only after the previous scan's clean-up. Otherwise a
+/// steady flow of purge records could postpone the clean-up for ever.
 fn due_scan(shard: &Shard, progress: ProgressRow) -> Option<ScanCursor> {
     progress.scan.or_else(|| {
         let until = shard.erasures.last_purge()?;

@@ -4,8 +4,8 @@
 //! collects their results, and checks the views whose rows are shared between aggregates (`shared_rows`). It triggers
 //! a rebuild of the views that differ, and stores the result.
 //!
-//! Invariant: the index lists every revision whose rows have not been compared with a later one, as a *baseline*. So
-//! a check that is interrupted, even by a deployment, simply begins again.
+//! Invariant: the module index lists, as a *baseline*, every earlier revision that has not yet been compared with a
+//! later one. So a check that is interrupted, even by a deployment, simply begins again.
 
 mod pace;
 mod progress;
@@ -37,7 +37,7 @@ use super::loader::Installed;
 use super::log::{self, REQUEST_TIMEOUT};
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
-/// Beyond this many unchecked deployments, rebuilding views is cheaper than comparing with each.
+/// Once this many earlier revisions await comparison, rebuilding views is cheaper than comparing with each of them.
 const MAX_BASELINES: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How long a status request waits for a leader.
@@ -48,7 +48,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Checks {
     /// The check's progress by shard. The key `None` holds the total over all shards.
     progress: Mutex<BTreeMap<Option<ShardId>, Progress>>,
-    /// Checks one shard at a time, so that throttling applies node-wide.
+    /// Held while checking a shard. Shards thus take turns, so that the throttling limits the whole node's load.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -160,7 +160,9 @@ impl Modules {
         ))
     }
 
-    /// The revisions to compare `next` with, and the views that can no longer be checked.
+    /// Returns the earlier revisions with which the background check must compare `next`. If `MAX_BASELINES` are
+    /// already pending, drops them, and also returns the views whose code may have changed since the oldest one,
+    /// because no check will cover those views.
     pub(super) async fn baselines(
         &self,
         before: &Installed,
@@ -281,7 +283,7 @@ impl Modules {
         self.propagate(index.revision).await.map(drop)
     }
 
-    /// Writes a revision that rebuilds these views, unless they have changed since `active`.
+    /// Writes a revision that rebuilds `views`. Skips any view whose version has changed since `active`.
     pub(super) async fn rebuild_views(
         &self,
         views: BTreeSet<String>,

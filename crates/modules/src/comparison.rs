@@ -29,8 +29,8 @@ use super::error::{LoadError, not_ready};
 use super::loader::Installed;
 use super::plan::StateChanges;
 
-/// The number of records in the first chunk of a replay. Chunks then double in size, so the chunk that overruns the
-/// time budget takes about as long as all earlier chunks together, if records are equally slow.
+/// The number of records in the first chunk of a replay. Each further chunk doubles in size, up to `MAX_CHUNK`. So
+/// if records are equally slow, the chunk that overruns the time budget at most about doubles the time spent.
 const FIRST_CHUNK: usize = 4;
 const MAX_CHUNK: usize = 256;
 /// A view larger than this is treated as differing, because rebuilding needs less memory than comparing.
@@ -44,7 +44,7 @@ pub(super) struct Comparison {
     types: Vec<ChangedType>,
     /// Views that are affected by a code change but keep their version, and therefore their rows.
     pub(super) views: Vec<ChangedView>,
-    /// Whether the `unique` functions run on each stream's newest state.
+    /// Whether to also run the aggregate's `unique` functions on each stream's newest state.
     pub(super) tries_unique: bool,
     /// Interrupts the replay under either revision when a deployment runs out of time. `None` for the background
     /// check.
@@ -68,7 +68,7 @@ pub(super) struct ChangedView {
     pub(super) sources: Vec<String>,
     pub(super) is_scoped: bool,
     is_of_state: bool,
-    /// Whether the view has handlers or a `row`.
+    /// Whether module code computes the view's rows, in event handlers or in a `row` function.
     has_code: bool,
 }
 
@@ -95,7 +95,8 @@ struct Replays<'a> {
 }
 
 impl Replays<'_> {
-    /// Folds the records, which end at `sequence`. Returns whether the results differ. Blocks.
+    /// Folds `records`, which end at `sequence`, under both revisions, and notes failures and changes in `verdict`.
+    /// Returns whether the two states differ. Blocks.
     fn fold(
         &mut self,
         records: &[Record],
@@ -134,7 +135,8 @@ impl Previews {
         self.0.is_empty()
     }
 
-    /// Applies the records, and moves views that then differ to `differing`. Blocks.
+    /// Applies the records under both revisions. A view whose rows then differ, or exceed `MAX_PREVIEW_BYTES`, is
+    /// added to `differing` and no longer previewed. Blocks.
     pub(super) fn apply(
         &mut self,
         records: &[(ShardId, Record)],
@@ -258,8 +260,8 @@ impl Comparison {
         })
     }
 
-    /// Replays a stream's first records one by one, and compares the two revisions' states after each. Later events
-    /// could overwrite a difference. This call blocks.
+    /// Replays a stream's first records one by one, and compares the two revisions' states after each. Comparing only
+    /// at the end would miss a difference that a later event overwrites. Blocks.
     pub(super) fn compare_first_records(
         &self,
         records: &[Record],
@@ -289,7 +291,7 @@ impl Comparison {
         revision_of(record).is_none_or(|it| it <= self.revisions[0].number)
     }
 
-    /// Empty previews of the selected views.
+    /// Creates empty in-memory rows, under both revisions, for each changed view that has code and passes `is_wanted`.
     pub(super) fn previews(&self, is_wanted: impl Fn(&ChangedView) -> bool) -> Previews {
         let both = |view: &ChangedView| {
             let [old, new] = self

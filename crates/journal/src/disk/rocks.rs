@@ -36,7 +36,7 @@ use crate::format::types::{JournalOptions, OpenError};
 use crate::open::quarantine;
 
 const BAD_CHECKSUM: &str = "checksum mismatch";
-/// See [`Disk::scan_dense`].
+/// How many consecutive deleted rows [`Disk::scan_dense`] may skip before it fails.
 const MAX_DELETED_RUN: u64 = 512;
 
 /// The RocksDB database and the mark file of a data directory.
@@ -140,8 +140,8 @@ impl RocksDisk {
         let mut database = rocks_options::database(options);
         database.create_if_missing(false);
         database.create_missing_column_families(false);
-        // Ignore a torn tail, which a writable open would truncate. The high-water mark still detects lost
-        // acknowledged data.
+        // Ignore a torn write at the end of the write-ahead log, which a writable open would truncate.
+        // If acknowledged data is missing, the high-water mark still detects that.
         if wal::torn_end(&dir)
             .is_some_and(|(log, _)| wal::first_damaged(&dir).is_none_or(|first| first == log))
         {
@@ -175,7 +175,8 @@ impl RocksDisk {
         self.db.wait_for_compact(&options).unwrap();
     }
 
-    /// Converts the error of a read, and records damage to a derived table.
+    /// Converts a read error. If it reports corruption, also records the damaged table or file, unless the
+    /// database is read-only.
     fn read_error(&self, table: Table, error: rocksdb::Error) -> DiskError {
         if blocking::is_memory_only() {
             // Treat any error as a cache miss. The blocking retry reports real failures.
@@ -190,7 +191,8 @@ impl RocksDisk {
         error
     }
 
-    /// Converts a write error, and records any damage that it reports from an earlier compaction.
+    /// Converts a write error. RocksDB also fails writes with the error of an earlier compaction, so this
+    /// records any damage that the error reports.
     fn write_error(&self, error: rocksdb::Error) -> DiskError {
         let (reason, damaged): (&str, _) = (error.as_ref(), &self.reclaimer.damaged);
         if error.kind() == ErrorKind::Corruption {
@@ -200,7 +202,7 @@ impl RocksDisk {
                 None => quarantine::mark_damaged(&self.dir, reason),
             }
         } else if is_bad_sector(reason) {
-            // Record the file, or compaction would hit the bad sector after every restart.
+            // Mark the file as damaged. Otherwise compaction would hit its bad sector after every restart.
             damaged.note_compaction(&self.db, reason);
         }
         disk_error(error)
@@ -338,7 +340,7 @@ impl Disk for RocksDisk {
 
     fn last(&self, scan: Scan<'_>) -> Result<Option<Row>, DiskError> {
         let mut iterator = self.iterator(scan, |_| {})?;
-        // The bound is exclusive, so the row sought is the first one below it.
+        // `scan.to` is an exclusive upper bound, so this finds the greatest key below it.
         iterator.seek_for_prev(scan.to);
         if let Some((key, value)) = iterator.item() {
             return Ok(Some((key.to_vec(), Bytes::copy_from_slice(value))));
@@ -446,9 +448,9 @@ fn memory_only() -> ReadOptions {
     options
 }
 
-/// Truncates a write torn by power loss from the newest write-ahead log; returns whether there was one. The
-/// tail is saved beside the log, because a page lost long after its sync looks the same. In that case, the tail
-/// may hold the only copy of acknowledged events.
+/// Truncates a write torn by power loss from the newest write-ahead log, and returns whether there was one.
+/// The removed tail is saved beside the log. A page that the disk lost long after syncing it looks the same as
+/// a torn write, and in that case the tail may hold the only copy of acknowledged events.
 fn cut_torn_end(dir: &Path) -> Result<bool, OpenError> {
     let Some((log, end)) = wal::torn_end(dir) else {
         return Ok(false);
@@ -492,15 +494,15 @@ pub(super) fn is_corruption(text: &str) -> bool {
     text.starts_with("Corruption")
 }
 
-/// Whether a write was rejected because a flush or compaction ran out of space. RocksDB returns that background
-/// error, which names a table, before touching the write-ahead log, and resumes once there is space. An error
-/// of the write-ahead log itself names a log file.
+/// Whether a write was rejected because a flush or compaction ran out of space. RocksDB rejects such a write
+/// before touching the write-ahead log, and resumes once there is space. The error names a table file, whereas
+/// a failed write to the write-ahead log names a `.log` file.
 fn is_background_stall(text: &str) -> bool {
     let of_log = |name: String| name.ends_with(".log");
     text.contains("No space left on device") && wal::named_file(text).is_some_and(|n| !of_log(n))
 }
 
-/// Names the file that RocksDB could not open.
+/// Converts an error from opening the database. For damage, it also tries to identify the damaged file.
 fn open_error(dir: &Path, shards: u32, error: &rocksdb::Error) -> OpenError {
     let text = error.to_string();
     if !is_damage(error.kind(), &text) {

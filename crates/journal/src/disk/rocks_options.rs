@@ -3,16 +3,16 @@
 //! Invariants: the options bound memory use (the block cache and at most three write buffers per
 //! table), and none weakens the durability of a synced write.
 //!
-//! - The log is stored in compressed table files, each holding one shard. Flushes are merged into level 1,
-//!   where files grow. From there they overlap nothing, and move down without being read.
+//! - The log is stored in compressed table files, each holding one shard. Flushed files are merged into the
+//!   level-1 files, which grow. These overlap nothing in deeper levels, so they move down without being read.
 //! - With many shards those files would be tiny. Log values then go to blob files, as in releases up
 //!   to 0.3.0, and only `reclaim` and `clean_up` move them again.
-//! - Compaction is leveled, with file and level sizes derived from the reserve, so that the merges
-//!   under way fit into it whatever the size of the database.
+//! - Compaction is leveled. File and level sizes are derived from `reserve_free_bytes`, so that running
+//!   compactions fit into that reserve whatever the size of the database.
 //! - The index's whole-key filters answer lookups for a new idempotency key from memory. Its stream-prefix
 //!   filters do the same for a new aggregate.
-//! - `TolerateCorruptedTailRecords`: a log with a truncated last write opens, a corrupt one does
-//!   not. Log files are not recycled, because a recycled file hides where it ends.
+//! - `TolerateCorruptedTailRecords`: a write-ahead log with a truncated last write opens, a corrupt one does
+//!   not. Its files are not recycled, because old data in a recycled file hides where the log ends.
 
 use std::sync::Arc;
 
@@ -36,7 +36,8 @@ const MAX_SPLIT_SHARDS: u32 = 32;
 /// Starts a new table file for each shard (the key's first four bytes).
 const SPLIT_BY_SHARD: &str =
     "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=4}";
-/// About fifty small records per compressed block. Doubling it saves 4 %, and slows each point read.
+/// A compressed block of this size holds about fifty small records. Doubling it would save 4 % of the space,
+/// but slow each point read.
 const LOG_BLOCK_BYTES: usize = 8 << 10;
 /// Smaller values stay inline, where they cost less than in a blob file.
 const MIN_BLOB_BYTES: u64 = 64;
@@ -48,7 +49,7 @@ const BLOCK_BYTES: usize = 4 << 10;
 const MAX_UNMERGED: i32 = 100_000;
 /// Pending compaction bytes before writes stall.
 const MAX_UNMERGED_BYTES: usize = 1 << 50;
-/// The target file size is `reserve_free_bytes` divided by this, clamped to the bounds below.
+/// The target file size is `reserve_free_bytes` divided by this, clamped to `MIN_FILE_BYTES..=MAX_FILE_BYTES`.
 const FILES_PER_RESERVE: u64 = 20;
 const MIN_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -72,13 +73,14 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
         ..0 => -1,
         some => some.max(64),
     });
-    // One flush and two merges.
+    // One flush and two compactions.
     db.set_max_background_jobs(3);
-    // RocksDB has no readahead of its own for blob files, and this hint would turn off the kernel's.
+    // The random-access hint would turn off the kernel's readahead, and RocksDB has none of its own for blob
+    // files.
     db.set_advise_random_on_open(false);
     db.set_bytes_per_sync(1 << 20);
-    // Force a flush at this size. Otherwise, tables that are rarely written or bypass the write-ahead log
-    // would pin old log files.
+    // Force a flush when the write-ahead log reaches this size. Otherwise, tables that are rarely written or
+    // bypass the write-ahead log would keep its old files from being deleted.
     db.set_max_total_wal_size(3 * size_u64(options.write_buffer_bytes));
     db.set_keep_log_file_num(4);
     db.set_max_log_file_size(16 << 20);
@@ -90,7 +92,7 @@ pub(crate) fn database(options: &JournalOptions) -> Options {
 }
 
 /// Options for opening a database for writing. RocksDB normally preallocates a write buffer's worth of space
-/// for its write-ahead log. That is disabled on a nearly full disk, because its other files need the space.
+/// for its write-ahead log. On a nearly full disk that is disabled, to leave the space for the other files.
 pub(crate) fn for_writing(options: &JournalOptions) -> Options {
     let mut db = database(options);
     if !is_nearly_full(options) {
@@ -193,8 +195,8 @@ fn split_log(mut cf: Options, options: &JournalOptions, cache: &Cache) -> Option
     let level_bytes = size_u64(options.write_buffer_bytes).clamp(1, usual_bytes);
     cf.set_max_bytes_for_level_base(level_bytes);
     cf.set_compaction_pri(CompactionPri::OldestSmallestSeqFirst);
-    // Compensate for the smaller level 1, so that the deeper levels keep their usual sizes. `growing` explains why
-    // those sizes are fixed.
+    // Enlarge the step from level 1 to level 2, so that the deeper levels keep their usual sizes although
+    // level 1 is smaller. `growing` explains why level sizes are fixed.
     let factor = i32::try_from(usual_bytes.div_ceil(level_bytes)).unwrap_or(1);
     cf.set_max_bytes_for_level_multiplier_additional(&[1, factor, 1, 1, 1, 1, 1]);
     let mut table = blocks(cache, false);

@@ -126,8 +126,8 @@ pub(crate) fn first_bad_frame(bytes: &[u8]) -> Option<usize> {
 
 /// The newest write-ahead log and its valid length, if it ends in a torn write: the file has grown, but some
 /// pages after the last sync are still zero. RocksDB reports that as corruption. A sync persists all earlier
-/// pages, so nothing after a zeroed page was acknowledged. A torn older log stays damaged: truncating it would
-/// leave a gap.
+/// pages, so nothing after a zeroed page was acknowledged. Older logs are not considered, because truncating
+/// one would leave a gap before the next log.
 pub(crate) fn torn_end(dir: &Path) -> Option<(PathBuf, u64)> {
     let logs = fs::read_dir(dir).ok()?.filter_map(|entry| {
         let path = entry.ok()?.path();
@@ -156,7 +156,8 @@ fn first_torn_frame(bytes: &[u8]) -> Option<usize> {
             Frame::EndOfFile => return None,
         }
     };
-    // Check the rest of the frame's first page, and each further page it touches.
+    // Look for a zeroed page: first from the frame's start to the end of that page, then each further page
+    // that the frame touches.
     let page = |at: usize| (at / PAGE_BYTES + 1) * PAGE_BYTES;
     let mut from = at;
     while from < bytes.len() && from < end {

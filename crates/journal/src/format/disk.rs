@@ -33,7 +33,7 @@ impl Table {
     /// Tables whose keys begin with the shard.
     pub(crate) const BY_SHARD: [Self; 3] = [Self::Log, Self::Index, Self::Snapshot];
 
-    /// The name under which it is stored.
+    /// The name of the table's column family.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -254,7 +254,7 @@ pub(crate) struct Scan<'a> {
 pub enum ReclaimStep {
     /// There is nothing to do.
     Idle,
-    /// A local replica is out of service, or a table file is damaged.
+    /// No space can be reclaimed now, because a local replica is out of service or a table file is damaged.
     Blocked,
     /// Something was done, and more may follow.
     Progress,
@@ -337,9 +337,9 @@ pub(crate) trait Disk: Debug + Send + Sync {
         None
     }
 
-    /// Takes one step towards freeing the space of discarded shards, using at most about `room_bytes`. `settled_ends`
-    /// returns the index below which each shard's log rows never change. It returns `None` while any local replica is
-    /// out of service.
+    /// Takes one step towards freeing the space of discarded shards, using at most about `room_bytes` of free
+    /// disk space. The callback `settled_ends` returns, for each shard, the index below which its log rows never
+    /// change, or `None` while any local replica is out of service.
     fn reclaim(
         &self,
         _room_bytes: u64,
@@ -374,7 +374,8 @@ pub(crate) trait Disk: Debug + Send + Sync {
     /// Aborts reclaiming and compaction for good. Nothing is written afterwards.
     fn stop_background_work(&self) {}
 
-    /// Whether an inline writer must leave queued work to `Journal::step`.
+    /// Whether queued writes must wait for `Journal::step`, instead of running at once on the caller's thread.
+    /// Only matters if `writes_inline` is true.
     fn defers_work(&self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! The index rows of pending effects. They are derived from records, like all rows of that table.
+//! The rows of the index table that hold pending effects. Like all index rows, they are derived from records.
 //!
 //! ```text
 //! key (numbers BE)                                              value
@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{self, index_prefix};
 
-/// Distinguishes these rows from those of `rows::seal_note`, which also use `ValueType::Entry`.
+/// The schema number of effect rows. It distinguishes them from the rows that `rows::seal_note` encodes, which
+/// also use `ValueType::Entry`.
 const SCHEMA: u16 = 0x100;
 
 const KIND_EFFECT: u8 = 3;
@@ -59,7 +60,7 @@ pub struct EffectRange {
     pub shard: ShardId,
     pub from: Vec<u8>,
     pub to: Vec<u8>,
-    /// Whether the range covers one stream, whose rows hold effects instead of ids.
+    /// Whether the range covers one stream's rows, which hold the effects themselves. Queue rows hold only ids.
     pub is_of_stream: bool,
 }
 
@@ -78,7 +79,7 @@ impl EffectRange {
         Self::queues(shard, READY, READY)
     }
 
-    /// Timers that are due from `from_us` to before `to_us`, by time.
+    /// Timers that are due in `from_us..to_us`, ordered by due time.
     pub fn timers(shard: ShardId, from_us: i64, to_us: i64) -> Self {
         Self {
             from: timer_start(shard, from_us),
@@ -167,9 +168,9 @@ fn parked_prefix(shard: ShardId, source: &StreamName, target: &StreamName) -> Ve
     key
 }
 
-/// The time under which a timer is queued: the later of its due time and its creation time. A timer that is already
-/// overdue when it is created is thus not queued in the past. So a reader of the queue only has to look back as far as
-/// the oldest record that it has not seen.
+/// The time under which a timer is queued: the later of its due time and its creation time. `None` if `effect`
+/// is not a timer. Thus no timer is queued earlier than the record that created it, and a reader of the queue
+/// only has to look back to the time of the oldest record that it has not seen.
 pub fn queued_at_us(effect: &PendingEffect) -> Option<i64> {
     let timer = effect.delivery.timer.as_ref()?;
     Some(timer.due_us.max(effect.time_us))
@@ -209,7 +210,7 @@ pub(crate) fn counts_key(shard: ShardId) -> Vec<u8> {
     queue_start(shard, COUNTS)
 }
 
-/// Whether an index key belongs to this module.
+/// Whether an index key is that of an effect row: an effect, a timer name, a queue entry or the counts.
 pub(crate) fn is_effect_key(key: &[u8]) -> bool {
     if rows::is_of_stream(key) {
         let kind = key.get(rows::stream_prefix(key).len());

@@ -81,8 +81,8 @@ pub(crate) struct Assembler {
 }
 
 impl Assembler {
-    /// Creates an assembler that starts at `first_index`. It stops after `max_bytes`, but always reads at
-    /// least one entry.
+    /// Creates an assembler that starts at the entry `first_index`. It stops at the end of the entry with which it
+    /// reaches `max_bytes`, so it always reads at least one entry.
     pub(crate) fn new(first_index: u64, max_bytes: usize) -> Self {
         Self {
             next_index: first_index,
@@ -93,7 +93,7 @@ impl Assembler {
         }
     }
 
-    /// Adds one row; breaks at the byte limit.
+    /// Adds one row. Returns `Break` if the row completes an entry and the byte limit has been reached.
     pub(crate) fn row(&mut self, key: &[u8], value: &[u8]) -> Result<ControlFlow<()>, Damage> {
         let parsed = rows::parse_log_key(key);
         let (_, index, slot) = parsed.ok_or_else(|| Damage::new("a log key", "wrong length"))?;
@@ -162,7 +162,8 @@ impl Assembler {
         Ok(())
     }
 
-    /// Returns the entries. They must reach `end`, unless the byte limit was hit.
+    /// Returns the assembled entries. Fails if the last one is incomplete, or if an entry below the index `end` is
+    /// missing although the byte limit was not reached.
     pub(crate) fn finish(self, end: u64) -> Result<Vec<PositionedEntry>, Damage> {
         let enough = self.bytes >= self.max_bytes && !self.done.is_empty();
         if self.open.is_some() || (self.next_index < end && !enough) {
@@ -188,7 +189,7 @@ pub(crate) fn open_run(
     Ok(())
 }
 
-/// Positions must be contiguous and end at the header's `last_position`.
+/// Checks that the positions of `records` are contiguous and end at the header's `last_position`.
 fn check_positions(index: u64, header: &EntryHeader, records: &[Record]) -> Result<(), Damage> {
     let mut next = records.first().map_or(0, |record| record.first_position);
     for (slot, record) in (0..).zip(records) {
@@ -211,7 +212,7 @@ fn check_positions(index: u64, header: &EntryHeader, records: &[Record]) -> Resu
     Ok(())
 }
 
-/// An entry with the position from its header.
+/// A log entry, together with the `last_position` that its stored header holds.
 #[derive(Debug, Clone)]
 pub(crate) struct PositionedEntry {
     pub(crate) entry: LogEntry,

@@ -28,8 +28,8 @@ const PURGES: u8 = 6;
 #[derive(Debug)]
 pub(crate) enum Marker {
     Tombstone,
-    /// A redacted record. It marks an erasure too: a lagging replica sees stubs before the tombstone,
-    /// and a restored log may lack the tombstone.
+    /// A record whose content was removed. Like a tombstone, it shows that its stream is erased: a lagging
+    /// replica sees stubs before the tombstone, and a restored log may lack the tombstone.
     Stub,
     Purge(Vec<StreamName>),
 }
@@ -88,7 +88,8 @@ pub(crate) struct PurgeRow {
     pub(crate) streams: Vec<StreamName>,
 }
 
-/// A replica's progress in purging erased data. Invariant: `purged <= redacted`.
+/// A replica's progress in purging erased data. `purged` and `redacted` are positions of purge records.
+/// Invariant: `purged <= redacted`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProgressRow {
     /// Purges up to this position are complete: no file holds their erased data.
@@ -97,13 +98,13 @@ pub(crate) struct ProgressRow {
     /// old values.
     pub(crate) redacted: u64,
     pub(crate) scan: Option<ScanCursor>,
-    /// Whether database files may still hold data of a discarded replica. Discarding a replica deletes this row, so
-    /// the flag is inferred: it is `true` if this row is missing and a `note_key` row exists. This also works for
-    /// replicas that older releases discarded.
+    /// Whether database files may still hold data of a discarded replica. A discard deletes the stored
+    /// `ProgressRow` and leaves a `note_key` row. So if no `ProgressRow` is stored, the flag is loaded as `true`
+    /// when that note exists. This also works for replicas that older releases discarded.
     pub(crate) has_leftovers: bool,
 }
 
-/// A scan of the log that is under way.
+/// The progress of a running scan that redacts erased streams in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScanCursor {
     /// The scan ends with this purge record's entry.

@@ -1,13 +1,13 @@
 //! The high-water mark: how far each shard's log and votes are known to be durable. It is kept
 //! outside the write-ahead log to detect a log that has lost its tail.
 //!
-//! Invariants: the mark never runs ahead of an fsync; it may lag, which only weakens the check. On truncation,
-//! both slots are lowered and synced before any row is removed. A corrupt shard being discarded is marked as
-//! abandoned before its rows are deleted, and as empty afterwards.
+//! Invariants: the mark never covers data that is not synced yet. It may lag, which only weakens the check.
+//! When a log is truncated, the mark is lowered and synced in both slots before any row is removed. A corrupt
+//! shard being discarded is marked as abandoned before its rows are deleted, and as empty afterwards.
 //!
-//! The file has two slots, because with more than a few shards a slot exceeds the disk's atomic
-//! write size. One slot is overwritten until it is synced, then the other, so a power loss can tear
-//! only one.
+//! The file has two slots, each a copy of the mark, because with more than a few shards the mark exceeds the
+//! disk's atomic write size. Writes go to the same slot until the next sync, and then to the other, so a power
+//! loss can tear only one.
 
 use phalanx_actors::format::codec::{self, CodecError, HEADER_LEN, ValueType};
 
@@ -32,8 +32,8 @@ pub(crate) struct ShardMark {
 }
 
 impl ShardMark {
-    /// The `end` of a shard that is being discarded. Any log looks truncated against this value, so even after a crash
-    /// the shard stays out of service until the discard completes.
+    /// The `end` of a shard that is being discarded. Every log ends before it and so seems to have lost its tail.
+    /// That keeps the shard out of service, even after a crash, until the discard completes.
     const ABANDONED: u64 = u64::MAX;
 
     /// Records that the replica is being discarded, so that it stays out of service after a crash. The vote counter is
@@ -50,7 +50,7 @@ impl ShardMark {
 /// The high-water marks of all shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Marks {
-    /// Grows with every write.
+    /// Grows with every write, to tell which of the file's two slots is newer.
     pub(crate) generation: u64,
     /// The slot that is written until the next sync. It is not stored.
     pub(crate) slot: usize,
@@ -140,7 +140,7 @@ fn encoded_len(shards: usize) -> usize {
     HEADER_LEN + 8 + shards * 24
 }
 
-/// A slot's file offset, given the encoded length `len`.
+/// A slot's offset in the mark file. `len` is the length of the encoded `Marks`.
 pub(crate) fn slot_offset(slot: usize, len: usize) -> u64 {
     let offset = slot * len.next_multiple_of(ALIGNMENT);
     u64::try_from(offset).unwrap_or(u64::MAX)

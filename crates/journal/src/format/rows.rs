@@ -44,7 +44,7 @@ const FIRST_NAME_BYTE: u8 = b' ';
 
 pub(crate) type LogKey = [u8; 16];
 
-/// Key of slot `slot` of entry `index`.
+/// The key of a row of the log entry `index`. `slot` is the index of the row's first record within the entry.
 pub(crate) fn log_key(shard: ShardId, index: u64, slot: u32) -> LogKey {
     let packed = (u128::from(shard) << 96) | (u128::from(index) << 32) | u128::from(slot);
     packed.to_be_bytes()
@@ -97,8 +97,8 @@ pub(crate) fn streams_start(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
     [a, b, c, d, FIRST_NAME_BYTE]
 }
 
-/// The stream name in a `StreamRow` key. `None` for other row kinds, since those can exist for streams without
-/// events.
+/// The stream name in a `StreamRow` key. `None` for the key of any other kind of row, because such a row does not
+/// prove that the stream has events.
 pub(crate) fn parse_stream_name(key: &[u8]) -> Option<StreamName> {
     let end = stream_prefix_len(key).filter(|end| key.get(*end) == Some(&KIND_STREAM))?;
     let name = key.get(INDEX_HEAD..end.checked_sub(1)?)?;
@@ -111,13 +111,14 @@ pub(crate) fn applied_key(shard: ShardId) -> [u8; INDEX_HEAD + 1] {
     [a, b, c, d, KIND_APPLIED]
 }
 
-/// Key of a shard's last phase change. It sorts next to `applied_key`, which startup reads anyway.
+/// Key of the record that last changed a shard's phase (serving, sealed or standby). It sorts next to
+/// `applied_key`, which startup reads anyway.
 pub(crate) fn phase_key(shard: ShardId) -> [u8; INDEX_HEAD + 2] {
     let [a, b, c, d] = shard.to_be_bytes();
     [a, b, c, d, KIND_APPLIED, 1]
 }
 
-/// Writes the key prefix of a stream's rows.
+/// Replaces the contents of `out` with the key prefix of a stream's index rows of the given `kind`.
 pub(super) fn index_prefix(out: &mut Vec<u8>, shard: ShardId, kind: u8, stream: &StreamName) {
     out.clear();
     out.extend_from_slice(&shard.to_be_bytes());
@@ -181,8 +182,8 @@ pub(crate) fn snapshot_key(out: &mut Vec<u8>, shard: ShardId, stream: &StreamNam
     out.extend_from_slice(stream.as_str().as_bytes());
 }
 
-/// Key of a past snapshot. Release 0.1.0 never sees it: it reads snapshots by their exact keys, and no id
-/// holds a NUL.
+/// Key of a snapshot of a stream's past state at `sequence`. Release 0.1.0 never reads such a row: it looks
+/// snapshots up by their exact `snapshot_key`, which cannot equal this key because no id holds a NUL.
 pub(crate) fn past_snapshot_key(
     out: &mut Vec<u8>,
     shard: ShardId,
@@ -214,7 +215,7 @@ pub(crate) fn purged_key(shard: ShardId) -> [u8; 8] {
 /// The header before an entry's first record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EntryHeader {
-    /// Number of records; 0 when the entry carries something else.
+    /// Number of records in the entry; 0 when its payload is in `other`.
     pub(crate) records: u32,
     /// Position number of the last event up to and including this entry.
     pub(crate) last_position: u64,
@@ -285,7 +286,7 @@ pub(crate) struct StreamRow {
     pub(crate) event_count: u32,
     /// Position number of the run's first event.
     pub(crate) first_position: u64,
-    /// Whether the entry ends with this run.
+    /// Whether this run is the last one of its log entry.
     pub(crate) ends_entry: bool,
 }
 
@@ -314,9 +315,9 @@ impl StreamRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DedupRow {
     pub(crate) index: u64,
-    /// The log row's slot.
+    /// The slot of the log row that holds the record, as in `log_key`.
     pub(crate) slot: u32,
-    /// The record's index within the run.
+    /// The record's index among the records of that log row.
     pub(crate) nth: u32,
     /// Microseconds since the Unix epoch; the key is forgotten from then on.
     pub(crate) expires_us: i64,

@@ -28,7 +28,8 @@ pub struct Identity {
 pub struct RetainedState {
     /// The Raft vote.
     pub vote: Bytes,
-    /// What the next Raft group must know about the discarded replica.
+    /// Opaque here: where the leader's log ended when the replica was removed. The next replica of the shard on
+    /// this node denies its vote to a candidate whose log ends earlier.
     pub note: Bytes,
 }
 
@@ -42,24 +43,25 @@ pub struct JournalOptions {
     /// Free bytes below which [`is_full`](crate::Journal::is_full) turns true; 0 turns the
     /// check off. At least three write buffers are sensible.
     pub reserve_free_bytes: u64,
-    /// Bytes of log that are held in memory before they move from the write-ahead log to a table.
-    /// Larger: fewer, larger files. Smaller: a faster start after a crash.
+    /// Bytes of log that are held in memory before they are flushed to a table file. A larger buffer gives fewer,
+    /// larger files. A smaller one gives a faster start after a crash.
     pub write_buffer_bytes: usize,
     /// The write buffer for index rows. Larger: less compaction. Smaller: less reindexing after a crash.
     pub index_write_buffer_bytes: usize,
     /// The cache size for blocks, filters and indexes.
     pub block_cache_bytes: usize,
-    /// Bytes of newest log entries kept in memory per shard. Entries that are not written or not
-    /// applied yet stay in memory beyond that.
+    /// Bytes of the newest log entries that are cached per shard. Entries that are not yet written or not yet
+    /// applied stay in memory even above this limit.
     pub log_cache_bytes_per_shard: usize,
     /// How long an idempotency key is remembered, from the time of its command.
     pub idempotency_retention: Duration,
-    /// Whether idempotency-key expiry waits for [`Journal::set_clock_lead`](crate::Journal::set_clock_lead).
+    /// Whether no idempotency key expires until [`Journal::set_clock_lead`](crate::Journal::set_clock_lead)
+    /// reports that the members' clocks are known.
     pub waits_for_clocks: bool,
-    /// File descriptors for tables; at least 64.
+    /// How many table files RocksDB may keep open. Raised to at least 64; negative means no limit.
     pub max_open_files: i32,
-    /// Whether peers can rebuild every local replica. If so, a wholly damaged database is quarantined and the
-    /// journal still opens, with every shard damaged.
+    /// Whether peers can rebuild every local replica. If so, a database that is damaged as a whole is moved to
+    /// the quarantine directory, and the journal still opens, with every shard reported as damaged.
     pub is_replicated: bool,
     /// Called when a write, an fsync or a raft group's read of its log failed.
     pub fatal: FatalHook,
@@ -86,14 +88,14 @@ impl JournalOptions {
     }
 }
 
-/// Handles a failed write, or a failed read of a Raft log. The default logs the error and exits with code 70,
-/// because the disk's state is unknown or the group has stopped. If the hook returns after a failed write, the
-/// journal rejects further writes.
+/// Handles a failed write, or a failed read of a Raft log. The default logs the error and exits with code 70:
+/// after a failed write the disk's state is unknown, and after a failed read the Raft group has stopped. If the
+/// hook returns after a failed write, the journal rejects further writes.
 #[derive(Clone)]
 pub struct FatalHook(Arc<dyn Fn(&StorageFailure) + Send + Sync>);
 
 impl FatalHook {
-    /// Wraps `hook`, which each journal calls for at most one failed write.
+    /// Wraps `hook`. Of a journal's failed writes, only the first is reported to it.
     pub fn new(hook: impl Fn(&StorageFailure) + Send + Sync + 'static) -> Self {
         Self(Arc::new(hook))
     }
@@ -233,7 +235,7 @@ pub enum StorageFailure {
     OutOfOrder {
         /// The shard.
         shard: ShardId,
-        /// The name of the offending number.
+        /// Which number was unexpected, as named in the error message.
         what: &'static str,
         /// The expected value.
         expected: u64,
@@ -315,7 +317,7 @@ pub enum OpenError {
         /// A description of the damage.
         reason: String,
     },
-    /// A read failed during a shard's startup check. This may be transient, so it is not damage.
+    /// A read failed during a shard's startup check. The failure may be transient, so it is not treated as damage.
     #[error("failed to read the end of shard {shard}: {source}")]
     Unreadable {
         /// The shard.

@@ -1,7 +1,7 @@
 //! Identifies the running binary, and records which binaries have opened a data directory.
 //!
-//! The file `builds` has one id per line, oldest first. If it is missing, snapshots written by other binaries
-//! are merely ignored, so errors here do not prevent startup.
+//! The file `builds` has one id per line, oldest first. If it is missing, the only effect is that snapshots
+//! written by other binaries are ignored. So a failure to read or write it does not prevent startup.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};

@@ -35,8 +35,8 @@ use crate::format::types::{Identity, OpenError};
 pub(super) const FORMAT_VERSION: u32 = 5;
 /// New directories start at the oldest format, so that they can join older clusters. See `format_version`.
 pub(super) const INITIAL_FORMAT_VERSION: u32 = 1;
-/// The initial format with boundaries. It locks out older releases, which would look for streams in the wrong
-/// shards.
+/// The initial format of a directory whose layout has boundaries. Releases that do not know boundaries refuse this
+/// format; they would otherwise look for streams in the wrong shards.
 const FORMAT_WITH_BOUNDARIES: u32 = 5;
 const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
@@ -322,7 +322,7 @@ pub(super) fn lock(dir: &Path) -> Result<Lock, OpenError> {
         .clone();
     let file = options.open(&path).map_err(|error| io(&path, error))?;
     let mut lock = take(dir, path, file, FlockOperation::NonBlockingLockExclusive)?;
-    // The process id only improves a message, so a full disk must not fail the start here.
+    // The process id is only for the `OpenError::Locked` message, so ignore write errors such as a full disk.
     let emptied = lock.0.set_len(0);
     drop(emptied.and_then(|()| writeln!(lock.0, "{}", std::process::id())));
     Ok(lock)
@@ -375,7 +375,8 @@ fn format(
     Ok(format)
 }
 
-/// Rejects any file except the leftovers of an interrupted formatting.
+/// Fails if `dir` holds anything but the leftovers of an interrupted formatting and entries that
+/// `is_ignored_entry` accepts.
 fn refuse_foreign(dir: &Path) -> Result<(), OpenError> {
     let ours = [LOCK, mark::FILE_NAME, FORMAT_DRAFT];
     for entry in fs::read_dir(dir).map_err(|error| io(dir, error))? {

@@ -18,7 +18,8 @@ use crate::format::types::{LogEntry, LogPayload};
 #[derive(Debug)]
 pub(crate) struct FormatVersion {
     current: Arc<AtomicU32>,
-    /// Set on a node with peers, which must wait for the cluster before using a newer format.
+    /// Set on a node with peers. Such a node refuses commands that need a newer format than `current`, until the
+    /// cluster has raised the format.
     is_gated: AtomicBool,
     raising: Mutex<()>,
 }
@@ -44,7 +45,7 @@ impl Journal {
         self.0.format.current.load(Ordering::Acquire)
     }
 
-    /// The live format version, for readers without a journal handle.
+    /// A shared handle that always holds the directory's current format version, for code that has no `Journal`.
     pub fn shared_format_version(&self) -> Arc<AtomicU32> {
         Arc::clone(&self.0.format.current)
     }

@@ -1,9 +1,9 @@
 //! Marker files, read at startup, which show that the data directory is a copy or has a damaged index.
 //!
 //! The file `fingerprint` holds the inode and birth time of the high-water mark file, `mark`. Copying the directory
-//! changes both, and moving it within a file system changes neither. The content of `mark` changes with every write,
-//! so even a copy tool that skips unchanged files replaces it. A directory without a fingerprint is assumed not to be
-//! a copy.
+//! changes both, and moving it within a file system changes neither. `mark` is used because its content changes with
+//! every write, so even a copy tool that skips unchanged files replaces it. A directory without a fingerprint is
+//! assumed not to be a copy.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -25,7 +25,8 @@ pub fn is_data_dir(data_dir: &Path) -> bool {
     data_dir.join(FORMAT).exists()
 }
 
-/// Fails if a node is using this directory, since it would react to new marker files immediately.
+/// Fails if a running node holds this directory's lock. Call it before writing marker files, because a running
+/// node would react to them immediately.
 pub fn check_unused(data_dir: &Path) -> io::Result<()> {
     super::directory::lock(data_dir)
         .map(drop)
@@ -47,7 +48,8 @@ pub fn has_damaged_derived_table(data_dir: &Path) -> bool {
     !derived::to_drop(&data_dir.join(DATABASE)).is_empty()
 }
 
-/// Marks the directory as a copy. Needed for volume snapshots, which keep inodes and so escape detection.
+/// Marks the directory as a copy. Needed after restoring a volume snapshot, which keeps inodes, so that the
+/// fingerprint alone would not show that it is a copy.
 pub fn mark_as_copy(data_dir: &Path) -> io::Result<()> {
     replace_synced(&data_dir.join(FINGERPRINT), b"restored\n")
 }

@@ -23,8 +23,8 @@ use super::directory::DATABASE;
 use crate::format::mark::{self, Marks, ShardMark};
 
 const DIRECTORY: &str = "damaged";
-/// A file holding the corruption error that stopped writes. Without it, the database might reopen and fail at
-/// its next compaction.
+/// The name of the marker file that holds the corruption error which stopped writes. Without the marker, the next
+/// start might open the damaged database successfully, only to fail again at the next compaction.
 const DAMAGE_MARKER: &str = "DAMAGED";
 
 /// The `damaged` directory, which holds a quarantined database.
@@ -53,7 +53,8 @@ impl Quarantine {
         let (place, mark) = (self.path(), self.data_dir.join(mark::FILE_NAME));
         let kept = place.join(mark::FILE_NAME);
         fs::create_dir_all(&place)?;
-        // Do not overwrite the mark that an interrupted attempt has saved.
+        // If an interrupted attempt has already saved the mark file and abandoned all shards, keep its copy: that
+        // is the only one with the original marks.
         if !(kept.exists() && marks.shards.iter().all(ShardMark::is_abandoned)) {
             replace_synced(&kept, &fs::read(&mark)?)?;
         }

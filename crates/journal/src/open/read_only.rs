@@ -108,7 +108,8 @@ impl Journal {
         Ok(found)
     }
 
-    /// The shard's last indexed position number. [`Journal::streams`] sees nothing later.
+    /// The position number of the shard's last indexed event. [`Journal::streams`] does not list streams that were
+    /// created after it.
     #[must_use]
     pub fn indexed(&self, shard: ShardId) -> u64 {
         self.0.shared.indexed(shard).unwrap_or(0)

@@ -16,14 +16,14 @@ use crate::format::entries::open_run;
 use crate::format::erasure_rows::erasure_key;
 use crate::format::rows::{self, StreamRow};
 
-/// The log may extend past the high-water mark. Beyond the mark, the search stops after this many consecutive
-/// unreadable entries.
+/// The log may extend past the high-water mark, so salvage looks for further entries there. It gives up after this
+/// many consecutive unreadable entries.
 const MAX_UNREADABLE_TAIL: u64 = 4096;
 
 /// What a shard has lost.
 #[derive(Debug, Default)]
 pub struct Loss {
-    /// The missing sequence numbers of each stream that is not erased.
+    /// For each stream, the sequence numbers of its lost events. Erased streams are left out.
     pub events: BTreeMap<StreamName, BTreeSet<u64>>,
     /// Whether `events` may be incomplete. If the index does not cover all damaged entries, streams that are
     /// not listed may also have lost their newest events.
@@ -110,7 +110,8 @@ impl Salvage<'_> {
         }
     }
 
-    /// Searches the index for the rows of the damaged entries. Returns whether the index is intact.
+    /// Finds the index rows that point into damaged entries, and adds the events of unreadable log rows to
+    /// `self.loss`. Returns whether the index is intact.
     fn survey_index(&mut self) -> bool {
         let (from, to) = rows::shard_range(self.shard);
         let scan = Scan {
@@ -176,7 +177,7 @@ impl Salvage<'_> {
         Some((records, total))
     }
 
-    /// Also checks the index, in case the log has lost the tombstone.
+    /// Whether `stream` is erased. If the log is damaged, it may have lost the tombstone, so the index is checked too.
     fn is_erased(&self, stream: &StreamName) -> bool {
         let indexed = || {
             self.disk

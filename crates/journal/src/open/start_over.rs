@@ -20,7 +20,7 @@ use crate::format::types::{JournalOptions, LogPayload, OpenError};
 
 /// Log bytes per read.
 const READ_BYTES: usize = 64 << 10;
-/// The database's name during deletion.
+/// The name to which the database directory is renamed before it is deleted.
 const DISCARDED: &str = "db.discarded";
 
 impl Journal {

@@ -82,7 +82,8 @@ impl Scanner {
         })
     }
 
-    /// Redacts about `max_bytes` of entries from the cursor, and at least one entry.
+    /// Prepares the redaction of whole entries from `cursor` on: about `max_bytes` of them, and at least one.
+    /// The caller must write the returned batch.
     pub(super) fn chunk(
         &self,
         disk: &dyn Disk,
@@ -154,11 +155,13 @@ impl Scanner {
         Ok(())
     }
 
-    /// The record's redacted bytes, if it changes. They are verified, because the original will be gone.
+    /// The record's redacted bytes, or `None` if it has nothing to redact. The result is decoded and compared with
+    /// the record's size and identity first, because it will overwrite the original.
     fn redact(&self, record: &Record) -> Result<Option<Bytes>, RedactError> {
         let position = record.first_position;
         let failed = |source: CodecError| RedactError::Codec { position, source };
-        // Redact only what precedes a stream's purge record, so that replicas agree however they batch purges.
+        // Count a stream as erased only for records before the purge record that lists it. Replicas then get the
+        // same bytes, no matter how many purge records each handles in one scan.
         let is_erased = |stream: &StreamName| self.listed.get(stream) > Some(position);
         let Some(redacted) = erasure::redact(record, &is_erased).map_err(failed)? else {
             return Ok(None);

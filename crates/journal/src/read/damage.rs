@@ -1,9 +1,9 @@
 //! Records damage that a read has found, and decides whether the replica stays in service.
 //!
-//! Refusing the shard (taking it out of service) hands it to another voter and starts the repair.
+//! Taking the replica out of service (`Shard::refuse`) lets another voter take over the shard, and starts the repair.
 //!
-//! Invariant: a read never refuses a shard's only replica, because one unreadable row would then cause an
-//! outage. A read within [`peeking`] never refuses any replica.
+//! Invariant: a read never takes a shard's only replica out of service, because one unreadable row would then
+//! cause an outage. A read within [`peeking`] never takes any replica out of service.
 
 use std::sync::atomic::Ordering;
 

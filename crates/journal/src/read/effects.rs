@@ -20,10 +20,10 @@ use crate::write::shard::{EffectSummary, Shard};
 
 const WHAT: &str = "the index of effects";
 
-/// A page ends once its commands total this many bytes.
+/// A page of effects ends once the bodies of their commands total this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// The page size when visiting a whole range.
+/// The number of effects per page in `Journal::for_each_effect`.
 const PAGE_EFFECTS: usize = 1024;
 
 /// One page of an `EffectRange`, in key order.
@@ -54,7 +54,7 @@ impl Shard {
 }
 
 impl Journal {
-    /// Changes whenever a record that concerns effects is committed.
+    /// Returns a receiver that is notified whenever a record with `FLAG_EFFECTS` is committed in `shard`.
     pub fn watch_effects(&self, shard: ShardId) -> Option<watch::Receiver<EffectSummary>> {
         Some(self.0.shared.shard(shard)?.effect_summary.subscribe())
     }
@@ -120,8 +120,8 @@ impl Journal {
         self.effect_row(shard, &effect_rows::timer_name_key(shard, source, name))
     }
 
-    /// Reads effects from the start of a range, up to `limit` effects or about a megabyte. Those that match
-    /// `skip` count towards `limit`, but are not read.
+    /// Reads effects from the start of a range, up to `limit` effects or about a megabyte. Effects for whose id
+    /// `skip` returns `true` count towards `limit`, but are left out of the page.
     pub fn effects(
         &self,
         range: &EffectRange,

@@ -23,7 +23,8 @@ use crate::write::shared::Shared;
 const WHAT: &str = "the index of erasures";
 
 impl Journal {
-    /// Whether a stream is erased. Unlike [`Journal::erasure`], it does not lag behind the applied records.
+    /// Whether a stream is erased. Unlike [`Journal::erasure`], this also sees erasures that are applied but not
+    /// yet indexed.
     pub fn is_erased(&self, shard: ShardId, stream: &StreamName) -> Result<bool, JournalError> {
         let shared = &self.0.shared;
         let shard = shared.readable(shard)?;
@@ -37,7 +38,8 @@ impl Journal {
         shard.is_some_and(|shard| shard.erasures.is_hidden(stream))
     }
 
-    /// Watches the position of the newest applied erasure record. Updated after its streams are hidden.
+    /// Watches the position of the newest applied tombstone, stub or purge record. The value changes only once
+    /// `is_hidden` is true for the streams that the record erases.
     pub fn watch_erasures(&self, shard: ShardId) -> Option<watch::Receiver<u64>> {
         Some(self.0.shared.shard(shard)?.erasures.newest.subscribe())
     }

@@ -1,7 +1,7 @@
 //! Reads a shard's committed events in position order, for projectors and event streams.
 //!
 //! Only applied entries are read, so no reader, on a leader or a follower, sees an event that could
-//! still be truncated. The records of erased streams come as stubs.
+//! still be truncated. The records of erased streams are returned as stubs, without their content.
 //!
 //! Invariant: records are returned in order without gaps, and a reader that resumes where it
 //! stopped reads the log sequentially, without a search.
@@ -257,7 +257,7 @@ impl Shared {
             return Ok(first);
         }
         let (mut low, mut high) = (first, applied);
-        // Start from the cache if possible, to avoid disk reads.
+        // If `position` lies within the cached entries, search only those, to avoid disk reads.
         let cached = shard.log.lock().oldest_cached();
         if let Some((index, _)) = cached.filter(|(_, last_position)| *last_position <= position) {
             low = index.min(applied);
@@ -273,7 +273,7 @@ impl Shared {
         Ok(low)
     }
 
-    /// Position number of the last event up to and including an entry.
+    /// Position number of the last event up to and including the log entry `index`.
     fn position_after(&self, shard: &Shard, index: u64) -> Result<u64, JournalError> {
         if let Some(end) = shard.log.lock().cached_end(index) {
             return Ok(end.last_position);

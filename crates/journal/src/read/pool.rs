@@ -25,8 +25,8 @@ const GENERAL_THREADS: usize = 32;
 /// A separate limit for Raft's reads, which must not queue behind aggregate loading.
 const RAFT_THREADS: usize = 8;
 
-/// Limits the number of blocking threads used for reads. Callers wait in FIFO order. The queue is bounded by
-/// the callers' own concurrency limits.
+/// Limits the number of blocking threads used for reads. Callers wait in FIFO order. There is no limit here on how
+/// many may wait, because each caller limits its own concurrency.
 #[derive(Debug)]
 pub(crate) struct ReadPool {
     general: Arc<Semaphore>,
@@ -51,12 +51,13 @@ impl Default for ReadPool {
 }
 
 impl Journal {
-    /// Runs `read` from memory, retrying on the pool after a miss. `read` must have no side effects.
+    /// Runs `read` inline against cached data only. After a cache miss, runs it again on a blocking thread, so
+    /// `read` must have no side effects.
     pub async fn read<T: Send + 'static>(&self, read: impl Fn(&Self) -> T + Send + 'static) -> T {
         self.read_on(&self.0.pool.general, read).await
     }
 
-    /// Runs `read` on the pool without trying memory first.
+    /// Runs `read` on a blocking thread, without first trying it inline against cached data.
     pub async fn read_blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Self) -> T + Send + 'static,
@@ -64,7 +65,7 @@ impl Journal {
         self.offload(&self.0.pool.general, read).await
     }
 
-    /// [`Journal::read_log`] for Raft.
+    /// [`Journal::read_log`] for Raft's async code. It has its own thread limit, so it never waits for other reads.
     pub async fn fetch_log(
         &self,
         shard: ShardId,

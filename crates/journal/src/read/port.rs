@@ -21,7 +21,7 @@ impl Journal {
             return;
         };
         if self.is_full() {
-            // Keep the remaining space for the log.
+            // Drop the snapshot write, to keep the remaining disk space for the log.
             return;
         }
         shared.queue.push_index(work(state.epoch()));
@@ -231,7 +231,7 @@ impl ports::Journal for Journal {
     fn disk_space(&self) -> Option<DiskSpace> {
         let shared = &self.0.shared;
         let reserve_bytes = shared.reserve_bytes;
-        // Without a reserve, the whole disk may be used.
+        // Return `None` if no reserve is configured, since the whole disk may then be used.
         let free_bytes = (reserve_bytes > 0).then(|| shared.disk.free_bytes().ok())??;
         Some(DiskSpace {
             free_bytes,

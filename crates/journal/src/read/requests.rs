@@ -14,9 +14,9 @@ use crate::format::disk::{Scan, Table};
 use crate::format::rows;
 
 impl Journal {
-    /// Whether the stream is the target of a scheduled command, pending or not, stored in the layout of data format 3.
-    /// With `cluster.boundaries`, the schedule may be in another shard, and is missed if that shard has no local
-    /// replica. To cover this case, new schedules also store a receipt in the target's shard.
+    /// Whether a scheduled command, pending or not, targets `stream`. It only finds schedules that are stored as in
+    /// data format 3. With `cluster.boundaries`, the schedule may be in another shard, and is missed if that shard
+    /// has no local replica. To cover this case, new schedules also store a receipt in the target's shard.
     pub(super) fn has_schedule(
         &self,
         shard: ShardId,
@@ -31,8 +31,8 @@ impl Journal {
     }
 
     /// Whether the stream has a receipt: the stored outcome of a command that produced no events. A receipt makes an
-    /// id erasable even without events. Receipts of erasures are ignored. Otherwise, a cascading erasure would leave a
-    /// receipt on an unused id, and a second one would then erase that id.
+    /// id erasable even without events. Receipts of erase commands do not count. A cascading erasure leaves one on
+    /// an unused id, and if it counted, a second erasure would erase that id although it was never used.
     pub(super) fn has_receipt(
         &self,
         shard: ShardId,

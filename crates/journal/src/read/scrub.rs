@@ -18,7 +18,7 @@ use crate::format::rows;
 use crate::format::types::LogEntry;
 use crate::write::shard::Shard;
 
-/// How far a shard's derived tables have been read.
+/// How far a scrub has read a shard's index and snapshot tables.
 #[derive(Debug, Clone, Default)]
 pub struct DerivedCursor {
     table: usize,
@@ -83,7 +83,7 @@ impl Journal {
     }
 
     /// Verifies about `max_bytes` of the applied log from index `next` on, and advances `next`. Returns the
-    /// bytes read; `None` at the end, and for a shard that is refused already.
+    /// number of bytes read, or `None` if the end is reached or the shard is already out of service.
     pub fn scrub_log(
         &self,
         shard: ShardId,

@@ -1,8 +1,10 @@
 //! Lets a lagging reader skip log entries that lack the aggregate types it wants.
 //!
 //! The index orders streams by type and points to each record's log entry, so no extra data is needed.
-//! Entries are read whole, which keeps transactions together. Invariant: only indexed entries are skipped,
-//! and never the last of them, so the cursor always follows a returned record.
+//! Entries are read whole, which keeps transactions together.
+//!
+//! Invariant: only indexed entries are skipped, and the entry with the last indexed event is always read. So the
+//! cursor's position is always the end of a record that was returned.
 
 use std::ops::ControlFlow;
 
@@ -18,11 +20,11 @@ use crate::write::shared::Shared;
 
 /// The lag, in events, at which a new reader uses the index to skip entries.
 const MIN_INITIAL_LAG: u64 = 256;
-/// The lag at which a running reader starts skipping entries. It is higher because small lags are normal under
-/// load.
+/// The lag, in events, at which a running reader starts skipping entries. It is higher than `MIN_INITIAL_LAG`,
+/// because small lags are normal under load.
 const MIN_RUNNING_LAG: u64 = 65_536;
-/// The index search gives up once it costs more than reading the whole log. It may read one index row per
-/// `EVENTS_PER_ROW` unread events, and select one in `ENTRIES_PER_WANTED` log entries.
+/// The search of the index for wanted entries gives up once it costs more than reading all entries. It may read at
+/// most one index row per `EVENTS_PER_ROW` unread events, and select at most one in `ENTRIES_PER_WANTED` entries.
 const EVENTS_PER_ROW: u64 = 2;
 const ENTRIES_PER_WANTED: u64 = 4;
 
@@ -46,7 +48,7 @@ impl Shared {
         types: &[&str],
     ) -> Result<Selection, JournalError> {
         let shard = self.readable(cursor.shard())?;
-        // Read the applied mark first, so that the scan sees every row it covers.
+        // Read the `AppliedRow` before scanning the index, so that the scan sees the rows of all entries up to it.
         let applied = self.disk.get(Table::Index, &rows::applied_key(shard.id));
         let applied = applied.map_err(|error| shard.read_failed(WHAT, error))?;
         let applied = applied.as_ref().map(AppliedRow::open).transpose();
@@ -80,7 +82,8 @@ impl Shared {
         Ok(selection)
     }
 
-    /// Selects the entries of one type. Returns `false` if reading all entries costs less.
+    /// Sets the bits in `marks` of the entries with records of the aggregate type `kind`. Each index row read costs
+    /// one unit of `budget`. Returns `false` if it gave up because reading all entries would be cheaper.
     fn mark_type(
         &self,
         shard: &Shard,
@@ -126,7 +129,8 @@ impl Shared {
             return self.read_committed(cursor, max_bytes);
         };
         let shard = self.readable(cursor.shard())?;
-        // The replica may have been discarded since the selection was made, and still be catching up.
+        // Stop at the applied index. Since the selection was made, the replica may have been discarded, and its
+        // replacement may not have all selected entries yet.
         let applied = shard.log.lock().applied.as_ref().map(|it| it.index);
         let start = cursor.next_index().unwrap_or(first).saturating_sub(first);
         let marked = set_bits(bitmap, start).map(|bit| first + bit);
@@ -159,7 +163,7 @@ impl Shared {
     }
 }
 
-/// A bitmap of consecutive entries.
+/// A set of log entries, with one bit for each of the `entries` indexes from `first` on.
 struct EntryBitmap {
     first: u64,
     entries: u64,
@@ -178,7 +182,7 @@ impl EntryBitmap {
         }
     }
 
-    /// Ignores an index outside the bitmap.
+    /// Adds the log entry `index` to the set, unless it lies outside the bitmap's range.
     fn set(&mut self, index: u64) {
         if let Some(bit) = index
             .checked_sub(self.first)

@@ -69,7 +69,7 @@ impl Journal {
         let Some(stream) = long else {
             return Ok(LongStream { found: None, next });
         };
-        // The rest of a long stream is skipped, not read.
+        // Start the next step after this stream, skipping its remaining index rows.
         let next = Some(rows::after_stream(shard.id, &stream));
         let last = self.last_indexed_sequence(&shard, &stream).ok();
         let found = last.map(|last| (stream, last));

@@ -43,7 +43,7 @@ impl Located {
             .saturating_add(u64::from(self.row.event_count))
     }
 
-    /// Whether `next` directly follows this row in the log.
+    /// Whether the log row that `next` points to directly follows the one that `self` points to.
     fn adjoins(&self, next: &Self) -> bool {
         let (row, next) = (self.row, next.row);
         if next.index == row.index {
@@ -143,7 +143,8 @@ impl Shared {
                 .disk
                 .last(scan)
                 .map_err(|e| shard.read_failed(what(), e))?;
-            // If no row was found, the stream is either empty or has a gap, which the check below reports.
+            // Without a row at or before `from`, scan from 1. The stream is then either empty, or lacks its
+            // first rows, which that scan reports as damage.
             if let Some((key, value)) = last {
                 let row = Located::parse(&key, &value).map_err(|e| shard.corrupt(what(), e))?;
                 let covers = row.next_sequence() > from;

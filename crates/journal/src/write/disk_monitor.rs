@@ -10,8 +10,8 @@ use crate::format::disk::Disk;
 
 /// The longest time between free-space checks.
 const INTERVAL_NS: u64 = 100_000_000;
-/// Free space is also checked after this many bytes have been written, or after `1 / INTERVAL_OF_RESERVE` of
-/// the disk reserve if that is less.
+/// Free space is also checked early, once this many bytes have been written since the last check, or
+/// `reserve_bytes / INTERVAL_OF_RESERVE` bytes if that is less.
 const INTERVAL_BYTES: usize = 8 << 20;
 const INTERVAL_OF_RESERVE: u64 = 16;
 

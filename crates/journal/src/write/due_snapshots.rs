@@ -20,7 +20,7 @@ const MAX_STREAMS: usize = 16_384;
 pub struct DueStreams {
     /// Maps each stream to a sequence number it has reached.
     pub streams: BTreeMap<(ShardId, StreamName), u64>,
-    /// Whether streams were dropped at `MAX_STREAMS`.
+    /// Whether due streams were left out because `streams` already held `MAX_STREAMS`.
     pub has_overflowed: bool,
 }
 

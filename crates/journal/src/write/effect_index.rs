@@ -1,7 +1,8 @@
 //! Keeps the index rows of pending effects in step with committed records.
 //!
-//! Unlike other index rows, these are read before they are changed. Reapplying records after a crash is still safe,
-//! because the recovered table reflects exactly the entries that are recorded as applied.
+//! Unlike other index rows, these are updated by read-modify-write, which is not idempotent. Recovery is still safe:
+//! after a crash, the index reflects exactly the entries up to its stored applied index, and only later ones are
+//! applied again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -33,7 +34,7 @@ pub(super) struct EffectIndex<'a> {
     disk: &'a dyn Disk,
     shard: ShardId,
     counts: EffectCounts,
-    /// `None` deletes the row.
+    /// The new value of each changed row, by key. `None` deletes the row.
     changed: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
@@ -80,9 +81,9 @@ impl<'a> EffectIndex<'a> {
         Ok(())
     }
 
-    /// Adds an effect, replacing any timer with the same name. If it continues an existing cron timer, that
-    /// timer keeps its id and due time, and therefore its idempotency key. An occurrence that is due, in
-    /// flight or just delivered thus runs exactly once.
+    /// Adds an effect, replacing any timer with the same name. If `effect` is a cron timer that `continues` the
+    /// existing one, only the command and principal are replaced. The timer keeps its id and due time, and therefore
+    /// its idempotency key, so an occurrence that is due, in flight or just delivered runs exactly once.
     fn set(&mut self, effect: PendingEffect) -> Result<()> {
         if let Some(timer) = &effect.delivery.timer
             && let Some(mut pending) = self.cancel(&effect.id.source, &timer.name)?
@@ -165,7 +166,7 @@ impl<'a> EffectIndex<'a> {
         let Some(mut effect) = self.remove(id)? else {
             return Ok(());
         };
-        // Only move forward: the log may hold this update twice.
+        // Only ever move the due time forward, because the log may hold this update twice.
         if let Some(timer) = &mut effect.delivery.timer
             && timer.due_us < due_us
         {

@@ -14,7 +14,7 @@ use crate::format::erasure_rows::{self, Erasure, LastPurge, Marker, PurgeRow};
 use crate::format::rows;
 use crate::format::types::AppliedRecord;
 
-/// Indexes a record's erasure marker. Call before indexing the record's own effects.
+/// Updates the index for a tombstone, stub or purge record. Call before indexing the record's own effects.
 pub(super) fn apply(
     index: &mut EffectIndex<'_>,
     shard: ShardId,

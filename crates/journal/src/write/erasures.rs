@@ -1,7 +1,8 @@
-//! A shard's erasures in memory: the streams that are hidden, and how far this replica has purged.
+//! A shard's erasures in memory: how far this replica has purged, and which streams are hidden. Reads of a hidden
+//! stream return stubs, although the disk may still hold its records.
 //!
 //! Invariant: an erased stream is hidden before the committed position reaches its tombstone. It stays hidden until a
-//! purge has replaced its rows with stubs. A shard that hides nothing costs its readers three atomic loads.
+//! purge has replaced its rows with stubs. If no stream is hidden, the cost to a read is three atomic loads.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -40,7 +41,7 @@ impl StreamSet {
         self.positions.get(&self.hash(stream)).copied()
     }
 
-    /// Returns the stream's previous position.
+    /// Sets the position of the stream's purge record, and returns the position that it replaces, if any.
     pub(crate) fn insert(&mut self, stream: &StreamName, position: u64) -> Option<u64> {
         let hash = self.hash(stream);
         self.positions.insert(hash, position)
@@ -61,7 +62,8 @@ pub struct PurgeProgress {
     pub purging: u64,
     /// Position of the newest completed purge record.
     pub(crate) purged_through: u64,
-    /// Log entries scanned; equals `total_entries` during the clean-up.
+    /// Log entries that the current purge has scanned. Equals `total_entries` during the clean-up that follows the
+    /// scan.
     pub scanned_entries: u64,
     /// Log entries to scan; 0 if no purge is under way.
     pub total_entries: u64,
@@ -95,7 +97,7 @@ impl ErasureState {
 
     /// Hides a stream until the purge record at `position` is carried out.
     pub(crate) fn list(&mut self, stream: &StreamName, position: u64) {
-        // An index rebuild reapplies purge records that are already complete.
+        // An index rebuild reapplies purge records that were already carried out. Do not hide their streams.
         let before = match position > self.progress.purged {
             true => self.hidden.insert(stream, position),
             false => self.hidden.remove(stream),
@@ -106,7 +108,7 @@ impl ErasureState {
     }
 }
 
-/// One shard's erasures. Lock order: the shard's log, then these.
+/// One shard's erasures. Lock order: the shard's `log` first, then `state`.
 #[derive(Debug, Default)]
 pub(crate) struct Erasures {
     state: RwLock<ErasureState>,
@@ -175,8 +177,8 @@ impl Erasures {
         self.is_hiding.load(Ordering::SeqCst) && self.state.read().hidden.get(stream).is_some()
     }
 
-    /// Runs `read`, and replaces the records of hidden streams with stubs. Retries if a purge completed
-    /// meanwhile: the result may hold old rows of a stream that is no longer hidden.
+    /// Runs `read`, and replaces the records of hidden streams with stubs. Retries if a purge completed meanwhile,
+    /// because `read` may have returned unredacted records of a stream that is now no longer hidden.
     pub(crate) fn hiding(
         &self,
         mut read: impl FnMut() -> Result<Vec<Record>, JournalError>,
@@ -195,7 +197,8 @@ impl Erasures {
 
     fn hide(&self, records: &mut [Record]) -> Result<(), JournalError> {
         let state = self.state.read();
-        // Look up once per stream, not per record. This path is hot: some stream is nearly always hidden.
+        // Look up once per stream, not per record. This path is hot, because in a shard with regular erasures
+        // some stream is nearly always hidden.
         for run in records.chunk_by_mut(|a, b| a.stream == b.stream) {
             if (run.first()).is_none_or(|first| state.hidden.get(&first.stream).is_none()) {
                 continue;

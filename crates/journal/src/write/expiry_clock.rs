@@ -1,11 +1,11 @@
 //! The clock by which idempotency keys expire.
 //!
-//! A wall clock set a day ahead by mistake would expire all keys at once, and retries would execute
+//! A wall clock set a day ahead by mistake would expire all keys at once, and retried commands would execute
 //! again. So a forward jump is accepted only after it has lasted for a key's lifetime; until then
 //! time advances with the monotonic clock. Any member of a cluster may have timestamped a key, so
-//! the reference is the slowest member's wall clock.
+//! this clock follows the slowest member's wall clock.
 //!
-//! Invariant: this clock is never ahead of the reference, so keys may expire late but never early.
+//! Invariant: this clock is never ahead of that wall clock, so keys may expire late but never early.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl ExpiryClock {
         }
     }
 
-    /// The time of the underlying clock, without any delay.
+    /// The time of the underlying wall clock. Unlike `now`, it follows forward jumps at once and ignores `lead`.
     pub(crate) fn time_of_day(&self) -> Timestamp {
         self.clock.now()
     }
@@ -64,12 +64,13 @@ impl ExpiryClock {
         let mut state = self.state.lock();
         (state.lead, state.awaits) = (lead, awaits);
         drop(state);
-        // Sample now, or a slow clock that is corrected before the next lookup would go unnoticed.
+        // Call `now` so that it records the new lead. Otherwise, if a member's slow clock were corrected before the
+        // next key lookup, the correction would not be noticed as a forward jump.
         self.now();
     }
 }
 
-/// The wall time at monotonic zero, and the monotonic time.
+/// Returns the wall-clock time at which the monotonic clock read zero, and the current monotonic time.
 fn read_clocks(clock: &dyn Clock) -> (Timestamp, SignedDuration) {
     let now = clock.now();
     let run = SignedDuration::from_nanos(clock.monotonic_ns().cast_signed());
@@ -84,7 +85,7 @@ impl Clock for ExpiryClock {
             return Timestamp::MIN;
         };
         let has_jumped_from = |before: Timestamp| origin.duration_since(before) > MAX_DRIFT;
-        // Each further jump restarts the wait.
+        // If the clock jumps again while a jump is pending, the wait of one `lifetime` starts over.
         let since = match state.pending_jump {
             Some((before, since)) if !has_jumped_from(before) => since,
             Some(_) | None => run,

@@ -22,7 +22,8 @@ use crate::format::rows::{self, AppliedRow, DedupRow, StreamRow};
 use crate::format::run::{self, leading_run};
 use crate::format::types::AppliedRecord;
 
-/// Fills a batch, and returns each shard's resulting indexed position.
+/// Adds the index and snapshot rows for `work` to `batch`. Returns, for each shard with applied entries, the
+/// position up to which it is indexed once the batch is written.
 pub(crate) fn fill(
     batch: &mut Batch,
     shared: &Shared,
@@ -48,7 +49,8 @@ pub(crate) fn fill(
                     continue;
                 };
                 if let Err(error) = index_effects(&mut effects, shared, *shard, before, records) {
-                    // Drop both updates, or the shard's applied mark and effects would disagree.
+                    // Drop this batch's updates of both the shard's effects and its `AppliedRow`. Writing only
+                    // one of them would make them disagree.
                     effects.remove(shard);
                     applied.remove(shard);
                     refuse(shared, *shard, error)?;
@@ -104,7 +106,7 @@ pub(crate) fn fill(
         .collect())
 }
 
-/// If the lookup fails, assumes that the stream is erased. That is safe because snapshots are only a cache.
+/// Whether `stream` is erased, or the lookup failed. A wrong `true` only drops a snapshot, which is a cache.
 fn may_be_erased(shared: &Shared, shard: ShardId, stream: &StreamName) -> bool {
     let is_erased = |shard: &Shard| erasure_index::is_erased(&*shared.disk, shard, stream);
     !matches!(shared.shard(shard).map(is_erased), Some(Ok(false)))
@@ -120,7 +122,7 @@ fn delete_erased_snapshots(
     let records = records.iter().map(|applied| &applied.record);
     for record in records.filter(|record| erasure::is_tombstone(record)) {
         let stream = &record.stream;
-        // Failure is harmless: the snapshots are already hidden, and the purge retries.
+        // Failure is harmless: reads already ignore an erased stream's snapshots, and the purge deletes them again.
         if let Err(error) = erasure_index::delete_snapshots(batch, &*shared.disk, shard, stream) {
             phalanx_base::warn!(shard, %stream, %error, "failed to delete an erased stream's snapshots");
         }
@@ -167,8 +169,8 @@ fn refuse(shared: &Shared, shard: ShardId, error: EffectIndexError) -> Result<()
     }
 }
 
-/// Returns the position after `records`. If they leave a gap, takes the shard out of service and returns
-/// `None`.
+/// Returns the position of the last event in `records`, or `position` if that is greater. Returns `None` if the
+/// shard is out of service. If `records` do not follow `position` without a gap, takes it out of service.
 fn position_after(
     shared: &Shared,
     shard: ShardId,

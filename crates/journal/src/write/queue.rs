@@ -33,11 +33,11 @@ pub(crate) struct LogWork {
 pub(crate) enum LogWorkKind {
     /// Appends one or more entries.
     Append(Vec<PositionedEntry>),
-    /// A vote and its number.
+    /// Saves a vote. The number counts the votes saved so far, including this one.
     Vote(u64, Bytes),
     /// Stores the log id that Raft considers purged. No entries are actually deleted.
     Purged(Bytes),
-    /// Removes the entries from `from` to before `until`; `kept` is the new end.
+    /// Removes the entries with an index in `from..until`. `kept` is the log's new end, or `None` if it becomes empty.
     Truncate {
         from: u64,
         until: u64,
@@ -93,7 +93,7 @@ enum WriterStatus {
     Busy,
     /// The writer is sleeping briefly, and will check for index work without being woken.
     Polling,
-    /// Waits until it is woken.
+    /// The writer expects no index work, and must be woken for any new work.
     Sleeping,
 }
 
@@ -111,7 +111,7 @@ struct State {
     /// When a reader last began waiting.
     last_waiter_at: Option<Instant>,
     closed: bool,
-    /// An inline writer is running further up the stack.
+    /// Whether a caller is already draining the queue inline. Prevents reentry, for example from a `Done` callback.
     draining: bool,
 }
 
@@ -155,7 +155,7 @@ impl Taken {
 /// How long the writer waits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WaitPolicy {
-    /// Index work is expected soon.
+    /// Whether index work is expected soon. If so, the writer polls for it, which saves callers from waking it.
     pub(crate) expects_index_work: bool,
     /// The timeout if no work arrives.
     pub(crate) at_most: Option<Duration>,
@@ -200,7 +200,7 @@ impl Queue {
         }
     }
 
-    /// Disables the index delay while the guard lives.
+    /// Makes the writer process index work at once, without waiting to batch it, while the returned guard lives.
     pub(crate) fn expedite_index(&self) -> IndexWaiter<'_> {
         let mut state = self.state.lock();
         state.waiting += 1;
@@ -213,7 +213,7 @@ impl Queue {
         IndexWaiter { queue: self }
     }
 
-    /// Whether a reader has begun waiting for the index within this time.
+    /// Whether a reader began waiting for the index less than `within` ago.
     pub(crate) fn had_index_waiter(&self, within: Duration) -> bool {
         let last_waiter_at = self.state.lock().last_waiter_at;
         last_waiter_at.is_some_and(|at| at.elapsed() < within)
@@ -270,7 +270,8 @@ impl Queue {
         }
     }
 
-    /// Dequeues everything for an inline writer; `false` if the queue is empty or the call is reentrant.
+    /// Moves all queued work into `taken`, for a caller that writes on its own thread. Returns `false` and takes
+    /// nothing if the queue is empty or is already being drained.
     pub(crate) fn take_inline(&self, taken: &mut Taken) -> bool {
         let mut state = self.state.lock();
         if state.draining || (state.log.is_empty() && state.index.is_empty()) {

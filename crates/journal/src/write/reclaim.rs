@@ -10,8 +10,8 @@ use crate::Journal;
 use crate::format::disk::{DiskError, ReclaimStep, Swept};
 use crate::format::types::{Done, RetainedState, StorageFailure};
 
-/// Reclaiming may use all but an eighth of the disk reserve. Replication pauses when a quarter is left, so
-/// reclaiming still has room at that point.
+/// Rewriting files must leave `reserve_bytes / HEADROOM_DIVISOR` free. Replication already pauses when a quarter of
+/// the reserve is left, so there is still room to reclaim space at that point.
 const HEADROOM_DIVISOR: u64 = 8;
 
 impl Journal {
@@ -23,12 +23,12 @@ impl Journal {
         }
     }
 
-    /// Deletes all of a damaged shard's data except `kept`. Once `done` reports success, the shard is blank
-    /// and writable. The caller must ensure that no membership still relies on this replica. A crash
-    /// meanwhile leaves the shard damaged.
+    /// Deletes all of a damaged shard's data except `kept`. Once `done` reports success, the shard is empty
+    /// and writable. The caller must ensure that no Raft membership still relies on this replica. A crash
+    /// during the discard leaves the shard damaged.
     ///
-    /// `done` fails if the shard is not damaged. It also fails, leaving the shard refused, if damage prevents
-    /// verifying the deletion.
+    /// `done` gets an error if the shard is not damaged. It also gets one if damage prevents verifying the
+    /// deletion, and the shard then stays out of service.
     pub fn discard(&self, shard: ShardId, kept: RetainedState, done: Done) {
         let shared = &self.0.shared;
         if !self.is_damaged(shard) {

@@ -44,7 +44,7 @@ pub(crate) struct Shard {
     /// Whether `refused` is set only because the replica has moved and is being discarded. Changed under
     /// `refused`'s lock.
     is_released: AtomicBool,
-    /// Whether most of the shard's voters are out of space.
+    /// Whether full disks leave the shard without a quorum of voters that can append.
     pub(crate) is_short: AtomicBool,
     /// Whether the shard can keep running while this replica is rebuilt.
     pub(crate) is_replaceable: AtomicBool,
@@ -79,7 +79,8 @@ impl Shard {
         }
     }
 
-    /// A dummy shard, for reads that must not take the real one out of service on damage.
+    /// A stand-in for the shard `id` that ignores reports of damage. For reads that must not take the real shard
+    /// out of service.
     pub(crate) fn detached(id: ShardId) -> Self {
         Self {
             is_detached: true,
@@ -129,7 +130,7 @@ impl Shard {
 
     /// Takes the shard out of service for a discard, without reporting damage.
     pub(crate) fn release(&self) {
-        // Makes feed readers switch to other members.
+        // Reset the committed position, so that feed readers switch to other members' replicas.
         self.committed.send_replace(0);
         let mut refused = self.refused.write();
         self.is_released.store(true, Ordering::Relaxed);
@@ -207,8 +208,8 @@ pub(crate) fn last_phase_change(records: &[AppliedRecord]) -> Option<&Record> {
 pub struct EffectSummary {
     /// Position of the newest record's last event.
     pub position: u64,
-    /// The earliest timestamp of these records. It is a lower bound for the times under which their timers are
-    /// indexed.
+    /// The earliest timestamp of the summarized records. No timer that they create is queued under an earlier time;
+    /// see `queued_at_us`.
     pub oldest_time_us: i64,
 }
 
@@ -298,7 +299,8 @@ impl LogState {
         self.truncations += 1;
     }
 
-    /// Records that entries below `end` are on disk, unless they were truncated meanwhile.
+    /// Records that entries below `end` are on disk. `truncations` is the log's truncation count when the write was
+    /// queued; if the log has been truncated since, this does nothing.
     pub(crate) fn written(&mut self, end: u64, truncations: u64) {
         if truncations == self.truncations {
             self.written_end = self.written_end.max(end);
@@ -367,7 +369,7 @@ impl LogState {
         Some((oldest.entry.index, oldest.last_position))
     }
 
-    /// The log's end if truncated after `index`; `None` on a cache miss.
+    /// What the log's end would be if `index` were its last entry. `None` if that entry is not cached.
     pub(crate) fn cached_end(&self, index: u64) -> Option<LogEnd> {
         let first = self.cache.front()?.entry.index;
         let at = usize::try_from(index.checked_sub(first)?).ok()?;

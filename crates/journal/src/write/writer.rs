@@ -1,20 +1,20 @@
 //! Group commit: writes queued work as one batch, and syncs it while the next batch is being
 //! written.
 //!
-//! The first thread *writes* a batch to the write-ahead log and the tables, *syncs* it, advances
+//! The main thread *writes* a batch to the write-ahead log and the tables, *syncs* it, advances
 //! the high-water mark and reports completion. Work that arrives meanwhile forms the next batch.
 //! During a slow sync, a standby thread takes over writing; the syncing thread continues until
-//! everything written is synced. Keeping both threads active would shrink batches and make each
-//! command a tenth more expensive.
+//! everything written is synced. Keeping both threads active all the time would shrink batches and make
+//! each command about 10 % more expensive.
 //!
 //! Invariants: `done` is called in queue order, after the fsync that covers the work; the mark
 //! never runs ahead of synced data; the writer never continues after a failed write. Lock order:
-//! the writing role, then the list of written work, then the mark or the queue.
+//! `writing`, then `written`, then the mark or the queue.
 //!
-//! Index rows are written after the log entries they point to, but possibly before those are
-//! synced, because openraft applies committed entries that this node has only submitted. They still
-//! cannot reach the disk first: they bypass the write-ahead log, and with several column families
-//! RocksDB syncs its closed write-ahead logs before any flush.
+//! Index rows are written after the log entries they point to, but possibly before those entries are
+//! synced, because openraft may apply a committed entry that this node has not synced yet. The index rows
+//! still cannot reach the disk first. They bypass the write-ahead log, so only a flush stores them, and with
+//! several column families RocksDB syncs its closed write-ahead logs before any flush.
 
 mod discard;
 mod mark;
@@ -39,13 +39,13 @@ use crate::format::types::{Done, StorageFailure};
 
 /// How often an idle writer checks free space, which other programs change too.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often to try again while there is no space for tables.
+/// How often to retry a write that RocksDB rejects because the disk has no space for table files.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Once a sync takes this long, the standby thread takes over writing.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(10);
-/// Replaces `SLOW_SYNC_THRESHOLD` while the loading of an aggregate is blocked on index writes. Those writes need not
-/// wait for the sync.
+/// Replaces `SLOW_SYNC_THRESHOLD` while a reader, such as an aggregate that is loading, waits for the index. The
+/// standby thread can write index rows during a sync, so it should take over sooner.
 const URGENT_SYNC_THRESHOLD: Duration = Duration::from_millis(1);
 /// How long the urgent threshold applies after a reader begins waiting for the index.
 const URGENT_PERIOD: Duration = Duration::from_millis(200);
@@ -63,7 +63,7 @@ struct Pending {
     done: Done,
 }
 
-/// The state of the thread that holds the writing role.
+/// The state needed for writing. Only the thread that holds its mutex, main or standby, may write.
 struct Writing {
     taken: Taken,
     batch: Batch,
@@ -79,7 +79,7 @@ struct Written {
     pending: Vec<Pending>,
     /// When the current sync began.
     syncing: Option<Instant>,
-    /// The standby thread sleeps until a sync begins.
+    /// Whether the standby thread has stopped polling, and must be woken when a sync begins.
     standby_asleep: bool,
     /// Whether the main writer thread has ended.
     ended: bool,
@@ -166,7 +166,7 @@ impl Writer {
     /// `false` once the queue is closed and empty.
     fn run_once(&self, shared: &Shared, at_most: Option<Duration>) -> bool {
         let mut writing = self.writing.lock();
-        // The previous iteration may have deferred index work in order to sync.
+        // Write the index work that the previous call dequeued. That call left it, so as not to delay its sync.
         self.write_index(shared, &mut writing);
         let mut wait_policy = self.wait_policy(shared, &writing);
         wait_policy.expects_index_work &= at_most.is_none();
@@ -415,9 +415,9 @@ impl Writer {
         }
     }
 
-    /// Writes a batch. Retries only on `NoSpace`, which means that the write has not started. On other errors, lets a
-    /// concurrent sync report its error first. RocksDB rejects writes after a failed sync, so the sync's error is the
-    /// root cause.
+    /// Writes a batch. Retries only on `NoSpace`, which means that the write has not started. On an I/O error, waits
+    /// for any running sync before returning. RocksDB rejects writes after a failed sync, so the sync's error may be
+    /// the root cause and should be reported first.
     fn write(
         &self,
         shared: &Shared,
@@ -503,7 +503,8 @@ impl Writer {
             return fail_all(pending, &StorageFailure::Closed);
         }
         shared.queue.close();
-        // `NoSpace` gets here only once the journal is closed; the write never started.
+        // These errors are not fatal. `NoSpace` gets here only once the journal is closed, and the write never
+        // started. `Crashed` comes from a simulated crash.
         if matches!(error, DiskError::Crashed | DiskError::NoSpace(_)) {
             return fail_all(pending, &StorageFailure::Closed);
         }

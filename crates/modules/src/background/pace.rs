@@ -11,7 +11,8 @@ use phalanx_journal::Journal;
 const SLICE: Duration = Duration::from_millis(5);
 /// The ratio of pause to work while requests are in flight. An idle node does not pause.
 const PAUSE_FACTOR: u32 = 9;
-/// The longest pause. Pauses grow with the time worked, but a very long step was probably blocked rather than busy.
+/// The longest pause. Pauses grow with the time worked, but a very long step was probably waiting rather than using
+/// the CPU, and needs no pause in proportion.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs blocking `work` with throttling. Between steps, `work` must call the function that it is given. That function

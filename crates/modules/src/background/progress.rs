@@ -40,7 +40,7 @@ pub(super) enum CheckState {
     Unknown,
 }
 
-// The findings of a background check. They are stored and never purged, so they must not quote events.
+// The findings of a background check. They are stored, and erasure never purges them, so they must not quote events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Report {
     /// Aggregates replayed so far.
@@ -85,7 +85,8 @@ pub(crate) struct Progress {
     /// The revision being checked.
     pub(super) revision: u64,
     pub(super) percent: u64,
-    /// Set when a shard's check ends: the last position that the old code may have read.
+    /// The shard's committed position when its check began; the old code has read no later event. `None` until the
+    /// shard's check has ended.
     pub(super) end: Option<u64>,
     pub(super) modules: BTreeMap<String, Report>,
     pub(super) views: BTreeSet<DifferingView>,

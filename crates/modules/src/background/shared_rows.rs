@@ -20,10 +20,11 @@ use crate::error::not_ready;
 
 const PAGE_BYTES: usize = 64 << 10;
 const BATCH_RECORDS: usize = 1024;
-/// Without a timeout, a command-only node would wait forever for shards it does not replicate.
+/// How long to wait for a shard's next events before giving up and counting all compared views as differing.
+/// Without it, a node that only handles commands would wait forever for shards that it does not replicate.
 const FEED_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The unread part of a shard.
+/// The read position in one shard's feed, with the records that are fetched but not yet replayed.
 struct Source {
     cursor: FeedCursor,
     end: u64,

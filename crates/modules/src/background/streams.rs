@@ -40,7 +40,7 @@ impl Modules {
         };
         let (mut events, all_events) = (0, end.max(1) * baselines.len() as u64);
         for baseline in baselines {
-            // Reload, to skip views that were rebuilt after another shard's check.
+            // Get the installed revision again, to skip views that were rebuilt after another shard's check.
             let active = self.installed();
             let Some(mut comparison) = self.compare_with(baseline, &active).await? else {
                 continue;

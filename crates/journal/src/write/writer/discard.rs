@@ -118,7 +118,7 @@ impl Writer {
     }
 }
 
-/// Checks the shard as the next start would: only the vote may remain.
+/// Checks that the shard's log, index and snapshot rows are gone, and that it passes the startup checks.
 fn verify_blank(disk: &dyn Disk, shard: ShardId, votes: u64) -> Result<LogState, ReadError> {
     let (from, to) = rows::shard_range(shard);
     for table in Table::BY_SHARD {

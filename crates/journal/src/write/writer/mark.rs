@@ -25,7 +25,7 @@ struct State {
 /// The high-water marks of all shards, shared by the writer's threads.
 pub(super) struct MarkWriter {
     state: Mutex<State>,
-    /// Whether the mark changed since its last lazy sync.
+    /// Whether the mark has been written since `sync_when_due` last synced it.
     dirty: AtomicBool,
 }
 
