@@ -1,7 +1,7 @@
 //! The store's write connection and its metadata tables: builds, offsets and dead letters.
 //!
-//! `file.rs` and `server.rs` open the connection. Invariant: a build's rows and offsets change in
-//! the same transaction, and an offset moves only from its expected value.
+//! `sqlite/file.rs` and `postgres/server.rs` open the connection. Invariant: a build's rows and offsets change in the
+//! same transaction, and an offset is updated only by compare-and-set.
 
 pub(super) mod database;
 pub(super) mod dead_letters;
@@ -33,8 +33,9 @@ use super::state::stored::{BuildState, OffsetMove, StoredBuild};
 /// The metadata format version in PostgreSQL. SQLite is versioned separately.
 pub(super) const FORMAT: &str = "1";
 
-/// The metadata tables. `INTEGER` holds 64 bits, `NUMBERED` is an auto-incrementing key, and a `KEYED` table is
-/// clustered by its key where that helps.
+/// The DDL of the metadata tables, with keywords that `own_table` replaces for each dialect. `INTEGER` is a 64-bit
+/// integer, `NUMBERED` an auto-incrementing key, `KEYED` a table that SQLite clusters by its key, and `PLAIN` any
+/// other table.
 const TABLES: [&str; 5] = [
     "CREATE TABLE IF NOT EXISTS phalanx_store (
         key TEXT NOT NULL PRIMARY KEY, value TEXT NOT NULL) KEYED",
@@ -86,7 +87,7 @@ pub(crate) enum Backend {
 /// The write connection to the read models and their metadata.
 #[derive(Debug)]
 pub(crate) struct Store {
-    /// `None` while a server cannot be reached.
+    /// `None` while the PostgreSQL server cannot be reached.
     pub(super) database: Option<Database>,
     pub(super) backend: Backend,
     pub(super) shards: u32,
@@ -158,8 +159,8 @@ impl Store {
         Ok(())
     }
 
-    /// Rolls back a failed transaction. A SQLite connection is reopened if that fails; a PostgreSQL connection is
-    /// always dropped, with its locks.
+    /// Rolls back a failed transaction. A SQLite connection is reopened if the rollback fails. A PostgreSQL connection
+    /// is simply dropped, which also releases its locks.
     pub(crate) async fn roll_back(&mut self) {
         let Backend::File(backend) = &self.backend else {
             return self.disconnect();
@@ -201,7 +202,8 @@ impl Store {
         Ok(sealed)
     }
 
-    /// Reads the `CommitDigest` of a view build. PostgreSQL stores none, so there only the offsets are filled in.
+    /// Reads the `CommitDigest` of a view build. PostgreSQL stores no digest, so with PostgreSQL the result has only
+    /// the offsets.
     pub(super) async fn sealed(&mut self, build: BuildId) -> Result<CommitDigest, StoreError> {
         if !self.is_shared() {
             return self.open_seal(build).await;
@@ -372,7 +374,7 @@ impl Store {
         Ok(build)
     }
 
-    /// Lets SQL tools see the rows of a build under the projection's name.
+    /// Points the SQL view named after the projection at this build's rows, so that external SQL tools can read them.
     async fn show(&mut self, build: &Build) -> Result<(), StoreError> {
         if !self.is_shared() {
             self.hide(&build.name).await?;
@@ -380,7 +382,7 @@ impl Store {
         self.ensure_shown(build).await
     }
 
-    /// Drops a projection's view for SQL tools.
+    /// Drops the SQL view through which external tools read a projection's rows. In PostgreSQL, this is deferred.
     pub(crate) async fn hide(&mut self, name: &str) -> Result<(), StoreError> {
         if self.is_shared() {
             self.hide_later(name);
@@ -407,7 +409,7 @@ impl Store {
         Ok(())
     }
 
-    /// Replaces `old` with `new`, in the caller's transaction.
+    /// Makes `new` the live build and marks `old` as dropped, in the caller's transaction.
     pub(crate) async fn swap(&mut self, new: &Build, old: &Build) -> Result<(), StoreError> {
         self.mark(old.id, BuildState::Dropped).await?;
         self.mark(new.id, BuildState::Live).await?;
@@ -557,7 +559,7 @@ async fn note(mut connection: Connection<'_>, key: &str) -> Result<Option<String
     Ok(value.transpose()?)
 }
 
-/// The key for the number of dead-letter retries that changed a build's rows.
+/// The `phalanx_store` key that holds how many dead-letter retries have changed a build's rows.
 fn attempts_of(build: BuildId) -> String {
     format!("attempts {build}")
 }

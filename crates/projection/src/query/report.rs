@@ -1,7 +1,7 @@
 //! Serves *reports*: groupings and graph walks, without pagination.
 //!
-//! Invariant: a report comes from one snapshot of caught-up or outdated views, and only from rows that the
-//! reader may see.
+//! Invariant: a report is read from one database snapshot, and only from rows that the reader may see. Each view
+//! that it reads has either caught up or is outdated (its rows were written by other code than the current one).
 
 mod buckets;
 mod group;
@@ -31,8 +31,8 @@ use crate::state::entry::Entry;
 use crate::state::error::ViewError;
 use crate::store::dead_letters;
 
-/// The query parameters of a grouping. They cannot be confused with filters on a column named `group`, because no
-/// filter operator has one of the names in brackets. The same holds for `WALK`.
+/// The query parameters of a grouping. They cannot be confused with filters on a column named `group`, because
+/// `by`, `select`, `having` and `zone` are not filter operators. The same holds for `WALK`.
 const GROUP: &[&str] = &["group[by]", "group[select]", "group[having]", "group[zone]"];
 const WALK: &[&str] = &["walk[edge]", "walk[from]", "walk[depth]"];
 const PAGING: [&str; 5] = [
@@ -123,7 +123,7 @@ impl Report {
         };
         Ok(Self {
             shape,
-            // The version matters only to cursors, which reports do not have.
+            // Pass 0 as the view's version: it matters only to page cursors, which reports do not have.
             selection: Selection::parse(table, 0, &filters)?,
             joins,
             limit,
@@ -178,8 +178,8 @@ impl Items {
     }
 }
 
-/// Returns the first view that has not caught up. Outdated rows are served during their rebuild, or each deployment would
-/// take dashboards down.
+/// Returns the first view that has not caught up. An outdated view does not count: its rows are served while it is
+/// rebuilt, because otherwise every deployment would take dashboards down.
 fn first_incomplete(entries: &[Arc<Entry>]) -> Option<&'static str> {
     let found = entries.iter().find(|entry| match entry.coverage() {
         Coverage::Whole => false,
@@ -204,8 +204,8 @@ impl Views {
             .0)
     }
 
-    /// Returns the report's view and the linked views that it reads, once they are available. A bad query is refused
-    /// here, before it waits for `after`.
+    /// Returns the report's view and the linked views that it reads, once they are available. It also validates the
+    /// query, so that a bad one is refused without first waiting for the position in `after`.
     async fn report_entries(
         &self,
         view: &str,
@@ -266,7 +266,8 @@ impl Views {
         })
     }
 
-    /// Returns the response body, its cursor, and whether the rows are outdated.
+    /// Returns the response body, the live-query cursor of the snapshot that was read, and whether the rows are
+    /// outdated.
     pub(super) async fn read_report(
         &self,
         view: &str,
@@ -300,7 +301,7 @@ impl Views {
         let table = view_table(build)?;
         selection.visible = access.rows.map(|filter| filter.predicate(table));
 
-        // A PostgreSQL session is already in a transaction, and does not sort large results in memory.
+        // SQLite only: begin a transaction, and let large sorts spill to disk. A PostgreSQL session already does both.
         if !self.is_shared() {
             Box::pin(self.run(reader.connection(), "PRAGMA temp_store = FILE; BEGIN")).await?;
         }

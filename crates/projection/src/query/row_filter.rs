@@ -26,7 +26,8 @@ pub struct ColumnFilter {
     /// The values, in the same text form as in a query string.
     pub values: Vec<String>,
     pub prefixes: Vec<String>,
-    /// The column is a list, of which one item must match. Release 0.3.0 refuses a filter with this field.
+    /// Whether the column is a list, in which case a row matches if any item does. Release 0.3.0 refuses a filter
+    /// with this field, so it is omitted when `false`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_list: bool,
 }
@@ -41,7 +42,8 @@ struct Condition {
     is_key: bool,
     is_list: bool,
     values: BTreeSet<Value>,
-    /// Each prefix with its exclusive upper bound. Both stores compare text bytewise.
+    /// Each prefix with its exclusive upper bound. A range is equivalent to the prefix because SQLite and PostgreSQL
+    /// both compare the text bytewise.
     ranges: Vec<(Value, Option<Value>)>,
 }
 

@@ -1,9 +1,7 @@
-//! Parses a view query (filters, sort, limit and cursor) and validates it against the view's
-//! columns.
+//! Parses a view query (filters, sort, limit and cursor) and validates it against the view's columns.
 //!
-//! Unknown names and values of the wrong type are rejected before any SQL is built. Invariant: the
-//! key is always the last sort column, so the order is total and a cursor neither repeats nor skips
-//! a row that keeps its place in it.
+//! Unknown names and values of the wrong type are rejected before any SQL is built. Invariant: the sort always includes
+//! the key, so the order is total. Paging therefore neither repeats nor skips a row whose sort values stay unchanged.
 
 mod options;
 mod order;
@@ -36,8 +34,8 @@ const MAX_CURSOR_BYTES: usize = 4096;
 pub const MAX_IN_VALUES: usize = 100;
 /// The maximum number of filters prefixed like `and1.`.
 const MAX_PREFIXED: usize = 32;
-/// Marks a filter that expresses the reader's permissions. These may change between pages, so cursors do not depend on
-/// it. Like any filter it can only narrow the result, so a client gains nothing by sending it.
+/// Marks a filter that expresses the reader's permissions. Permissions may change between pages, so such a filter is
+/// left out of the cursor's fingerprint. A client gains nothing by sending one: any filter only narrows the result.
 pub const GRANTED_PREFIX: &str = "granted.";
 
 /// How a column is compared with one value.
@@ -80,12 +78,12 @@ impl Operator {
     }
 }
 
-/// Its `Debug` text goes into cursors, which must stay valid across releases.
+/// A condition on one column. Its `Debug` text is hashed into cursors, so it must not change between releases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Filter {
     column: usize,
     operator: Operator,
-    /// `Null` for the operators that bind nothing.
+    /// `Null` for `IsNull` and `IsNotNull`, which take no SQL parameter.
     value: Value,
 }
 
@@ -96,19 +94,19 @@ type Sort = (usize, bool);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Selection {
     filters: Vec<Filter>,
-    /// The values that all `[in]` and `[any]` filters of a column allow.
+    /// For each column with `[in]` or `[any]` filters, the intersection of the values that those filters allow.
     one_of: BTreeMap<usize, BTreeSet<Value>>,
     terms: Terms,
     /// Not part of the cursor fingerprint.
     pub(super) options: PageOptions,
-    /// The rows that the reader may see, if not all. Cursors do not depend on it.
+    /// The rows that the reader may see; `None` for all rows. Not part of the cursor fingerprint.
     pub(crate) visible: Option<Predicate>,
-    /// The sort order, whose last column is always the key.
+    /// The sort order. The key is appended as a tie-breaker, unless the query already sorts by it.
     sort: Vec<Sort>,
     pub(crate) limit: u32,
-    /// The values of the sort columns in the row after which the page begins.
+    /// From the cursor: the sort values of the previous page's last row. `None` if the query has no cursor.
     after: Option<Vec<Value>>,
-    /// Tells the cursors of one query from those of another.
+    /// A hash of the query. Each cursor contains it, so that a cursor from a different query is refused.
     fingerprint: u32,
 }
 
@@ -120,7 +118,7 @@ pub(super) fn refused(parameter: &str, reason: impl Into<String>) -> ViewError {
 }
 
 impl Selection {
-    /// Reads decoded pairs of names and values.
+    /// Parses the URL-decoded query parameters `pairs`. `version` is the view's, and goes into the cursor fingerprint.
     pub(crate) fn parse(
         table: &Table,
         version: u32,
@@ -204,7 +202,7 @@ impl Selection {
         Ok(selection)
     }
 
-    /// Keeps only the rows that have one of these values.
+    /// Restricts the selection to the rows whose `column` has one of `values`.
     pub(super) fn narrow(&mut self, column: usize, mut values: BTreeSet<Value>) {
         if let Some(allowed) = self.one_of.get(&column) {
             values.retain(|value| allowed.contains(value));
@@ -212,7 +210,7 @@ impl Selection {
         self.one_of.insert(column, values);
     }
 
-    /// The allowed column-value pairs of each equality, `[in]` or `[any]` filter.
+    /// Yields one list per equality, `[in]` or `[any]` filter: the (column, value) pairs that the filter allows.
     pub(super) fn equalities(&self) -> impl Iterator<Item = Vec<(usize, Value)>> {
         let equal = self
             .filters
@@ -276,7 +274,7 @@ impl Selection {
         self.sort.iter().zip(parts).map(value).collect()
     }
 
-    /// The cursor of the page after a row.
+    /// The cursor of the page that begins after `row`.
     pub(crate) fn cursor_after(&self, row: &[Value]) -> String {
         let part = |(column, _): &Sort| match row.get(*column) {
             None | Some(Value::Null) => serde_json::Value::Null,
@@ -379,7 +377,7 @@ fn column_name(table: &Table, column: usize) -> String {
     column.map_or_else(String::new, |column| quoted(&column.name))
 }
 
-/// `[prefix]` as a range, which an index can serve and in which no character is special.
+/// Turns a `[prefix]` filter into a range. Unlike `LIKE`, a range can always use an index and needs no escaping.
 fn parse_prefix(table: &Table, parameter: &str, prefix: &str) -> Result<Vec<Filter>, ViewError> {
     let name = parameter.strip_suffix("[prefix]").unwrap_or(parameter);
     let column = filtered_column(table, parameter, name)?;

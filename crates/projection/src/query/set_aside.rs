@@ -33,7 +33,7 @@ impl Views {
         let until = until.max(Instant::now() + REPLICA_MOVE_TIMEOUT);
         let streams = written_streams(&*self.0.feed, position);
         let Ok(streams) = tokio::time::timeout_at(until, streams).await else {
-            // The event's aggregate is unknown, so it may have a dead letter.
+            // The feed did not say in time which aggregate wrote the event, so assume that it has a dead letter.
             return Ok(true);
         };
         let streams = streams.map_err(|error| ViewError::Store(error.to_string()))?;
@@ -50,7 +50,8 @@ impl Views {
     }
 }
 
-/// The streams of the event at a position and of its transaction's earlier records.
+/// The stream of the event at the given position and, if that event is part of a transaction, the streams of the
+/// transaction's earlier records.
 async fn written_streams(
     feed: &dyn Feed,
     Position { shard, number }: Position,
@@ -58,7 +59,8 @@ async fn written_streams(
     let mut record = record_at(feed, shard, number).await?;
     let time_us = record.time_us;
     let mut streams = vec![record.stream.clone()];
-    // Search backwards for a transaction header. Its records share its timestamp, but unrelated ones may too.
+    // Search backwards for a transaction header. A transaction's records share one timestamp, so a different timestamp
+    // ends the search. An equal one proves nothing: only the header's member count shows which records belong to it.
     while record.first_position > 1 && streams.len() <= MAX_ITEMS {
         record = record_at(feed, shard, record.first_position - 1).await?;
         let members = group::members(&record) as usize;

@@ -16,7 +16,7 @@ use crate::state::lag::{Lag, Reached};
 use crate::store::database::{Connection, Interruptible, Reader};
 use crate::store::fields::Fields;
 
-/// How long a query waits for a shard's first rows to be checked against this node's log.
+/// How long a query waits for this node to verify a shard's rows against its log, the first time it sees any.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection for long-running statements, and the view tables that they may read.
@@ -27,7 +27,8 @@ pub(super) struct Session<'a> {
     _slot: Option<SemaphorePermit<'a>>,
 }
 
-/// View builds, each with a lower bound on its offsets.
+/// The builds (sets of tables) of the views that a query reads, each with log positions that its rows are known
+/// to include.
 #[derive(Debug)]
 pub(super) struct Builds(Vec<(Arc<Build>, Reached)>);
 
@@ -45,7 +46,8 @@ impl Builds {
         self.0.iter().map(|(build, _)| &**build)
     }
 
-    /// The exact offsets of the rows. `connection` must be in a transaction.
+    /// The cursor with the exact log positions that the rows of these builds include. `connection` must be in a
+    /// transaction.
     pub(super) async fn cursor(
         &self,
         views: &Views,
@@ -61,7 +63,7 @@ impl Builds {
         Ok(LiveCursor::spanning(all))
     }
 
-    /// `lag.outdated` of an answer from these builds.
+    /// The value of `lag.outdated` in the response: whether any of these builds needs a rebuild.
     pub(super) fn is_outdated(&self) -> bool {
         self.iter().any(Build::needs_rebuild)
     }
@@ -121,8 +123,8 @@ impl Views {
         })
     }
 
-    /// Reads the offsets of another view in the same PostgreSQL snapshot. Fails if they are behind `seen`, the offsets
-    /// that this node knew before the snapshot began.
+    /// Reads the offsets of `build` in the PostgreSQL snapshot that `reader` opened for another view. Fails if they are
+    /// behind `seen`, the offsets that this node knew before the snapshot began.
     async fn offsets(
         &self,
         reader: &mut Reader,
@@ -150,8 +152,9 @@ impl Views {
         reached: &Reached,
     ) -> Result<Offsets, ViewError> {
         let mut offsets = Offsets(reached.clone().into_offsets());
-        // Use the higher of the two offsets. SQLite may have advanced since `reached` was read, but its stored offsets
-        // may not yet cover events that the view ignores.
+        // Per shard, take the higher of `reached` and the offset stored in SQLite. The stored one is higher if the view
+        // has advanced since `reached` was read. It can be lower, because it may not yet cover events that the view
+        // ignores.
         if !self.is_shared() {
             let stored = Box::pin(self.stored_offsets(connection, build)).await?;
             offsets.advance_to(&Offsets(stored));
@@ -195,7 +198,8 @@ impl Views {
         Ok((reader, live, reached))
     }
 
-    /// If this node sees rows from a shard for the first time, waits until it has verified them against its log.
+    /// For each shard that has events in `reached` but none in `seen`, waits until this node has verified the view's
+    /// rows against its log.
     async fn confirm(
         &self,
         entry: &Entry,

@@ -1,7 +1,9 @@
 //! Runs an application's own `SELECT` over the views.
 //!
-//! A `WITH` clause is prepended to map each table name to the table that currently serves queries. The SQL views that
-//! exist for external tools are not used, because in PostgreSQL they switch to rebuilt tables only after a delay.
+//! A `WITH` clause is prepended to map each table name to the table that currently serves queries. The database also
+//! has `CREATE VIEW` aliases for external tools, but in PostgreSQL those switch to rebuilt tables only after a delay,
+//! so they are not used here.
+//!
 //! Invariant: the statement reads one snapshot, in which all of its views have reached the requested positions.
 
 mod fetch;
@@ -49,7 +51,7 @@ impl SqlQuery {
 }
 
 impl Views {
-    /// All rows of a statement. Dropping the future stops it.
+    /// Runs an application's `SELECT` and returns all of its rows. Dropping the future stops the statement.
     #[doc(hidden)]
     pub async fn sql(&self, query: &SqlQuery, fresh: &Freshness) -> Result<SqlRows, ViewError> {
         let statement = Statement::scan(&query.text).map_err(refused)?;
@@ -80,7 +82,7 @@ impl Views {
         Ok(rows)
     }
 
-    /// The views whose tables these words name.
+    /// The views that have a table whose name is in `words`. Fails if there are none.
     fn named(&self, words: &BTreeSet<String>) -> Result<Vec<Arc<Entry>>, ViewError> {
         let is_named = |entry: &&Arc<Entry>| !self.sql_tables(&entry.live(), words).is_empty();
         let entries = self.0.entries.all();
@@ -127,7 +129,7 @@ impl Views {
             }
         };
         add(build.name.clone(), &|| shown_columns(view), &view.name);
-        // The names of derived tables start with `_`.
+        // Skip the side tables that Phalanx derives, such as search indexes. Their names start with `_`.
         for table in others.iter().filter(|table| !table.name.starts_with('_')) {
             add(
                 format!("{}_{}", build.name, table.name),

@@ -1,9 +1,8 @@
-//! A subscription to the row changes of a view, with the id from which it resumes.
+//! A subscription to the row changes of a view, and the id from which a client resumes it.
 //!
-//! Changes are never dropped silently. When they cannot be listed individually (the cursor is too
-//! old, the view was rebuilt, or a dead letter was applied), the subscriber gets a reset, followed
-//! by the later changes. Invariant: a subscriber that rereads the rows at each reset, and each row
-//! it is notified of, knows all rows.
+//! Changes are never dropped silently. When they cannot be listed individually (the cursor is too old, the view was
+//! rebuilt, or a dead letter was applied), the subscriber gets a reset, followed by the later changes. Invariant: a
+//! subscriber stays up to date if it rereads all rows at each reset, and rereads each row that it is notified of.
 //!
 //! With a row filter, the subscriber is notified only of matching rows. A row that stops matching is reported as
 //! removed.
@@ -40,7 +39,7 @@ pub struct ChangeId {
 pub enum Reset {
     /// The subscription is new.
     Begin,
-    /// The changes since its cursor are no longer retained.
+    /// The changes since the subscriber's cursor are no longer retained.
     TooOld,
     /// The view was rebuilt.
     Rebuilt,
@@ -49,7 +48,7 @@ pub enum Reset {
 }
 
 impl Reset {
-    /// Its name.
+    /// The reason's name, as sent to clients.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -64,16 +63,17 @@ impl Reset {
 /// A subscriber's next notification.
 #[derive(Debug)]
 pub enum ChangeNotification {
-    /// Reread the rows. Changes after these positions follow.
+    /// The subscriber must reread all rows. Later notifications report the changes after `positions`.
     Reset {
         /// The cause.
         reason: Reset,
-        /// The positions that the rows include, for `after`.
+        /// The positions to pass as `after` when rereading, so that the rows include every change up to this reset.
         positions: String,
         /// The current cursor.
         id: String,
     },
-    /// Changed rows by event, each with the cursor after it. Empty if all were filtered out.
+    /// The changed rows, grouped by event. Each group comes with the id from which to resume after it. The list is
+    /// empty if all changes were filtered out.
     Changed(Vec<(String, RowChanges)>),
     /// Nothing yet.
     Nothing,
@@ -96,8 +96,8 @@ pub struct ChangeSubscription {
     _subscriber_guard: SubscriberGuard,
 }
 
-/// The recent row changes of the subscribed view build. Holds no `Arc<Build>`, so that a subscriber does not keep the
-/// build alive.
+/// The recent row changes of the view build that a subscription follows. Holds no `Arc<Build>`, so that a subscriber
+/// does not keep the build alive.
 #[derive(Debug)]
 struct Followed {
     version: u32,
@@ -151,10 +151,7 @@ impl ChangeId {
 }
 
 impl Views {
-    /// Subscribes to a view's changes after `from`, optionally only for the keys in `pairs`.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
+    /// Subscribes to a view's changes after `from`. The query parameters `pairs` may restrict it to certain row keys.
     pub fn follow(
         &self,
         view: &str,
@@ -164,7 +161,7 @@ impl Views {
         self.follow_within(view, pairs, from, None)
     }
 
-    /// [`Self::follow`] for a reader who may see only the rows of a filter.
+    /// Like [`Self::follow`], but reports only the rows that `filter` lets the reader see.
     #[doc(hidden)]
     pub fn follow_within(
         &self,
@@ -205,7 +202,7 @@ impl Views {
 }
 
 impl Views {
-    /// Fails if another node fills the views: only that one knows which rows change.
+    /// Fails unless this node writes the views, because only the writing node knows which rows change.
     pub(super) fn require_writer(&self) -> Result<(), ViewError> {
         let StoreStatus { state, writer, .. } = self.standing();
         if state == StoreRole::Writing {
@@ -233,7 +230,7 @@ impl ChangeSubscription {
         if self.views.require_writer().is_err() || self.views.followed(&self.entry).is_err() {
             return ChangeNotification::Incomplete;
         }
-        // Any later change wakes the subscriber again.
+        // Mark the watch channel as seen before reading, so that any change from here on wakes `wait`.
         self.of.news.mark_unchanged();
         let swapped = {
             let live = self.swaps.borrow_and_update();
@@ -279,8 +276,8 @@ impl ChangeSubscription {
 
     /// Waits, without polling, until there may be another notification.
     pub async fn wait(&mut self) {
-        // A closed channel can be ignored. `news` closes when the view build is dropped, but `swaps` has reported the
-        // build's replacement by then. `swaps` stays open as long as the view's entry exists.
+        // Ignoring a closed channel loses no wake-up. `news` closes only when the view's build is dropped, and by then
+        // `swaps` has reported its replacement. `swaps` stays open as long as the view's entry exists.
         tokio::select! {
             Ok(()) = self.of.news.changed() => {}
             Ok(()) = self.swaps.changed() => {}

@@ -1,8 +1,7 @@
-//! The handle for querying views (rows and lists, with waiting and lag) and for operating
-//! projections. It holds the read connections.
+//! `Views`, the handle for querying views and for operating their projections. It holds the read connections.
 //!
-//! A query never gets rows older than it asked for, and fails if shards are missing on this node.
-//! Invariant: the reported lag is never smaller than it was when the rows were read.
+//! A query never gets rows older than it asked for, and fails if this node cannot read the events of some shard.
+//! Invariant: a response never understates the lag that the view had when its rows were read.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -46,7 +45,7 @@ pub const REPLICA_MOVE_TIMEOUT: Duration = Duration::from_millis(750);
 /// How often to recheck for unreachable shards.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Decoded names and values of a query.
+/// The URL-decoded query parameters of a request, as (name, value) pairs.
 pub type Pairs<'a> = [(Cow<'a, str>, Cow<'a, str>)];
 
 /// The views of a node. Cheap to clone.
@@ -63,9 +62,9 @@ pub(crate) struct Shared {
     /// Whether a view answers only once it has caught up.
     pub(crate) tracks_coverage: AtomicBool,
     pub(crate) max_group_rows: u64,
-    /// The backlog above which a rebuild loads in bulk.
+    /// A rebuild that is more than this many events behind loads its rows in bulk.
     pub(crate) far_behind_events: u64,
-    /// Identifies this binary, and thus the code of its Rust views.
+    /// Identifies this binary, and thus the code of the Rust views that are compiled into it.
     pub(crate) program: u64,
     pub(crate) feed: Arc<dyn Feed>,
     pub(crate) streams: Arc<dyn Streams>,
@@ -106,7 +105,8 @@ pub struct Freshness {
 pub(super) struct Deadlines {
     /// The deadline for reaching the requested positions.
     until: Instant,
-    /// The deadline for applying events that were deferred while views had no readers.
+    /// The deadline for the view to apply the events that it deferred while nobody was querying. `None` if the query
+    /// need not wait for that.
     catch_up_until: Option<Instant>,
 }
 
@@ -124,7 +124,7 @@ pub struct Page {
 /// A row.
 #[derive(Debug)]
 pub struct FoundRow {
-    /// The members of a JSON object.
+    /// The row as the members of a JSON object, without the enclosing braces.
     pub members: Vec<u8>,
     /// How far the view was behind.
     pub lag: Lag,
@@ -188,7 +188,8 @@ impl Views {
         entry.rows.row(self, entry, key, options).await
     }
 
-    /// The rows of these keys, in order, at least as recent as earlier reads.
+    /// Answers the key lookups in `pending`, in order. The rows are at least as recent as those of any earlier read.
+    /// `known` caches the SQL between calls.
     pub(crate) async fn rows(
         &self,
         entry: &Entry,
@@ -320,7 +321,7 @@ impl Views {
         raised.then_some(Withheld::Rebuilt).or(entry.withheld())
     }
 
-    /// This node's role in the read-model database, and its current error, if any.
+    /// This node's role in the read-model database, and the current database error, if any.
     #[must_use]
     pub fn standing(&self) -> StoreStatus {
         self.0.standing.now()
@@ -408,7 +409,7 @@ impl Views {
         }
     }
 
-    /// The lag of an answer.
+    /// The lag to report for rows of `build` that were read at the offsets `reached`.
     pub(crate) fn lag(&self, build: &Build, reached: &Reached) -> Lag {
         let mut lag = reached.lag(build, &*self.0.feed, &*self.0.clock);
         lag.seconds = lag.seconds.max(self.source_lag().as_secs_f64());
@@ -464,18 +465,18 @@ impl Views {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
-            // The caller checks the outcome.
+            // A timeout is not an error here: the caller checks afterwards whether the view is available.
             let until = deadlines.until.min(Instant::now() + REPLICA_MOVE_TIMEOUT);
             let _complete = tokio::time::timeout_at(until, complete).await;
         }
         if entry.withheld().is_some() {
-            // The caller checks the outcome.
+            // A timeout is not an error here: the caller checks afterwards whether the view is available.
             let _released = tokio::time::timeout_at(deadlines.until, entry.released()).await;
         }
         self.await_coverage(entry.name, deadlines.until).await;
     }
 
-    /// Waits, without polling, until the view has reached every position.
+    /// Waits, without polling, until the view has reached every position in `fresh.after`.
     pub(super) async fn reach(
         &self,
         entry: &Entry,
@@ -526,7 +527,8 @@ impl Views {
         })
     }
 
-    /// Waits briefly for events deferred while views had no readers. Any remainder shows as lag.
+    /// Waits, at most until `until`, for the view to apply the events that it deferred while nobody was querying.
+    /// Events that are still unapplied then are reported as lag.
     async fn catch_up(&self, entry: &Entry, until: Instant) {
         let _hurry = self.0.writer.hurry();
         let end = |shard| Position {

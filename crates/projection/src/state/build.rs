@@ -31,7 +31,8 @@ pub(crate) type BuildId = i64;
 /// How often to check whether the commit positions of all shards are known.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Limits the wait in `awaits_comparison`, since the sampled streams may be unreadable.
+/// The longest that `awaits_comparison` holds back events. The comparison may never finish, because the streams that
+/// it replays may be unreadable.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The id of placeholder builds.
@@ -46,7 +47,7 @@ pub(crate) struct Build {
     pub(crate) version: u32,
     /// The table schemas at creation.
     pub(crate) tables: Vec<Table>,
-    /// `None` if this version's handlers are no longer available.
+    /// The definition that wrote the rows; `None` if its code is no longer available.
     pub(crate) definition: Option<Arc<ProjectionDefinition>>,
     /// Whether this build differs from the view's current definition in its version or columns.
     is_former: bool,
@@ -60,7 +61,7 @@ pub(crate) struct Build {
     pub(crate) too_new: TooNew,
     pub(crate) bounds: ReadBounds,
     pub(crate) sharing: Sharing,
-    /// The committed metadata, loaded with the offsets before a projector starts.
+    /// The build's stored metadata, as last committed. It is loaded with the offsets before a projector starts.
     pub(crate) notes: Mutex<Option<BuildNotes>>,
     pub(crate) candidates: Mutex<Candidates>,
     /// In-memory rows from which authorization claims are read while this build's stored rows are outdated.
@@ -77,7 +78,7 @@ pub(crate) struct Build {
     pub(crate) is_suspended: AtomicBool,
     /// An earlier writer left a bulk load half flushed, so the offsets may be ahead of the rows.
     pub(crate) awaits_recovery: AtomicBool,
-    /// Why flushing the bulk load fails.
+    /// The error with which flushing the bulk load currently fails, if any.
     pub(crate) flush_failure: Box<Mutex<Option<String>>>,
 }
 
@@ -109,14 +110,15 @@ impl fmt::Debug for Build {
 }
 
 impl Build {
-    /// Whether a change is one that readers of the view can see. The first table is the view.
+    /// Whether a change is visible to queries: it is in the first table, which holds the view's rows, and affects a
+    /// visible column.
     pub(crate) fn shows(&self, change: &Change<'_>) -> bool {
         let view = self.tables.first();
         change.table == 0 && view.is_some_and(|table| table.shows(change.columns))
     }
 
-    /// Loads a stored build, and pairs it with the definition that wrote its rows: `definition` or an earlier version.
-    /// `attempts` is the number of dead-letter retries that have changed the rows.
+    /// Loads a stored build, and pairs it with the definition that wrote its rows: `definition`, an earlier version of
+    /// it, or none. `attempts` is the number of dead-letter retries that have changed the rows.
     pub(crate) fn stored(
         mut stored: StoredBuild,
         definition: &Arc<ProjectionDefinition>,
@@ -204,13 +206,13 @@ impl Build {
         self.definition.is_none() || (self.notes.lock().as_ref()).is_some_and(|it| it.is_frozen)
     }
 
-    /// Whether `definition` has the code that wrote the rows. Only that code may update them.
+    /// Whether `self.definition` is the code that wrote the rows. Only that code may update them.
     pub(crate) fn has_own_code(&self) -> bool {
         self.definition.is_some() && (self.is_former || !self.is_frozen())
     }
 
-    /// Whether events must wait until rows written by another binary are compared with this binary's output. The
-    /// first `true` starts the timeout.
+    /// Whether projecting must wait until a sample of the rows, which another binary wrote, has been compared with
+    /// what this binary (`program`) computes. The wait ends `COMPARISON_TIMEOUT` after this first returns `true`.
     pub(crate) fn awaits_comparison(&self, program: u64) -> bool {
         let sample = self.notes.lock().as_ref().and_then(|it| it.sample.clone());
         sample.is_some_and(|it| it.program != program)
@@ -229,8 +231,8 @@ impl Build {
         self.rebuild.load(Ordering::Relaxed)
     }
 
-    /// Whether rows may be buffered in a bulk load. This requires a rebuild that only this node writes. Also, nothing
-    /// may be waiting for it to reach a position in order to replace the live build.
+    /// Whether rows may be buffered in a bulk load. This requires a rebuild that only this node writes and that has no
+    /// `paused_limits`. Such limits mean that a purge is waiting for the stored rows to reach them.
     pub(crate) fn may_buffer(&self) -> bool {
         self.is_rebuild()
             && self.paused_limits().is_none()
@@ -262,7 +264,7 @@ impl Build {
         self.id == UNKNOWN
     }
 
-    /// The name of one of its tables in the store.
+    /// The name under which this build's `table` is stored in the database.
     pub(crate) fn stored_as(&self, table: &str) -> String {
         stored_as(self.id, table)
     }
@@ -286,7 +288,7 @@ impl Build {
         }
     }
 
-    /// The position that each shard has reached.
+    /// The position that the rows have reached in each shard.
     pub(crate) fn positions(&self) -> Positions {
         let shards = self.by_shard();
         shards.map(|(shard, it)| (shard, it.reached())).collect()
@@ -312,14 +314,15 @@ impl Build {
         self.bounds.while_paused.borrow().clone()
     }
 
-    /// Whether the build's offset in `shard` is below the position in `limits`. With `None`, whether that holds for
-    /// any shard.
+    /// Whether the build's offset in `shard` is below the position in `limits`. If `shard` is `None`, whether that
+    /// holds for any shard.
     pub(crate) fn is_below(&self, limits: &Positions, shard: Option<ShardId>) -> bool {
         let mut shards = self.by_shard();
         shards.any(|(at, it)| shard.is_none_or(|own| own == at) && it.reached() < limits.get(at))
     }
 
-    /// Waits until the pause ends, or `shard` (any shard if `None`) may read despite it.
+    /// Waits until the view's pause ends, or until `read_while_paused` lets this build read further in `shard` (in any
+    /// shard if `None`).
     pub(crate) async fn resumed(&self, paused: &mut watch::Receiver<bool>, shard: Option<ShardId>) {
         let mut limits = self.bounds.while_paused.subscribe();
         let unpaused = async {
@@ -360,7 +363,7 @@ pub(crate) struct Progress {
     waiting: watch::Sender<usize>,
     /// The time of the oldest pending event; 0 if there is none.
     oldest_us: AtomicI64,
-    /// A position, and the time of the event after it.
+    /// The cache of `time_after`: a position, and the time of the event after it.
     time_after: Mutex<Option<(u64, i64)>>,
     failure: Mutex<Option<String>>,
 }
@@ -414,14 +417,14 @@ impl Progress {
         let _reached = reached.wait_for(|reached| *reached >= position).await;
     }
 
-    /// Subscribes to advances without counting as a waiting query.
+    /// Returns a receiver of the position reached. Unlike `wait`, this does not count as a waiting query.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.reached.subscribe()
     }
 
     /// Returns once something is waiting for this shard's offset to advance.
     pub(crate) async fn awaited(&self) {
-        // The sender lives as long as `self`.
+        // The sender lives as long as `self`: waiting cannot fail.
         drop(
             self.waiting
                 .subscribe()

@@ -1,13 +1,13 @@
 //! The *window*: a bounded in-memory list of the keys and positions of a view's recently changed rows.
 //!
-//! The writer appends what it has committed, and subscribers read from their own cursors; nothing
-//! is retained for a subscriber. A subscriber whose cursor is older than the window is told to reread the rows.
-//! Invariant: the window has every change after the positions in `floor`.
+//! The writer appends what it has committed, and subscribers read from their own cursors. Old entries are evicted even
+//! if a subscriber has not read them, and such a subscriber is told to reread the rows. Invariant: the window has
+//! every change after the positions in `floor`.
 //!
-//! A `ChangeCursor` is a position in each shard, so it means the same across restarts and wherever the same build is
-//! filled from the same events. Retrying a dead letter changes rows without advancing a shard, so retries are counted
-//! and the count is stored with their changes. An *era* combines that count with the number of window resets in this
-//! process.
+//! A `ChangeCursor` holds a log position for each shard. So it stays valid across restarts, and on any node that fills
+//! the same build from the same events. Retrying a dead letter, however, changes rows without advancing a position. To
+//! detect this, a cursor also holds an *era*, which combines the stored count of such retries with the number of window
+//! resets in this process. A cursor from another era is refused.
 //!
 //! For live queries and row filters, the window also holds each row's old and new value in the columns that they
 //! filter by. A column is *tracked* only once a subscriber filters by it, so other views have no overhead.
@@ -29,9 +29,9 @@ const MAX_ROWS: usize = 8192;
 /// The limit on text bytes in the window's keys and tracked values.
 const MAX_KEY_BYTES: usize = 1 << 20;
 
-/// The amount added to `era` per dead-letter retry. An unexpected offset change adds only 1, so `era / ERAS` is the
-/// retry count. Only that count is persisted: after a restart, a cursor from before an offset change is rejected as
-/// too old anyway.
+/// The amount added to `era` per dead-letter retry. Any other reset of the window adds only 1, so `era / ERAS` is the
+/// retry count. Only that count is persisted. The other resets are caused by unexpected offset changes, and after a
+/// restart a cursor from before such a change is refused anyway, because its positions are too old.
 const ERAS: u64 = 1 << 20;
 
 /// The last change of a row in a transaction.
@@ -55,7 +55,7 @@ pub(crate) struct Transition {
     pub(crate) after: Value,
 }
 
-/// The serialized form of a `Value` in a `Report`.
+/// The serialized form of a `Value`, used when changes are stored in a `loan::Report` for the writing node.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Value")]
 enum StoredValue {
@@ -126,7 +126,7 @@ pub struct RowChanges {
 pub(crate) struct ChangeCursor {
     era: u64,
     seen: Vec<u64>,
-    /// The number of the next row in the window.
+    /// The change number of the next entry to read. A window numbers its entries consecutively.
     next: u64,
 }
 
@@ -136,9 +136,9 @@ pub(crate) struct Recent {
     /// Identifies this window and its current `era`, uniquely across nodes. Two change numbers can be compared only if
     /// their epochs are equal.
     pub(crate) epoch: u64,
-    /// The number of the next change.
+    /// The number that the window will give to its next change.
     pub(crate) next: u64,
-    /// `None` if the window does not go back far enough.
+    /// The changes from the requested number on; `None` if the window does not go back that far.
     pub(crate) rows: Option<Vec<Noted>>,
 }
 
@@ -198,7 +198,7 @@ impl Changes {
         self.tracked.lock().clone()
     }
 
-    /// Whether any column is tracked, so the writer must supply old rows.
+    /// Whether any column is tracked. If so, the writer must supply each changed row's old values.
     pub(crate) fn is_tracking(&self) -> bool {
         !self.tracked.lock().is_empty()
     }
@@ -241,8 +241,8 @@ impl Changes {
             window.advance(moved.shard, moved.from, moved.to);
         }
         window.start_over();
-        // Undo the increments of `era` above. They are not persisted, so a restart would invalidate the cursors issued
-        // after them.
+        // Undo the increments of `era` by `advance` and `start_over`. They are not persisted, so a restart would
+        // invalidate any cursor that carried them.
         window.era = era;
     }
 
@@ -266,7 +266,7 @@ impl Changes {
         self.news.subscribe()
     }
 
-    /// The changes from this number on.
+    /// The changes from change number `number` on. With `None`, returns only the epoch and the next number.
     pub(crate) fn since(&self, number: Option<u64>) -> Recent {
         let window = self.window.lock();
         let skipped = number.and_then(|it| usize::try_from(it.checked_sub(window.first)?).ok());
@@ -282,7 +282,8 @@ impl Changes {
         self.window.lock().now()
     }
 
-    /// The cursor after `seen`; `None` if the window does not reach back that far.
+    /// A cursor that resumes after the positions `seen`; `None` if the era has changed or the window does not reach
+    /// back that far.
     pub(crate) fn resume(&self, era: u64, seen: Vec<u64>) -> Option<ChangeCursor> {
         let window = self.window.lock();
         let missed = |(seen, floor): (&u64, &u64)| seen < floor;
@@ -299,7 +300,8 @@ impl Changes {
         })
     }
 
-    /// Reads about `limit` changed rows after a cursor and advances it; `None` if it has fallen out of the window.
+    /// Reads about `limit` changed rows after `cursor`, and advances the cursor. Returns `None` if the window no
+    /// longer has all changes after the cursor.
     pub(crate) fn read(&self, cursor: &mut ChangeCursor, limit: usize) -> Option<Vec<RowChanges>> {
         self.read_as(cursor, limit, |row| {
             if row.removed {
@@ -340,7 +342,8 @@ impl Window {
         let Some(reached) = slot.and_then(|slot| self.reached.get_mut(slot)) else {
             return;
         };
-        // Another writer has moved the offset meanwhile, or a commit that seemed to fail succeeded.
+        // If the move does not start at the known offset, the window has missed changes: another writer moved the
+        // offset, or a commit that seemed to fail succeeded.
         let unseen = *reached != from;
         *reached = to;
         if unseen {
@@ -467,8 +470,8 @@ impl ChangeCursor {
         Some((era.parse().ok()?, seen))
     }
 
-    /// Formats the cursor as a value for the `after` parameter. Lists at least two positions where possible: a query
-    /// takes a single position to be the client's own write, and fails if that event is a dead letter.
+    /// Formats the cursor as a value for the `after` parameter. Lists at least two positions where possible, because a
+    /// query treats a single position as the client's own write, and fails if that event is a dead letter.
     pub(crate) fn positions(&self) -> String {
         let text = self.render();
         let list = text.split_once('/').map_or("", |(_, list)| list);

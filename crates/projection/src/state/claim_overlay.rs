@@ -1,11 +1,11 @@
-//! In-memory rows for looking up authorization claims while a view is outdated. They are computed with the current
-//! code, and replace the stored rows of aggregates that have newer events. See `query::claims`.
+//! In-memory rows for looking up authorization claims while a view is outdated. If an aggregate has events that the
+//! stored rows lack, its rows are recomputed with the current code and override the stored ones. See `query::claims`.
 
 use std::collections::HashMap;
 
 use phalanx_actors::names::StreamName;
 
-/// The values that a row grants to principals.
+/// One row's part of a claim: the values that it grants, the principals who get them, and the aggregate that owns it.
 #[derive(Debug)]
 pub(crate) struct Membership {
     pub(crate) owner: Option<StreamName>,

@@ -1,4 +1,5 @@
-//! Tracks whether a view has caught up with the event log, apart from the usual lag.
+//! Tracks whether a view has caught up with the event log. A view that trails by the usual small lag counts as caught
+//! up.
 
 use super::build::Build;
 
@@ -7,8 +8,8 @@ use super::build::Build;
 pub enum Coverage {
     /// The view has not caught up on this node, and serves no queries.
     Partial,
-    /// The rows are old: the view is paused, outdated or missing an unreadable event, or the node was isolated.
-    /// They are served only as a last resort, and cannot prove a row's absence.
+    /// The rows are old: the view is paused or outdated, it lacks an event that it could not read, or the node was
+    /// isolated. The rows are served only as a last resort, and a missing row does not prove that none exists.
     Stale,
     /// The view has caught up.
     Whole,

@@ -103,12 +103,12 @@ pub(crate) struct Entry {
     pub(crate) list_slot: Semaphore,
     live: watch::Sender<Arc<Build>>,
     withheld: watch::Sender<Option<Withheld>>,
-    /// Whether the live build has caught up with the log; `None` if that is not tracked. `live` must be replaced only
-    /// while holding this channel's lock.
+    /// Whether the live build has caught up with the log; `None` if that is not tracked. Replace `live` only inside
+    /// `coverage.send_modify`, which holds this channel's lock.
     coverage: watch::Sender<Option<Coverage>>,
     pub(crate) rebuild: Mutex<Option<Rebuild>>,
     pub(crate) paused: watch::Sender<bool>,
-    /// The recent rate in events per second, stored as the bits of a float.
+    /// The recent rate of handled events per second, stored as the bits of a float.
     pub(crate) rate: AtomicU64,
     /// Pending lookups by key.
     pub(crate) rows: LookupBatcher,
@@ -167,22 +167,23 @@ impl Entry {
         let _released = withheld.wait_for(Option::is_none).await;
     }
 
-    /// Stops withholding the view, if `build` is still live.
+    /// Lets the view serve queries again, unless `build` is no longer its live build. Returns whether that changed
+    /// anything.
     pub(crate) fn release(&self, build: &Arc<Build>) -> bool {
         self.withheld.send_if_modified(|withheld| {
             Arc::ptr_eq(&self.live.borrow(), build) && withheld.take().is_some()
         })
     }
 
-    /// How much of the history the live build covers.
+    /// Whether the live build has caught up with the log, has not yet, or has only stale rows.
     pub(crate) fn coverage(&self) -> Coverage {
         let coverage = *self.coverage.borrow();
         let live = self.live();
-        // An older version's rows may be frozen during the rebuild.
+        // During a rebuild, the live build may be an older version whose rows are no longer updated.
         let stands_still = || live.is_frozen() && self.rebuild.lock().is_some();
         match coverage {
             Some(_) if live.has_stopped() => Coverage::Stale,
-            // The rows have stopped being updated since startup, so the view will never catch up.
+            // The build froze after startup, before it had caught up. It never will, so serve its rows as stale.
             Some(Coverage::Partial) if live.definition.is_some() && live.is_frozen() => {
                 Coverage::Stale
             }
@@ -237,7 +238,7 @@ impl Entry {
         std::iter::once(self.live()).chain(next).collect()
     }
 
-    /// Whether `build` is the live build or its rebuild.
+    /// Whether `build` is this view's live build or its rebuild in progress.
     pub(crate) fn uses(&self, build: BuildId) -> bool {
         self.builds().iter().any(|it| it.id == build)
     }
@@ -251,7 +252,8 @@ impl Entry {
         self.live.subscribe()
     }
 
-    /// Events handled since startup by the live build and any rebuild. A swap drops the old build's count.
+    /// The number of events that the live build and any rebuild have handled since startup. It can decrease: when a
+    /// rebuild goes live, the old build's count is lost.
     pub(crate) fn handled(&self) -> u64 {
         let rebuild = self.rebuild.lock().clone();
         let rebuilt = rebuild.map_or(0, |rebuild| rebuild.build.handled.load(Ordering::Relaxed));
@@ -291,7 +293,7 @@ impl Entry {
         progress.is_some_and(|progress| progress.reached() >= position.number)
     }
 
-    /// Waits until the live build has applied a position, even across swaps.
+    /// Waits until the live build has applied `position`. If the live build is replaced, waits on the new one.
     pub(crate) async fn wait(&self, position: Position) {
         let mut changes = self.live.subscribe();
         loop {
@@ -301,7 +303,7 @@ impl Entry {
             };
             tokio::select! {
                 () = progress.wait(position.number) => return,
-                // The sender lives as long as `self`.
+                // The sender lives as long as `self`: waiting cannot fail.
                 _changed = changes.changed() => {}
             }
         }

@@ -20,7 +20,7 @@ pub enum StartError {
     /// The `projections.store` setting is invalid.
     #[error("`projections.store` cannot be used: {reason}")]
     Address {
-        /// The cause, without quoting the address.
+        /// What is wrong with the setting. It does not include the database address.
         reason: &'static str,
     },
     /// An actor could not be started.

@@ -14,8 +14,8 @@ use super::build::Build;
 pub struct Lag {
     /// Committed events that are not in the rows yet, as far as this node has heard of them.
     pub events: u64,
-    /// The age of the oldest unapplied event. It is never less than the time for which this node has been isolated. In
-    /// a standby cluster's responses, it is also never less than the cluster's lag behind its source.
+    /// The age of the oldest unapplied event. If this node is cut off from the cluster, it is at least the duration of
+    /// that outage. In a standby cluster's responses, it is at least the standby's lag behind its source.
     pub seconds: f64,
 }
 
@@ -57,12 +57,13 @@ impl Reached {
         offset.is_some_and(|offset| *offset >= position.number)
     }
 
-    /// Whether no shard is behind `other`.
+    /// Whether these offsets are at least those of `other` in every shard.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.0.len() == other.0.len() && self.0.iter().zip(&other.0).all(|(own, at)| own >= at)
     }
 
-    /// An upper bound on the lag of rows read after this snapshot. Events committed since count as missing.
+    /// An upper bound on the lag of rows that were read after these offsets were taken. Every committed event beyond
+    /// the offsets counts as missing, even if the rows include it.
     pub(crate) fn lag(&self, build: &Build, feed: &dyn Feed, clock: &dyn Clock) -> Lag {
         let mut events = 0;
         let mut oldest_us: Option<i64> = None;
@@ -73,7 +74,8 @@ impl Reached {
             }
             events += behind;
             let decided_us = progress.oldest_us().or_else(|| {
-                // The projector is idle: paused, or not woken yet.
+                // The projector has recorded no pending event (it is paused, or not woken yet), so read the
+                // next event's time from the log.
                 progress.time_after(*reached, || {
                     let mut cursor = FeedCursor::after(shard, *reached);
                     let next = feed.read_committed(&mut cursor, 1).ok()?;

@@ -1,6 +1,6 @@
-//! The messages by which nodes that share a database divide the work on a scoped view. A node announces the views that
-//! it can project in an `Offer`. The writing node delegates shards to it in a `Loan`, and gets a `Report` of what it
-//! has committed.
+//! The messages by which nodes that share a database divide the work on a scoped view. A helper node announces the
+//! views that it can project in an `Offer`. The writing node delegates shards to the helper in a `Loan`, and the helper
+//! describes each of its commits in a `Report`.
 //!
 //! All three are stored as JSON: never rename a field. See `control::lender` for how they are used.
 
@@ -25,7 +25,7 @@ use super::stored::OffsetMove;
 /// node, because a node that reconnects may not know whether its last commit succeeded.
 pub(crate) type SessionId = i64;
 
-/// Identifies a view's code: equal values produce equal rows.
+/// Identifies a view's code. Nodes with equal `ViewCode`s produce the same rows from the same events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ViewCode {
     program: u64,
@@ -93,7 +93,8 @@ pub(crate) struct Sharing {
     pub(crate) borrowed: Option<Borrowed>,
     /// Set when a commit finds that the writing node has taken back this node's shards.
     pub(crate) is_recalled: AtomicBool,
-    /// The number of in-flight calls to projectors. Delegating shards to another node would interrupt them.
+    /// The number of in-flight requests to this build's projectors, such as dead-letter retries. While there are any,
+    /// no shards are delegated, because that would interrupt them.
     pub(crate) calls: watch::Sender<usize>,
 }
 
@@ -106,8 +107,8 @@ impl Sharing {
         *self.loan.lock() = loan.map(Arc::new);
     }
 
-    /// Whether `shard` is assigned to this node. Valid only on the writing node, or on a node to which it has delegated
-    /// shards.
+    /// Whether `shard` is assigned to this node. Meaningful only on the writing node, or on a node to which the writing
+    /// node has delegated shards.
     pub(crate) fn holds(&self, shard: ShardId) -> bool {
         let holder = self
             .loan()

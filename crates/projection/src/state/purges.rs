@@ -1,8 +1,8 @@
 //! Tracks the purges that a view store has seen, and which view builds may still hold purged data.
 //!
-//! A build's *horizon* is the last purge record of each shard that the store knew when the build was created. The
-//! build reads only from replicas that have applied that record, so it never sees the purged aggregates. Invariant: a
-//! build holds no data of an aggregate whose purge record is at or before the horizon.
+//! A build's *horizon* is, for each shard, the last purge record that the store had seen when the build was created.
+//! The build reads only from replicas that have applied that record, so it never sees the purged aggregates.
+//! Invariant: a build holds no data of an aggregate whose purge record is at or before the horizon.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl Positions {
         self.0.is_empty()
     }
 
-    /// Whether no shard is behind `other`.
+    /// Whether these positions are at least those of `other` in every shard.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         other.0.iter().all(|(shard, at)| self.get(*shard) >= *at)
     }
@@ -58,7 +58,7 @@ impl FromIterator<(ShardId, u64)> for Positions {
 pub(crate) struct Purges {
     /// For each shard, the position of the last purge record that has been read from the log.
     pub(crate) noted: Positions,
-    /// By aggregate type, the last purge records affecting it.
+    /// For each aggregate type, the position in each shard of the last purge record that affects the type.
     by_type: BTreeMap<String, Positions>,
     /// The last purges completed in this store.
     pub(crate) done: Positions,

@@ -1,9 +1,8 @@
-//! Tracks whether this node's views have readers: the time of the last query, and the change
-//! subscribers.
+//! Tracks whether this node's views have readers: the time of the last query, and the change subscribers.
 //!
-//! Projecting each event immediately costs as much as storing it. Without readers, projectors use
-//! longer batches, so a row that changed ten times is written once. The first reader after an idle
-//! period does not pay for this with stale rows: it waits briefly while the projectors are woken.
+//! Projecting each event immediately costs as much as storing it. So without readers, projectors collect events for
+//! longer, and a row that changed ten times is written once. To avoid serving stale rows, the first query after an
+//! idle period wakes the projectors and waits briefly for them to catch up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +13,8 @@ use tokio::time::Instant;
 
 /// Views count as unread after this long without a query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the first query may wait for deferred events. Applying one second's worth of events takes far less.
+/// How long the first query after an idle period may wait for the views to apply the events that they deferred.
+/// Applying one second's worth of events takes far less.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Tracks recent queries and open change subscriptions. Cheap to clone.
@@ -23,16 +23,16 @@ pub(crate) struct ReaderActivity(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The database is shared, and other nodes' readers are invisible here.
+    /// Whether nodes share the database. If so, views never count as idle, since other nodes may have readers.
     is_shared: bool,
     began: Instant,
     /// Milliseconds from `began` to the last read; 0 before the first.
     last_read_ms: AtomicU64,
     /// Like `last_read_ms`, for live queries only.
     polled_ms: AtomicU64,
-    /// When a read last ended an idle period. Wakes sleeping projectors.
+    /// The time of the last read that ended an idle period. Setting it wakes sleeping projectors.
     returned: watch::Sender<Option<Instant>>,
-    /// Its reference count tracks change subscribers.
+    /// Each change subscriber holds a clone, so the reference count shows whether there are any.
     followers: Arc<()>,
 }
 
@@ -99,8 +99,8 @@ impl ReaderActivity {
         !self.0.is_shared && !self.is_recent(&self.0.last_read_ms) && !self.is_followed()
     }
 
-    /// The next batch time while views have no readers. It is the same for all shards, so that one transaction holds
-    /// their batches and writes each page once.
+    /// When to write the next batch while views have no readers. The time is the same for all shards, so that their
+    /// batches share one transaction, which writes each database page only once.
     pub(crate) fn next_turn(&self, interval: Duration) -> Instant {
         let since = self.0.began.elapsed();
         let turns = since.as_nanos().div_ceil(interval.as_nanos().max(1));

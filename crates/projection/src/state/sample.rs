@@ -12,16 +12,17 @@ use tokio::time::Instant;
 /// How many early records, and how many recent ones, are sampled per event kind.
 const LANES: u64 = 3;
 
-/// The pause between samples, as a multiple of the last sample's duration.
+/// The pause before the next sample is this many times as long as the last sample took to compute.
 const PAUSE_FACTOR: u32 = 1000;
 const MIN_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
-/// Three digests: one of the view's rows, and two of the aggregate states that the view stores (exact, and ignoring
-/// order). They are compared separately, since any of them may be nondeterministic.
+/// Three digests: one of the view's rows, and two of the aggregate states that the view stores (one exact, one ignoring
+/// order). They are compared separately, so that one nondeterministic digest does not make the others useless.
 pub(crate) type Digests = [u64; 3];
 
-/// Stored as JSON, nested types included: never rename a field.
+/// Sampled records, with digests of the rows that they produce. It is stored as JSON, nested types included: never
+/// rename a field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sample {
     /// Identifies the binary that computed the sample. `code` identifies the view code that it ran.
@@ -35,8 +36,8 @@ pub(crate) struct Sample {
     pub(crate) joint: Option<Digests>,
 }
 
-/// One sampled record, with the digests of the view's output for it. The first records of its stream are applied
-/// beforehand.
+/// One sampled record, with the digests of the view's output for it. To compute them, a limited number of records from
+/// the start of the same stream are projected first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Probe {
     pub(crate) slot: Slot,
@@ -98,8 +99,7 @@ pub(crate) struct Candidates {
     pub(crate) picks: Picks,
     batches: u64,
     sampled_batches: u64,
-    /// The largest size that `picks` has had when a sample was taken. Once `picks` grows beyond it, a new sample is due
-    /// immediately.
+    /// The largest number of `picks` in any sample so far. Once there are more picks, a new sample is due immediately.
     sampled_slots: usize,
     pause_end: Option<Instant>,
 }

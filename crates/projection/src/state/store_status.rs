@@ -1,7 +1,6 @@
 //! Which node writes the read-model database, and whether the database is available.
 //!
-//! This is the single source for queries, projectors and operators. A node with its own file is
-//! always the writer.
+//! Queries, projectors and operators all read this one status. A node with its own SQLite file is always the writer.
 
 use std::sync::Arc;
 

@@ -51,7 +51,7 @@ pub(crate) struct StoredBuild {
 
 impl StoredBuild {
     /// Whether `definition` can keep writing to these stored tables: its version must be equal and its tables
-    /// compatible. The view may have become scoped since the tables were created.
+    /// compatible. Tables that were created before the view became scoped can still be compatible.
     pub(crate) fn is_filled_by(&self, definition: &ProjectionDefinition) -> bool {
         let lacks_only_scope = || {
             let unscoped: Vec<_> = definition.tables.iter().map(Table::without_scope).collect();

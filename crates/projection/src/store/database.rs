@@ -58,8 +58,8 @@ impl Database {
     }
 }
 
-/// Idle connections with their interrupt flags. Bypassing the pool saves two round trips to the connection's
-/// thread: installing the flag, and the pool's ping.
+/// Idle connections that are kept outside the pool, with their interrupt flags. Reusing one saves two round trips to
+/// the connection's thread: one to install the flag, and one for the pool's ping.
 type Spares = Mutex<Vec<(PoolConnection<Sqlite>, Arc<AtomicBool>)>>;
 
 /// The connections that read.
@@ -80,7 +80,7 @@ pub(crate) enum Readers {
 #[derive(Debug)]
 pub(crate) struct Closed(#[expect(dead_code, reason = "it is held")] OwnedRwLockWriteGuard<()>);
 
-/// A new pool for the same file.
+/// A new pool of `size` connections to the same file as `pool`.
 fn resized(pool: &SqlitePool, size: u32) -> SqlitePool {
     let options = SqliteConnectOptions::clone(&pool.connect_options());
     pool.options()
@@ -131,7 +131,8 @@ impl Readers {
         })
     }
 
-    /// Grows the SQLite pool to at least `size`. Old connections close after their queries.
+    /// Grows the SQLite pool to at least `size` by replacing it. The old pool's connections close once their queries
+    /// end.
     pub(crate) fn grow(&self, size: u32) {
         if let Self::Sqlite { pool, spares, .. } = self {
             let mut pool = pool.lock();
@@ -142,7 +143,8 @@ impl Readers {
         }
     }
 
-    /// Waits for the file's active readers and blocks new ones; `None` on timeout, and for PostgreSQL.
+    /// Waits for the SQLite file's active readers to finish, and blocks new ones until the guard is dropped. Returns
+    /// `None` on timeout, and for PostgreSQL.
     pub(crate) async fn hold(&self, at_most: Duration) -> Option<Closed> {
         let Self::Sqlite { gate, .. } = self else {
             return None;
@@ -151,8 +153,8 @@ impl Readers {
         tokio::time::timeout(at_most, ended).await.ok().map(Closed)
     }
 
-    /// Waits for the file's active readers, closes their connections and blocks new ones. Later readers reopen the
-    /// path. `None` for PostgreSQL.
+    /// Prepares for replacing the SQLite file: waits for active readers, closes all connections, and blocks new readers
+    /// until the guard is dropped. Later readers reopen the path. Returns `None` for PostgreSQL.
     pub(crate) async fn replace(&self) -> Option<Closed> {
         let Self::Sqlite { pool, spares, gate } = self else {
             return None;
@@ -226,8 +228,8 @@ impl Reader {
     }
 }
 
-/// A reader whose SQLite statement is interrupted if it is dropped before [`Interruptible::finish`]. sqlx
-/// alone would let the statement run on until its next row.
+/// A reader that interrupts its SQLite statement if the reader is dropped before [`Interruptible::finish`]. By itself,
+/// sqlx would let the statement run until it produces its next row.
 #[derive(Debug)]
 pub(crate) struct Interruptible(Option<Reader>);
 

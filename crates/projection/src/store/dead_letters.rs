@@ -1,7 +1,8 @@
 //! Stores dead letters.
 //!
-//! Invariant: a view build (one set of a view's tables) has at most one dead letter per aggregate. It refers to
-//! the aggregate's first event that could not be handled. Later events wait in the journal.
+//! Invariant: a view build (one set of a view's tables) has at most one dead letter per aggregate. The dead letter
+//! refers to the aggregate's first event that could not be handled. Its later events are not applied or stored here;
+//! they remain in the journal.
 
 use std::collections::HashSet;
 
@@ -17,7 +18,7 @@ use super::sqlite::checksums::{TableDigest, sum};
 use crate::state::build::BuildId;
 use crate::state::error::StoreError;
 
-/// An event that was set aside, and with it all later ones of its aggregate.
+/// An event that a view has failed on and set aside. It also holds back all later events of the same aggregate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredDeadLetter {
     pub(crate) id: i64,
@@ -51,8 +52,8 @@ const TYPES: [ColumnType; 10] = [
 /// The number of aggregates looked up per statement.
 const LOOKUP_STREAMS: usize = 64;
 
-/// Separates type and id in a stored stream name, since PostgreSQL rejects the usual NUL. Types never contain it, so
-/// the first occurrence is the separator.
+/// Separates the aggregate type from the id when a stream name is stored in PostgreSQL, which rejects the usual NUL.
+/// Type names never contain this character, so its first occurrence is the separator.
 const SEPARATOR: char = '/';
 
 impl StoredDeadLetter {
@@ -73,8 +74,9 @@ impl StoredDeadLetter {
     }
 
     pub(crate) fn new(event: &DecodedEvent, reason: String, attempts: u32, now_us: i64) -> Self {
-        // `is_too_new` expects no event type if this binary is too old to read the event. State views decode events
-        // lazily, so their events still have a type in that case, and only `reason` shows the problem.
+        // `is_too_new` recognizes an event that this binary is too old to read by its missing event type. State views
+        // decode events lazily, so such an event still has a type here, and only `reason` reveals the problem. Omit the
+        // type in that case.
         let is_unread = event.supersedes_letter() && needs_newer_build(&reason);
         Self {
             id: 0,

@@ -44,7 +44,7 @@ impl Fields {
     }
 }
 
-/// Saturates at `i64::MAX`, which positions never approach.
+/// Converts a `u64` to a database integer. Saturates at `i64::MAX`, which positions never approach.
 pub(crate) fn number(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }

@@ -1,9 +1,9 @@
 //! The PostgreSQL back end: binding and reading values, and multi-row statements.
 //!
-//! Rows travel as one array per column (`UNNEST`, `= ANY`), so a statement has the same text for
-//! any number of rows. PostgreSQL cannot store two kinds of value: U+0000 in a text becomes U+FFFD,
-//! and a time before the year -4712 is clamped to that year. Rejecting them would fail the
-//! transaction on every retry.
+//! Rows are sent as one array per column (`UNNEST`, `= ANY`), so a statement has the same text for any number of rows.
+//!
+//! Two kinds of value that PostgreSQL cannot store are altered: U+0000 in a text becomes U+FFFD, and a time before the
+//! year -4712 is clamped to that year. Rejecting them instead would fail the transaction on every retry.
 
 mod copy;
 pub(super) mod deferred_ddl;
@@ -78,7 +78,7 @@ pub(crate) fn query<'q>(text: impl Into<Arc<str>>) -> Query<'q> {
     sqlx::query(AssertSqlSafe(text.into()))
 }
 
-/// Binds a value. `NULL` is bound as text, since only text columns are nulled this way.
+/// Binds a value. A null is typed as text, since callers bind nulls through this function only for text columns.
 pub(crate) fn bind<'q>(query: Query<'q>, value: &Value) -> Query<'q> {
     match value {
         Value::Null => query.bind(None::<String>),
@@ -179,7 +179,7 @@ pub(crate) fn time_of(micros: i64) -> Timestamp {
     Micros(micros).time()
 }
 
-/// The name of a column's type, for arrays.
+/// The PostgreSQL type name for an array of this column type.
 pub(crate) fn array_type(column_type: ColumnType) -> &'static str {
     match column_type {
         ColumnType::Text => "TEXT[]",
@@ -189,11 +189,11 @@ pub(crate) fn array_type(column_type: ColumnType) -> &'static str {
     }
 }
 
-/// `timestamptz` and an array of it. These numbers are part of PostgreSQL's catalogue and never
-/// change: <https://github.com/postgres/postgres/blob/master/src/include/catalog/pg_type.dat>
+/// The OIDs of `timestamptz` and `timestamptz[]`. They are fixed in PostgreSQL's catalogue:
+/// <https://github.com/postgres/postgres/blob/master/src/include/catalog/pg_type.dat>
 const TIMESTAMPTZ: (Oid, Oid) = (Oid(1184), Oid(1185));
 
-/// 2000-01-01, from which PostgreSQL counts, in microseconds since 1970.
+/// PostgreSQL's epoch, 2000-01-01, in microseconds since 1970.
 const EPOCH_US: i64 = 946_684_800_000_000;
 
 /// -4712-01-01T00:00:00Z, in microseconds since 1970: a little after PostgreSQL's earliest time.

@@ -144,8 +144,8 @@ impl Store {
         if !self.is_shared() {
             return self.vacuum(wanted).await;
         }
-        // These tables outlive dropped builds, and may quote events or name aggregates, so rewrite them. Unlike
-        // `VACUUM FULL`, `CLUSTER` can run in a transaction.
+        // These metadata tables outlive dropped builds, and their deleted rows may contain event data or aggregate
+        // ids. So rewrite them with `CLUSTER`, which unlike `VACUUM FULL` can run in a transaction.
         let rewrite = with_lock_timeout(
             "CLUSTER phalanx_dead_letters USING phalanx_dead_letters_pkey; \
              CLUSTER phalanx_reports USING phalanx_reports_pkey; \

@@ -22,11 +22,11 @@ use super::sqlite::checksums::{RowChecksums, TableDigest, stored};
 use super::sqlite::update::{MAX_VARIABLES, Texts, Updates};
 use crate::state::error::StoreError;
 
-/// The row counts of SQLite's prepared write statements.
+/// The batch sizes, in rows, for which SQLite write statements are prepared.
 const CHUNKS: [usize; 4] = [128, 16, 4, 1];
 
-/// Keys per SQLite read statement. A read is padded to the next size with its last key: repeated keys cost less than
-/// another statement.
+/// The batch sizes, in keys, for which SQLite read statements are prepared. A read is padded to the next size by
+/// repeating its last key, which costs less than running another statement.
 const READS: [usize; 8] = [128, 64, 32, 16, 8, 4, 2, 1];
 
 /// The maximum number of rows per PostgreSQL statement. The SQL text is the same for any number of rows.
@@ -84,10 +84,10 @@ pub(crate) struct TableSql {
     updates: Updates,
     delete: Texts,
     select: Texts,
-    /// A `SELECT` of all rows, and the quoted columns by which a scan can narrow it.
+    /// A `SELECT` of all rows. `scan` adds a `WHERE` clause to it, using the quoted column names in `names`.
     select_all: String,
     names: Vec<String>,
-    /// The PostgreSQL indexes that a row may outgrow.
+    /// The PostgreSQL indexes for which a row may be too long.
     indexes: Indexes,
 }
 
@@ -153,7 +153,8 @@ impl TableSql {
         }
     }
 
-    /// Writes this table's changes. In SQLite the old rows must be known, and `tally` is updated.
+    /// Writes this table's changes. With SQLite, each change must carry its old row, and `tally` (the table's row count
+    /// and checksum) is updated.
     ///
     /// # Errors
     /// If a statement fails, or the stored rows are not as expected.
@@ -165,7 +166,7 @@ impl TableSql {
     ) -> Result<(), StoreError> {
         match connection {
             Connection::Sqlite(connection) => {
-                // Rows are stored in key order.
+                // SQLite stores rows in key order, so writing in that order visits each page once.
                 changes.sort_unstable_by(|one, other| one.key.cmp(other.key));
                 self.write_rows(connection, &changes, tally).await
             }
@@ -418,7 +419,7 @@ fn on_conflict(table: &Table) -> String {
     }
 }
 
-/// `?, ?, ?`
+/// A list of `count` SQL placeholders, such as `?, ?, ?`.
 pub(crate) fn placeholders(count: usize) -> String {
     vec!["?"; count].join(", ")
 }

@@ -1,7 +1,7 @@
-//! Time buckets in a zone.
+//! Groups times into buckets, such as days or months, in a given time zone.
 //!
-//! The stores know nothing of zones: they group by *slots*, which are equal spans since 1970, and each slot is put
-//! into its bucket here. The zones' rules are compiled in, so that all nodes and both stores agree.
+//! The SQL does not use time zones. It groups by *slots*, fixed-length intervals counted from 1970, and this module
+//! maps each slot to its bucket. The zone rules are compiled in, so all nodes agree, on SQLite and PostgreSQL alike.
 
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp, ToSpan as _};
@@ -72,7 +72,8 @@ impl Bucket {
             .unwrap_or(Timestamp::MIN)
     }
 
-    /// The earliest bucket that times from `start` on can fall into. A clock change can return to the previous day.
+    /// The start of the earliest bucket that may still receive rows once the scan has reached the bucket at `start`.
+    /// This is the preceding bucket, because a clock change can move local time back into the previous day.
     pub(super) fn first_open(self, zone: &TimeZone, start: Timestamp) -> Timestamp {
         self.start(zone, clamped(start.as_second() - 1))
     }
@@ -105,7 +106,7 @@ pub(super) fn find_zone(name: &str) -> Option<TimeZone> {
 
 /// SQL for the number of `slot_s` intervals between 1970 and `column`.
 pub(super) fn slot_sql(dialect: Dialect, column: &str, slot_s: i64) -> String {
-    /// Makes every time positive, because SQLite divides towards zero.
+    /// Added to each time to make it positive, because SQLite's division rounds towards zero instead of down.
     const SHIFT_US: i64 = 4_400_000 * DAY_S * 1_000_000;
     let slot_us = slot_s * 1_000_000;
     match dialect {
@@ -113,7 +114,8 @@ pub(super) fn slot_sql(dialect: Dialect, column: &str, slot_s: i64) -> String {
             "({column} + {SHIFT_US}) / {slot_us} - {}",
             SHIFT_US / slot_us
         ),
-        // A float would round the last microseconds of a distant year up.
+        // Truncate to seconds first: `date_part` returns a float, which for a distant year could round the last
+        // microseconds of an interval up into the next one.
         Dialect::Postgres => {
             format!(
                 "CAST(floor(date_part('epoch', date_trunc('second', {column})) / {slot_s}) AS BIGINT)"

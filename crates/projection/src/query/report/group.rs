@@ -1,4 +1,5 @@
-//! Reads the parameters `group[...]`, and has the store compute the partial groups that `Tally` merges.
+//! Parses the `group[...]` parameters and runs the grouping's SQL. The SQL returns partial groups, which `Tally`
+//! merges into the final ones.
 
 use jiff::tz::TimeZone;
 use phalanx_actors::projection::{ColumnKind, ColumnType, Dialect, Table, Value};
@@ -165,8 +166,8 @@ impl Grouping {
         })
     }
 
-    /// The SQL and its column types: count, dimensions, then measures. Rows are sorted by plain dimensions, then time
-    /// buckets.
+    /// Returns the SQL and its column types: count, dimensions, then measures. Rows are sorted by the dimensions that
+    /// are `is_plain`, then by time buckets, then by lists.
     fn statement(&self, dialect: Dialect, matching: &str, rows: u64) -> (String, Vec<ColumnType>) {
         let mut inputs = vec!["1".to_owned()];
         let mut outputs = vec![("count(*)".to_owned(), ColumnType::Integer)];
@@ -287,7 +288,7 @@ fn require_distinct(parameter: &str, items: &[&str], max: usize) -> Result<(), V
     }
 }
 
-/// The items that `group[by]` and `group[select]` take for a view's own columns.
+/// The valid values of `group[by]` and of `group[select]`, in that order, for a view's own columns.
 pub fn group_choices(table: &Table) -> [Vec<String>; 2] {
     let (mut by, mut selected) = (Vec::new(), Vec::new());
     for name in table.shown().map(|column| &column.name) {

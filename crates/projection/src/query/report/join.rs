@@ -1,7 +1,7 @@
 //! Joins the rows of a grouping to the rows that they link to.
 //!
-//! A link leads to a key, so a join never repeats a row. Invariant: a linked row that the reader may not see behaves
-//! like one that does not exist, and all columns of such a row are null.
+//! A link refers to the linked view's primary key, so a join never repeats a row. Invariant: a linked row that the
+//! reader may not see is treated as missing, so all of its columns read as null.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -25,8 +25,9 @@ use crate::store::sqlite::update::MAX_VARIABLES;
 /// The maximum number of links that one grouping follows.
 const MAX_LINKS: usize = 4;
 
-/// The link that a filter such as `customer.country[ne]` refers to. The prefixes `granted.` and `and1.` keep their
-/// meaning even if a link has the same name, so a permission is never applied to the wrong view.
+/// The link that a filter refers to, such as `customer` in `customer.country[ne]`. The prefixes `granted.` and
+/// `and1.` are never read as link names, even if such a link exists, so a permission is never applied to the wrong
+/// view.
 pub fn filtered_link(parameter: &str) -> Option<&str> {
     let (link, _) = without_prefix(parameter).split_once('.')?;
     (!parameter.starts_with(GRANTED_PREFIX)).then_some(link)
@@ -73,9 +74,10 @@ pub(super) struct Join {
     pub(super) table: Table,
     /// Selects the linked rows that the reader may see.
     visible: Selection,
-    /// Selects the linked rows that pass the query's filters; `None` if this link has no filters. It normally applies
-    /// the reader's row filter too. The exception is when the filters also match a missing row: the columns are then
-    /// read through `visible`, which applies that filter.
+    /// Selects the linked rows that pass the query's filters; `None` if this link has no filters.
+    ///
+    /// It includes the reader's row filter, unless the query's filters also match a missing row (as `ne` does). In
+    /// that case the linked columns are read through `visible`, which applies the row filter.
     pub(super) filtered: Option<Selection>,
 }
 
@@ -91,7 +93,7 @@ impl Join {
         let Link {
             name, column, view, ..
         } = link;
-        // When the type of a key changes, one of the two views finishes its rebuild before the other.
+        // The types can differ after a key's type was changed, while only one of the two views has been rebuilt.
         if own.find(column).map(|it| it.column_type)
             != table.find(&table.key).map(|it| it.column_type)
         {
@@ -138,7 +140,7 @@ fn parse_filters(
         let qualified = without_prefix(parameter);
         let prefix = parameter.strip_suffix(qualified).unwrap_or_default();
         let name = &qualified[link.len() + 1..];
-        // `Selection` would also accept parameters that are not filters, such as `limit`.
+        // Require a column name, because `Selection::parse` would also accept other parameters, such as `limit`.
         filtered_column(table, name, name.split('[').next().unwrap_or(name))?;
         if PAGING.contains(&name) {
             return Err(refused(name, format!("`{name}` is not a filter")));

@@ -18,7 +18,7 @@ pub(super) const SELECT: &str = "group[select]";
 pub(super) struct Field {
     /// The name that the query and the answer use: `COLUMN` or `LINK.COLUMN`.
     pub(super) name: String,
-    /// The number in the SQL alias of its table.
+    /// The `N` in its table's SQL alias `tN`: 0 for the queried view, 1 and up for linked views.
     alias: usize,
     column: String,
     pub(super) column_type: ColumnType,
@@ -195,8 +195,8 @@ impl Measure {
         matches!(self.function, Function::Sum | Function::Avg)
     }
 
-    /// The input column. Float sums use the text column, since the integer encoding preserves only
-    /// order.
+    /// SQL for the column that the function reads. A float is stored both as text and as an order-preserving integer.
+    /// Sums and averages read the text, because the integers cannot be added.
     pub(super) fn input(&self) -> String {
         if self.is_sum() && self.field.is_float() {
             let column = quoted(&float_text_column(&self.field.column));

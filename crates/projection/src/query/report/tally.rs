@@ -1,7 +1,7 @@
-//! Merges the store's partial groups: time intervals by bucket, and lists by item.
+//! Merges the partial groups that SQL returns into final groups: time intervals by bucket, and lists by item.
 //!
-//! Partial groups come in order, so most groups are complete early, and those beyond the limit are dropped on the
-//! way. Invariant: a group is dropped or shown only when it is complete.
+//! Partial groups arrive sorted, so most groups are complete long before the last row. Complete groups beyond the
+//! query's limit are dropped early to save memory. Invariant: a group is dropped or returned only when it is complete.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::query::json::{append_name, append_value};
 use crate::query::selection::refused;
 use crate::state::error::ViewError;
 
-/// Groups are first pruned at this size, and again whenever they have doubled.
+/// Groups are first pruned when they use this much memory, and again whenever their memory use has doubled.
 const PRUNE_BYTES: usize = if cfg!(test) { 1 } else { 1 << 20 };
 /// The query is refused if its groups still use more memory than this after pruning.
 const MAX_BYTES: usize = 32 << 20;

@@ -16,7 +16,7 @@ use crate::store::database::Connection;
 
 /// The maximum number of hops in a walk.
 pub const MAX_DEPTH: u32 = 32;
-/// The maximum edges per walk. Each can become an SQL parameter in the next hop.
+/// The maximum number of edges per walk. Each edge's target can become an SQL parameter in the next hop.
 pub(super) const MAX_EDGES: u32 = 10_000;
 
 pub(super) struct Walk {
@@ -122,7 +122,7 @@ impl Walk {
         if self.depth == MAX_DEPTH {
             let mut hop = selection.clone();
             hop.narrow(self.source, frontier);
-            // `select` reads `limit + 1` rows.
+            // Probe for one more edge: `select` reads `limit + 1` rows.
             hop.limit = 0;
             let mut take = |_: Vec<Value>| {
                 is_too_deep = true;

@@ -1,4 +1,4 @@
-//! The parameters `page[...]`, which shape an answer but do not choose its rows.
+//! Parses the `page[...]` parameters, which control what a response contains but not which rows match.
 //!
 //! They are written as `page[offset]` and `page[count]`, because plain `offset` and `count` could be column names. A
 //! column may still be named `page`, because none of the words in brackets is a filter operator.

@@ -1,7 +1,8 @@
 //! Builds the SQL that reads one page of a view. Rows are ordered by the sort columns, and ties by ascending key.
 //!
-//! Indexes end with the key, so a forward scan gives that order. A backward scan reverses ties, making the store read
-//! and sort all of them. So a descending page is a union of subqueries that each read at most one page.
+//! Indexes end with the key, so a forward index scan gives that order. A backward scan yields ties by descending key,
+//! so the database would have to read and sort all tied rows. To avoid this, a page with a descending sort is built as
+//! a union of subqueries that each read at most one page.
 
 use phalanx_actors::projection::{Dialect, Table, Value, quoted};
 
@@ -54,8 +55,8 @@ impl Selection {
         (text, bound)
     }
 
-    /// The condition that a row comes after another in the order of the sort. Rows without a value come first, or last
-    /// when the order descends.
+    /// Appends the SQL condition that selects the rows after the cursor, whose sort values are `after`. Nulls sort
+    /// first in ascending order, and last in descending order.
     fn keyset<'a>(
         &self,
         table: &Table,
@@ -75,7 +76,7 @@ impl Selection {
             ));
             return bound.extend(after);
         }
-        // A bound on the first column alone, which an index can use.
+        // Add a redundant bound on the first sort column, because an index can use it, unlike the `OR` chain below.
         if let (Some((first, descends)), Some(value)) = (self.sort.first(), after.first())
             && *value != Value::Null
             && !(*descends && nullable(*first))
@@ -121,7 +122,7 @@ impl Selection {
     }
 
     /// If the query sorts by a single descending column, returns that column, provided that an index ends with it and
-    /// the filters fix the index's other columns.
+    /// equality filters cover the index's other columns. A row filter (`visible`) is assumed to cover them.
     fn descending_by_index(&self, table: &Table) -> Option<usize> {
         let [(column, true), (_, false)] = self.sort[..] else {
             return None;
@@ -157,9 +158,12 @@ impl Selection {
             .then_some(column)
     }
 
-    /// Builds a union that is sure to contain the page for a descending sort. Its parts are the remaining rows that tie
-    /// with the cursor, the rows above the page's lowest value, the first rows with that value, and the first rows with
-    /// a null.
+    /// Builds a `UNION ALL` that is sure to contain the page, for a descending sort by `column`. Its parts are:
+    ///
+    /// - the rows after the cursor that have the cursor's value
+    /// - the rows between the cursor's value and the lowest value on the page
+    /// - the first rows, by key, that have that lowest value
+    /// - the first rows, by key, in which `column` is null
     fn parts<'a>(
         &'a self,
         table: &Table,

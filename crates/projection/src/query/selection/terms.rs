@@ -1,4 +1,5 @@
-//! The filters `[has]`, `[lacks]`, `[search]` and `[match]`, which look terms up in a column's side table.
+//! The filters `[has]`, `[lacks]`, `[search]` and `[match]`. They look up *terms* (list items or words) in a side
+//! table, which indexes the terms of one column.
 //!
 //! Search text is split into words in the same way as stored text, and each word becomes a bound SQL parameter. There
 //! are no search operators.
@@ -19,8 +20,8 @@ use crate::store::terms::search_terms;
 
 /// The maximum list items and words per query. Each costs an index range scan.
 const MAX_TERMS: usize = 256;
-/// Up to this many terms get a subquery each, so that the planner can start with the rarest. More would be slow to
-/// plan.
+/// Up to this many terms get a subquery each, so that the planner can start with the rarest term. More subqueries would
+/// be slow to plan, so beyond this the terms of a column share one.
 const MAX_SUBQUERIES: usize = 32;
 
 /// List and search conditions, all of which a row must meet.
@@ -35,7 +36,7 @@ pub(super) struct Terms {
     pub(super) words: Vec<Word>,
 }
 
-/// This text goes into cursors, which must stay valid across releases.
+/// This output is hashed into cursors, so for a given query it must not change between releases.
 impl fmt::Debug for Terms {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = f.debug_struct("Terms");
@@ -81,7 +82,7 @@ impl Terms {
             }
             _ => return Ok(false),
         };
-        // An empty search box filters nothing.
+        // Blank search text matches every row, but text with only punctuation matches none.
         self.is_unmatchable |= terms.is_empty() && !value.trim().is_empty();
         for (number, term) in (1..).zip(&terms) {
             if operator == "match" {

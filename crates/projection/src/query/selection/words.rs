@@ -3,8 +3,8 @@
 //! The index stores each word along with its unaccented spelling (a *variant*). The filter looks up the unaccented
 //! spelling, so whether a row matches never depends on other rows.
 //!
-//! A view built by release 0.4.0 has no variants. Until it is replaced, the spellings of each word are first looked up
-//! in the terms' index, letter by letter, and the filter then asks for any of them.
+//! A view built by release 0.4.0 has no variants until it is rebuilt. For such a view, the index is first searched,
+//! letter by letter, for the stored spellings of each word. The filter then matches any of those spellings.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -25,13 +25,14 @@ use crate::store::terms::variants::{base, lacks_variants, plain, plain_term};
 pub(super) const MAX_WORDS: usize = 32;
 const MAX_SPELLINGS: usize = 256;
 
-/// Every accent and accented letter, with its [`base`]. The range ends with Greek Extended.
+/// Every accent and accented letter up to the end of the Unicode block Greek Extended, each with its [`base`].
 static ACCENTED: LazyLock<Vec<(char, Option<char>)>> = LazyLock::new(|| {
     let all = ('\u{80}'..='\u{1fff}').map(|it| (it, base(it)));
     all.filter(|(it, base)| *base != Some(*it)).collect()
 });
 
-/// A word that a row must contain. Cursors depend on its `Debug` output, taken before `spellings` is filled in.
+/// A word that a row must contain. Its `Debug` output, taken before `spellings` is filled in, is hashed into cursors,
+/// so it must not change between releases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Word {
     pub(super) column: String,
@@ -139,8 +140,8 @@ impl Selection {
 }
 
 impl Views {
-    /// Looks up the spellings of each word in the `[match]` filters. `connection` must be in the snapshot that the
-    /// query will use.
+    /// Looks up the spellings of each word in the `[match]` filters. `connection` must be in the same read transaction
+    /// that will run the query.
     pub(crate) async fn find_spellings(
         &self,
         mut connection: Connection<'_>,

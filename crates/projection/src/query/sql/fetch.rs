@@ -17,7 +17,7 @@ use crate::store::postgres;
 const MAX_ROWS: usize = 10_000;
 /// The maximum result size.
 const MAX_BYTES: usize = 4 << 20;
-/// The size charged per value, besides its text.
+/// The bytes that each value counts towards `MAX_BYTES`, in addition to the length of its text.
 const VALUE_BYTES: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +139,8 @@ async fn from_sqlite(
     Ok(collected.result)
 }
 
-/// SQLite renames a subquery's second `id` to `id:1`. PostgreSQL keeps the name.
+/// Restores duplicate column names, so that results match PostgreSQL's. SQLite renames a subquery's second `id` column
+/// to `id:1`.
 fn restore_repeated_names(columns: &mut [String]) {
     for at in 1..columns.len() {
         if let Some((stem, number)) = columns[at].rsplit_once(':')

@@ -1,7 +1,7 @@
-//! The result of an SQL query, and how it becomes the application's types.
+//! The result of an SQL query, and its deserialization into the application's types.
 //!
-//! The type that is asked for says how a value is read. So the same Rust type fits both databases, although SQLite
-//! computes booleans and times as integers, and lists and JSON are stored as text.
+//! The requested Rust type decides how a value is decoded. So the same type works with both databases, although SQLite
+//! returns computed booleans and times as integers, and lists and JSON are stored as text.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +68,8 @@ impl SqlRows {
 #[derive(Debug, Clone, Copy)]
 struct Record<'a> {
     columns: &'a [String],
-    /// A name that several columns have. Such a row can be read only by position.
+    /// A column name that occurs more than once, if any. The row can then be read as a tuple, but not as a struct
+    /// or map.
     repeated: Option<&'a str>,
     values: &'a [SqlValue],
 }
@@ -202,8 +203,8 @@ impl<'de> Deserializer<'de> for Cell<'de> {
         }
     }
 
-    /// Reads integers as timestamps, which deserialize via `str`. `String` uses `deserialize_string`, so is
-    /// unaffected.
+    /// Converts an integer to a timestamp string, because timestamp types deserialize through this method. `String`
+    /// is unaffected, because it uses `deserialize_string`.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if let SqlValue::Integer(us) = self.value
             && let Some(time) = moment(*us)

@@ -50,7 +50,7 @@ fn token(text: &str, first: char) -> Result<(Kind, usize), StatementError> {
     Ok(match first {
         '-' if rest.starts_with('-') => (Kind::Blank, run(|c| c != '\n')),
         '/' if rest.starts_with('*') => (Kind::Blank, rest[1..].find("*/").ok_or(unmatched)? + 4),
-        // A doubled quote reads as two adjacent tokens.
+        // A string with an escaped quote (`''`) is scanned as two adjacent strings, which renders the same.
         '\'' => (Kind::Other, rest.find(first).ok_or(unmatched)? + 2),
         '"' | '`' => (Kind::Word, closing(rest, first).ok_or(unmatched)? + 2),
         '?' | '$' => (Kind::Placeholder, run(|c| c.is_ascii_digit())),
@@ -138,7 +138,8 @@ impl<'a> Statement<'a> {
     ) -> Result<(String, Vec<&'v SqlValue>), StatementError> {
         let (mut text, mut bound) = (String::new(), Vec::new());
         let mut used = BTreeSet::new();
-        // Reuse each value's placeholder, so that PostgreSQL can match expressions in `GROUP BY`.
+        // A value that is used twice gets the same placeholder both times. Otherwise PostgreSQL would not recognize an
+        // expression in `SELECT` as the same one in `GROUP BY`.
         let mut places = BTreeMap::new();
         let mut is_numbered = None;
         for (kind, word) in &self.0 {
@@ -158,7 +159,7 @@ impl<'a> Statement<'a> {
             let value = number.checked_sub(1).and_then(|at| values.get(at));
             let value = value.ok_or(StatementError::Unbound(number))?;
             used.insert(number);
-            // PostgreSQL would want to know the type of a bound null.
+            // Write a literal `NULL`, because PostgreSQL requires a type for a null parameter.
             if *value == SqlValue::Null {
                 text.push_str(" NULL ");
                 continue;

@@ -1,4 +1,5 @@
-//! Copies a view's tables to get rid of deleted rows' bytes, many of which `VACUUM` would leave.
+//! Copies a view's live rows into new tables, so that the bytes of deleted rows are dropped with the old tables.
+//! `VACUUM` would leave many of those bytes on disk.
 
 use std::sync::Arc;
 
@@ -58,7 +59,8 @@ impl Store {
         self.load(stored, definition).await
     }
 
-    /// Copies in key order, starting after `""`: a scoped view's keys are nonempty text.
+    /// Copies a table in batches, in key order. Starting after the key `""` skips no row, because a scoped view's keys
+    /// are nonempty text.
     async fn copy_table(&mut self, table: &Table, from: &str, to: &str) -> Result<(), StoreError> {
         for (number, _) in (1..).zip(table.sql_indexes()) {
             // An index is dropped when a row is too large for it. If the original table lacks this index, drop it from

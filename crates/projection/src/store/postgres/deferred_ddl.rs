@@ -1,10 +1,10 @@
-//! PostgreSQL DDL that is deferred until its lock is free: dropping the tables of obsolete builds,
-//! and pointing the view for SQL tools at the live tables.
+//! PostgreSQL DDL that is deferred until its lock is free: dropping the tables of obsolete builds, and pointing the SQL
+//! view that external tools read at a projection's live tables.
 //!
-//! Both need a lock that waits for every transaction that has read the table or view, which can
-//! take hours with a backup or a transaction left open. So they run outside the writer's
-//! transactions, with a short lock timeout, and are retried later. Objects that others have built
-//! on a table or view are never dropped; the log names the obstacle.
+//! Both need an exclusive lock, so they must wait for every open transaction that has read the table or view. With a
+//! backup or a forgotten transaction, that can take hours. So the DDL runs outside the writer's transactions, with a
+//! short lock timeout, and is retried later. It never drops objects that users have defined on top of a table or view;
+//! it fails instead, and the log names those objects.
 //!
 //! Invariant: deferred DDL never blocks a read model for longer than that timeout.
 
@@ -28,7 +28,7 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// A persistent failure is logged again after this many attempts: hourly.
 const LOG_EVERY_ATTEMPTS: u32 = 720;
 
-/// Whether a view reads from a table.
+/// Asks whether the SQL view in the first parameter selects from the table in the second.
 const SHOWS: &str = "SELECT EXISTS (SELECT 1 FROM pg_rewrite JOIN pg_depend \
      ON classid = 'pg_rewrite'::regclass AND objid = pg_rewrite.oid \
      WHERE ev_class = to_regclass(?) \
@@ -50,7 +50,7 @@ enum Task {
         table: String,
         columns: String,
     },
-    /// Drop a view whose projection has left the store.
+    /// Drop the SQL view of a projection that is no longer registered in this store.
     Hide { view: String },
     /// Drop a build's tables, then its metadata.
     Remove { build: BuildId, tables: Vec<String> },
@@ -103,7 +103,7 @@ impl DeferredDdl {
     }
 }
 
-/// The server's error, if there is one.
+/// The error that the PostgreSQL server returned; `None` if `error` is of another kind.
 fn server_error(error: &StoreError) -> Option<&PgDatabaseError> {
     match error {
         StoreError::Sql(sqlx::Error::Database(error)) => error.try_downcast_ref(),
@@ -156,7 +156,7 @@ impl Store {
         }
     }
 
-    /// Removes the tables of a build that is marked as dropped. No-op for SQLite.
+    /// Schedules dropping the tables of a build that is marked as dropped. No-op for SQLite.
     pub(crate) fn remove_later(&mut self, build: BuildId, tables: &[Table]) {
         if let Backend::Server(server) = &mut self.backend
             && !server.deferred.iter().any(|ddl| ddl.removes(build))
@@ -235,8 +235,8 @@ impl Store {
         }
     }
 
-    /// Runs these statements atomically, with the short lock timeout. Statements sent together form one implicit
-    /// transaction, which an error ends.
+    /// Runs these statements atomically, with the short lock timeout. PostgreSQL runs statements that are sent together
+    /// in one implicit transaction, and rolls it back on error.
     pub(crate) async fn run_with_lock_timeout(
         &mut self,
         statements: &str,

@@ -1,9 +1,11 @@
 //! Detects whether the rows in a shared database were built from the same event log as this node's.
 //!
 //! Comparing positions is not enough: a data directory that was emptied or restored from a copy reuses positions for
-//! different events. So each commit also stores a fingerprint of the newest record read from each shard. Two logs that
-//! share a record also share all earlier records. Older releases fingerprint only a shard's first record, but their
-//! commits do not invalidate the fingerprint of a later one.
+//! different events. So each commit also stores a fingerprint of the newest record read from each shard. That one
+//! record is enough, because two logs that share a record also share all earlier records.
+//!
+//! Older releases store only the fingerprint of a shard's first record. When they commit, a stored fingerprint of a
+//! later record is not updated, but stays valid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,11 +23,12 @@ use crate::store::Store;
 use crate::store::database::{Connection, answered};
 use crate::store::fields::Fields;
 
-/// How long a comparison waits for records that are on their way from other members.
+/// How long `unconfirmed` waits for log records that this node is still receiving from other members.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Updates each shard's fingerprint, but never backwards, since a rebuild reads older records.
+/// Stores each shard's fingerprint, unless the stored one has the same or a later position. That happens when a rebuild
+/// reads old records.
 const NOTE_MARKS: &str = "INSERT INTO phalanx_store SELECT * FROM UNNEST($1::TEXT[], $2::TEXT[]) \
      ON CONFLICT (key) DO UPDATE SET value = excluded.value \
      WHERE split_part(phalanx_store.value, ' ', 1)::BIGINT < split_part(excluded.value, ' ', 1)::BIGINT";
@@ -106,7 +109,7 @@ async fn is_confirmed(feed: &dyn Feed, shard: ShardId, source: Source) -> Result
 }
 
 impl Store {
-    /// The log positions and fingerprints behind the stored rows.
+    /// Reads, for each shard, how much of the log the stored rows reflect, and that log's fingerprint.
     pub(super) async fn sources(&mut self) -> Result<Sources, StoreError> {
         let text = "SELECT key, value FROM phalanx_store";
         let mut notes = BTreeMap::new();

@@ -1,13 +1,13 @@
 //! Drops a PostgreSQL index when a row is too long for it.
 //!
-//! A B-tree entry holds about a third of a page, and a row with more in its indexed columns cannot
-//! be stored; SQLite has no such limit. One long text would block all later events. So the index is
-//! dropped in the transaction that stores the row, and lists on its columns are sorted without it.
-//! A rebuild recreates it if no such row remains.
+//! A PostgreSQL B-tree entry is limited to about a third of a page, and a row whose indexed columns exceed that cannot
+//! be stored. SQLite has no such limit. One long text would thus block all later events. So the index is dropped in
+//! the transaction that stores the row, and queries then sort without it. A rebuild recreates the index if no such row
+//! remains.
 //!
-//! The key's index cannot be dropped: an event that produces too long a key is dead-lettered before
-//! it gets here. An open transaction that has read the table blocks the drop; then nothing can be
-//! stored, and the error says why.
+//! The primary key's index cannot be dropped, so an event that produces too long a key is dead-lettered before it gets
+//! here. An open transaction that has read the table blocks the drop. Until it ends, nothing can be stored, and the
+//! error says why.
 //!
 //! Invariant: every row sent to the server fits every existing index.
 
@@ -22,11 +22,12 @@ use crate::store::database::answered;
 /// The maximum size of an index entry. PostgreSQL's limit is 2704 including overhead, on all versions.
 pub(crate) const MAX_BYTES: usize = 2600;
 
-/// The size of a non-text value, including alignment.
+/// The bytes counted for a non-text value, including alignment, and as the overhead of a text value.
 const NUMBER_BYTES: usize = 16;
 
 /// How long dropping an index waits for the table lock. It is short, because new readers are blocked during the wait.
-/// It exceeds the one second (`deadlock_timeout`) after which PostgreSQL cancels a blocking autovacuum.
+/// But it exceeds `deadlock_timeout` (one second), so that PostgreSQL has time to cancel an autovacuum that holds the
+/// lock.
 const LOCK_TIMEOUT_MS: u32 = 2_000;
 
 /// The indexes of a table, against which the size of each row is checked.
@@ -49,7 +50,8 @@ impl Indexes {
         };
         let indexes = (1..).zip(table.sql_indexes()).map(|(number, names)| Index {
             name: index_name(stored_as, number),
-            // Always count the key. It is the index's last column, unless an earlier release created the index.
+            // Always count the key's size. The key is the last column of every index, except for indexes created by
+            // an earlier release.
             columns: (names.iter().filter(|name| **name != table.key))
                 .chain([&table.key])
                 .filter_map(|name| place(name))
@@ -58,7 +60,7 @@ impl Indexes {
         Self(indexes.filter(|index| has_text(&index.columns)).collect())
     }
 
-    /// Drops, within the transaction, each index into which one of the rows does not fit.
+    /// Drops each index that one of `rows` is too long for, in the connection's open transaction.
     pub(crate) async fn drop_outgrown(
         &mut self,
         connection: &mut PgConnection,

@@ -22,7 +22,8 @@ use crate::store::{Backend, Store};
 
 const COMMIT_LOCK_KEY: i64 = 0x7068_616c_616e_7802;
 
-/// If a node is silent for this long, its offer expires and the server ends its open transaction.
+/// If a helper node (one that offers to project, or holds delegated shards) is silent for this long, its offer expires
+/// and PostgreSQL ends its open transaction.
 const HOLDER_TIMEOUT_MS: u32 = 5000;
 /// How long to wait for a lock. It exceeds `HOLDER_TIMEOUT_MS`, so that if a hung node holds the lock, PostgreSQL ends
 /// that node's transaction before this wait times out.
@@ -41,8 +42,8 @@ pub(crate) fn loan_of(build: BuildId) -> String {
     format!("loan {build}")
 }
 
-/// SQL that waits for the open transactions of nodes with delegated shards. It also blocks their new transactions
-/// until the current one ends.
+/// SQL that waits until no node with delegated shards has an open transaction. It also keeps those nodes from starting
+/// new ones until the caller's transaction ends.
 pub(crate) fn exclude_holders() -> String {
     format!(
         "SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS}; SELECT pg_advisory_xact_lock({COMMIT_LOCK_KEY})"
@@ -148,8 +149,8 @@ impl Store {
     }
 
     /// Deletes and returns the oldest commit reports from nodes with delegated shards, and applies their metadata
-    /// changes in the same transaction. Those nodes therefore never lock a shared row, so one that hangs blocks only
-    /// its own shards.
+    /// changes in the same transaction. Because the writing node applies them, the other nodes never lock a shared
+    /// metadata row. So a node that hangs blocks only its own shards.
     pub(crate) async fn take_reports(&mut self) -> Result<Vec<Report>, StoreError> {
         self.may_write()?;
         // An asynchronous commit is safe: if a crash loses it, the reports are still there and are read again. Force

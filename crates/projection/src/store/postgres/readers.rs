@@ -50,11 +50,11 @@ impl ReaderPool {
         Self { pool, connector }
     }
 
-    /// Opens a database snapshot in which the view is at least as current as this node has already seen it. Closes any
-    /// session that returns older data.
+    /// Opens a database snapshot in which the view's offsets are at least those that this node has already seen. Closes
+    /// any session that returns older offsets.
     pub(crate) async fn snapshot(&self, build: Option<&Build>) -> Result<Snapshot, StoreError> {
         let seen = build.map_or(Reached::at(Vec::new()), Reached::now);
-        // All pooled sessions may be stale, so allow one more attempt on a new session.
+        // Every pooled session may be stale. Allow one attempt for each of them, plus one for a new session.
         for _ in 0..=self.pool.size() {
             let mut session = Box::pin(self.session()).await?;
             let reached = session.begin_snapshot(build.map_or(0, |it| it.id)).await?;
@@ -76,7 +76,8 @@ impl ReaderPool {
                 self.pool.set_connect_options(options);
                 Box::pin(self.pool.acquire()).await?
             }
-            // The pool retries refused connections, and then reports the same error as when all are in use.
+            // The pool retries refused connections until it times out, which looks like all connections being busy.
+            // An empty pool means that none could be opened.
             Err(sqlx::Error::PoolTimedOut) if self.pool.size() == 0 => {
                 return Err(std::io::Error::other("timed out opening a connection").into());
             }
@@ -123,7 +124,8 @@ impl Session {
         let found = sqlx::raw_sql(AssertSqlSafe(text)).fetch_one(&mut *self.connection);
         let row = answered(found).await;
         let row = row.inspect_err(|_| self.is_reusable = false)?;
-        // A PostgreSQL standby may answer, but the next query looks for the primary again.
+        // A session on a PostgreSQL standby may serve this query, but is not reused, so that the next connection
+        // can reach the primary.
         self.is_reusable = !row.try_get::<bool, _>(0)?;
         let offsets: Vec<i64> = row.try_get(1)?;
         let offsets = offsets.into_iter().map(|at| u64::try_from(at).unwrap_or(0));
@@ -132,8 +134,8 @@ impl Session {
 }
 
 impl Drop for Session {
-    /// The pool pings a returned connection. Without a timeout it would wait until TCP gives up, perhaps fifteen
-    /// minutes, with the slot unusable.
+    /// Returns the connection to the pool with a timeout. The pool pings a returned connection, and would otherwise
+    /// wait for a dead one until TCP gives up, perhaps fifteen minutes, leaving its slot unusable.
     fn drop(&mut self) {
         if self.is_reusable {
             let returned = self.connection.return_to_pool();

@@ -1,13 +1,13 @@
-//! Read models in a PostgreSQL database shared by the nodes of a cluster: the schema and the writer
-//! lock.
+//! Read models in a PostgreSQL database shared by the nodes of a cluster: the schema and the writer lock.
 //!
-//! One node at a time holds the writer lock, an advisory lock on the same session that it writes
-//! through, so a node that loses the session can neither commit nor keep the lock. For views that are scoped by
-//! aggregate, it may delegate shards to other nodes (`loans.rs`). Offsets also move by compare-and-set in the same
-//! transaction, so even two nodes that both believe they hold the lock cannot apply an event twice.
+//! One node at a time holds the writer lock. This advisory lock belongs to the session through which the node writes,
+//! so a node that loses the session can neither commit nor keep the lock. For views that are scoped by aggregate, the
+//! lock holder may delegate shards to other nodes (`loans.rs`). As a second safeguard, offsets move by compare-and-set
+//! in the transaction that writes the rows, so even two nodes that both believe they hold the lock cannot apply an
+//! event twice.
 //!
-//! A database whose read models belong to another cluster or history is rejected and never emptied,
-//! since it may be someone else's. Invariant: a password never appears in an error or a log.
+//! A database whose read models come from another cluster or event log is rejected. It is never emptied, since it may
+//! be in use. Invariant: a password never appears in an error or a log.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ use crate::state::stored::{BuildState, StoredBuild};
 use crate::store::database::Database;
 use crate::store::{Backend, FORMAT, Store};
 
-/// Names the writer lock among the advisory locks of the database.
+/// The key of the PostgreSQL advisory lock that serves as the writer lock.
 const WRITER_LOCK_KEY: i64 = 0x7068_616c_616e_7801;
 
 /// Advice for an operator whose database holds the rows of another cluster or history.
@@ -51,7 +51,7 @@ pub(crate) struct Server {
     pub(crate) deferred: Vec<DeferredDdl>,
 }
 
-/// What a node knows of a shard's history.
+/// Identifies this node's log of one shard by the fingerprint of its first record.
 #[derive(Debug, Clone)]
 pub(crate) struct ShardEnd {
     pub(crate) shard: ShardId,
@@ -130,7 +130,7 @@ pub(crate) fn qualified(name: &str) -> String {
     format!("{SCHEMA}.{}", quoted(name))
 }
 
-/// The key of a shard's history fingerprint.
+/// The `phalanx_store` key that holds the fingerprint of a shard's first record.
 pub(crate) fn first_of(shard: ShardId) -> String {
     format!("first {shard}")
 }
@@ -216,8 +216,8 @@ impl Store {
 
     /// Tries to take the writer lock. After an error the connection must be dropped.
     ///
-    /// If this node's projections are older than the stored ones, it gets the lock only if `allow_older_version`
-    /// is set. That means it has waited long enough for a newer node to take the lock.
+    /// If this node's projections are older than the stored ones, it gets the lock only if `allow_older_version` is
+    /// set. The caller sets it after waiting long enough for a node with newer projections to take the lock.
     pub(crate) async fn try_acquire_writer_lock<'d>(
         &mut self,
         feed: &dyn Feed,
@@ -254,7 +254,8 @@ impl Store {
             self.set_note("writer", &node).await?;
             self.clear_note("wish").await?;
         }
-        // These timeouts end a hung node's session. The second needs PostgreSQL 14.
+        // These timeouts end this session if the node hangs, which frees the lock. The second needs PostgreSQL 14,
+        // so its failure is ignored.
         self.run("SET idle_in_transaction_session_timeout = 15000", &[])
             .await?;
         let _unknown = self.run("SET idle_session_timeout = 15000", &[]).await;
@@ -324,7 +325,7 @@ impl Store {
         ends: &[ShardEnd],
     ) -> Result<Option<String>, StoreError> {
         let sources = self.sources().await?;
-        // If this node lags, give up at once: another may be able to write.
+        // If this node's log is behind the stored rows, give up the lock at once: another node may be able to write.
         for (shard, source) in &sources {
             let (committed, stored) = (feed.committed_position(*shard), source.end);
             if committed < stored {

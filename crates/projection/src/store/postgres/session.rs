@@ -16,12 +16,12 @@ use crate::state::error::StoreError;
 /// How long opening a connection may take.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the check for a pooler waits for its second connection.
+/// How long `is_multiplexed` waits for the second connection with which it probes for a connection pooler.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The settings of every session. The server ends the session of an isolated or frozen node, which frees the writer
-/// lock, and cancels abandoned statements (`SILENCE_TIMEOUT`). With a pooler, the `tcp_*` settings watch the pooler's
-/// connection and not the node's.
+/// The settings of every session. They make the server end the session of an isolated or frozen node, which frees the
+/// writer lock. They also make it cancel a statement soon after the node has given up on it (see `SILENCE_TIMEOUT`).
+/// With a pooler, the `tcp_*` settings apply to the pooler's connection to the server, not to the node's.
 const SETTINGS: [(&str, &str); 9] = [
     ("search_path", SCHEMA),
     ("client_min_messages", "warning"),
@@ -34,7 +34,7 @@ const SETTINGS: [(&str, &str); 9] = [
     ("idle_in_transaction_session_timeout", "60000"),
 ];
 
-/// Further settings of the sessions that answer queries. No client waits longer than this timeout.
+/// Further settings of the sessions that answer queries. No client waits longer than this `statement_timeout`.
 const READER_SETTINGS: [(&str, &str); 2] = [
     ("default_transaction_read_only", "on"),
     ("statement_timeout", "30000"),
@@ -130,7 +130,8 @@ pub(super) async fn set_up_reader(connection: &mut PgConnection) -> Result<(), s
     Ok(())
 }
 
-/// The database's encoding, if it cannot store every text. `SQL_ASCII` stores the bytes as they come.
+/// Returns the database's encoding if it cannot store all of Unicode, and otherwise `None`. `SQL_ASCII` can, because
+/// it stores bytes without converting them.
 pub(crate) async fn narrow_encoding(
     connection: &mut PgConnection,
 ) -> Result<Option<String>, StoreError> {
@@ -148,10 +149,10 @@ async fn set(connection: &mut PgConnection, settings: &[(&str, &str)]) -> Result
     Ok(())
 }
 
-/// Whether a pooler moves this connection between server sessions, or gives its session to another
-/// connection. The writer lock, the settings and prepared statements all belong to a session.
+/// Whether a pooler moves this connection between server sessions, or gives its session to another connection. That
+/// would break the writer lock, the settings and prepared statements, which all belong to a session.
 ///
-/// `true` is certain. A busy pool may by chance look like session mode.
+/// `true` is certain, but `false` is not: a busy pooler may by chance behave as if it were in session mode.
 async fn is_multiplexed(
     connection: &mut PgConnection,
     options: &PgConnectOptions,
@@ -165,7 +166,8 @@ async fn is_multiplexed(
         let pid = backend_pid(&mut other).await?;
         other.close().await.map(|()| pid)
     };
-    // A connection limit may fail this probe, which says nothing about the pooling mode.
+    // Ignore a failure of the second connection: it may be due to a connection limit, and says nothing about the
+    // pooling mode.
     let other = tokio::time::timeout(PROBE_TIMEOUT, Box::pin(other)).await;
     Ok(
         matches!(other, Ok(Ok(pid)) if pid == own)

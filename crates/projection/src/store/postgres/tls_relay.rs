@@ -1,9 +1,10 @@
 //! TLS to a PostgreSQL server whose certificate must come from the authorities in `sslrootcert`.
 //!
-//! libpq trusts that file alone. sqlx adds it to the system's roots, and takes neither a TLS configuration
-//! nor a stream from its caller. So sqlx connects to a Unix socket of this process, and the relay carries
-//! each connection on to the server over TLS. Invariant: nothing is sent before the server is verified, and
-//! no other process is served.
+//! libpq trusts only that file. sqlx also trusts the system's roots, and accepts neither a custom TLS configuration nor
+//! an open stream. So sqlx connects to a Unix socket in this process, and a relay forwards each connection to the
+//! server over TLS.
+//!
+//! Invariant: nothing from sqlx is forwarded before the server is verified, and the relay refuses other processes.
 
 use std::io;
 use std::path::PathBuf;
@@ -59,8 +60,8 @@ impl Drop for TlsRelay {
     }
 }
 
-/// On Linux, returns a name in the abstract socket namespace, which needs no writable file system and leaves nothing
-/// behind.
+/// The directory for the relay's socket. On Linux, it is a name in the abstract socket namespace, which needs no
+/// writable file system and leaves nothing behind.
 fn socket_directory() -> io::Result<PathBuf> {
     let name = format!("phalanx-{:016x}", rand::random::<u64>());
     if cfg!(target_os = "linux") {
@@ -75,7 +76,7 @@ async fn accept(listener: UnixListener, upstream: Arc<Upstream>) {
     let mut connections = JoinSet::new();
     loop {
         match listener.accept().await {
-            // Another process could otherwise log in with this node's client certificate.
+            // Accept only this process. Another one could otherwise log in with this node's client certificate.
             Ok((local, _)) if is_own_process(&local) => {
                 connections.spawn(relay(local, Arc::clone(&upstream)));
             }
@@ -104,7 +105,8 @@ async fn relay(mut local: UnixStream, upstream: Arc<Upstream>) -> io::Result<u64
         }
         Err(error) => {
             to_local.write_all(&error_response(&error)).await?;
-            // Closing now could make sqlx's first write fail, and it would then never read the error.
+            // Drain the socket until sqlx closes it. Closing it now could make sqlx's first write fail, and sqlx
+            // would then never read the error.
             tokio::io::copy(&mut from_local, &mut tokio::io::sink()).await
         }
     }
