@@ -1,7 +1,7 @@
-//! Compares a candidate with the active modules, by their manifests alone.
+//! Checks that a new module version is compatible with the active modules, using only their manifests.
 //!
-//! Each active version passed these checks against its predecessor, so it can read every stored event. Comparing a
-//! candidate with it is therefore enough.
+//! Each active version passed these checks against its predecessor, so it can read every stored event. The new version
+//! therefore needs to be compared only with the active one, not with all earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -164,7 +164,8 @@ pub(super) fn check_events(
             {
                 continue;
             }
-            // A reintroduced field must fit its previously stored values.
+            // A wider schema is safe, unless this event's schema was narrowed earlier. In that case
+            // it may reintroduce a field, which must fit the values stored before the narrowing.
             let widens = schemas::widens(&old.schema, &new.schema);
             if widens
                 && !active
@@ -202,8 +203,8 @@ pub(super) fn check_events(
     (reasons, if_stored)
 }
 
-/// Returns the version of each external event that a module handles. Versions come from `types`, or from the `deployed`
-/// manifests if the event is new.
+/// Returns the version of each event that the module handles but does not define, keyed by `type/event`. Versions come
+/// from `types`, or from the `deployed` manifests if the event is new.
 pub(super) fn reads(
     manifest: &Manifest,
     types: &TypeRegistry,
@@ -352,7 +353,7 @@ fn command<'a>(modules: &'a Installed, kind: &str, name: &str) -> Option<&'a Var
     modules.aggregate(kind)?.1.command(name)
 }
 
-/// The schema of a command, a call or a transaction, with its module.
+/// Finds the input definition of a command, call or transaction, and the name of the module that defines it.
 pub(super) fn input<'a>(
     modules: &'a Installed,
     kind: &str,
@@ -458,7 +459,7 @@ Some(_) => {}
     warnings
 }
 
-/// Warns of views that change stores, since a mistyped store name is accepted too.
+/// Warns of views that move to another store. A mistyped store name is not refused, and would otherwise go unnoticed.
 fn store_change_warnings(active: &Installed, next: &Installed) -> Vec<String> {
     let warnings = active.views().filter_map(|(_, old)| {
         let name = &old.reader.name;

@@ -31,7 +31,7 @@ use super::log::{self, REQUEST_TIMEOUT};
 use super::plan::DeploymentPlan;
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
 
-/// The maximum attempts when concurrent deployments win the compare-and-set.
+/// The maximum number of attempts per deployment. An attempt is repeated if a concurrent deployment is stored first.
 const MAX_ATTEMPTS: usize = 10;
 /// How long a failed deployment waits to learn whether another superseded it.
 const OVERTAKEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ pub struct DeployOptions {
     pub dry_run: bool,
     /// Allows the loss of fields that stored events or pending commands have, or that other modules read.
     pub accept_loss: bool,
-    /// Code changes do not trigger view rebuilds.
+    /// Keeps a view's rows when its code changes, instead of rebuilding the view.
     pub keep_rows: bool,
     /// Allows events to replay to different states without a new `stateVersion`.
     pub refold: bool,
@@ -59,11 +59,11 @@ pub struct DeployOptions {
 
 #[derive(Debug)]
 pub struct Deployment {
-    /// By module name.
+    /// The versions to deploy, by module name.
     pub candidates: BTreeMap<String, Candidate>,
     pub options: DeployOptions,
     pub principal: Option<String>,
-    /// The policy's caller claims that are read from views.
+    /// The claims about callers that the access policy reads from views. The deployment must not break those views.
     pub claims: Vec<Arc<ClaimSource>>,
 }
 
@@ -178,8 +178,8 @@ impl Modules {
                 answer.warnings.extend_from_slice(&proposal.warnings);
                 answer.plan = Some(proposal.plan.clone());
             }
-            // Repeat a dry run if another deployment was stored meanwhile. Leaders that already run the newer revision
-            // sample no aggregates for this one, so the plan could be empty.
+            // Repeat a dry run if another deployment was stored meanwhile. Leaders that already run that
+            // deployment's revision sample no aggregates for the dry run, so its plan could be empty.
             if options.dry_run
                 && Box::pin(log::read_head(&self.router, REQUEST_TIMEOUT))
                     .await?
@@ -439,8 +439,8 @@ impl Modules {
         written
     }
 
-    /// Waits until all shards and connected members adopt the revision. Returns a warning per unconfirmed
-    /// member.
+    /// Waits until all shards and connected members adopt the revision. Returns a warning for each member that did not
+    /// confirm it.
     pub(super) async fn propagate(&self, revision: u64) -> Result<Vec<String>, Failure> {
         let adopt = |reply| Request::Adopt(Argument(revision, reply));
         let within = INSTALL_TIMEOUT + Duration::from_secs(1);

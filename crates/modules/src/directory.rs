@@ -1,7 +1,7 @@
-//! A node's copy of the active modules, in `data_dir/modules`: the file `head`, and sources, manifests and
-//! indexes named by their hashes.
+//! A node's copy of the active modules, in `data_dir/modules`. The file `head` names the active revision. The other
+//! files hold sources, manifests and indexes, and are named by their hashes.
 //!
-//! It lets a node serve modules from startup, even without a replica of their shard.
+//! The copy lets a node serve modules from startup, even if it has no replica of the shard that stores them.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -49,7 +49,7 @@ impl Stored {
         Some(Self { head, texts })
     }
 
-    /// The newest revision in `data_dir/modules` or the journal. Blocks.
+    /// Reads the newest revision that is stored in `data_dir/modules` or in the journal. Does blocking I/O.
     pub fn in_directory(data_dir: &Path, journal: &Journal, shards: u32) -> Option<Self> {
         let copied = Directory::new(data_dir).read();
         // Ignore read errors. A damaged replica is reported elsewhere, and the node then gets the modules from other

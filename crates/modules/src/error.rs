@@ -37,7 +37,7 @@ pub enum DeployError {
     Unknown(String),
     #[error("{0}")]
     Invalid(String),
-    /// Includes a plan if the checks reached the sample replay.
+    /// Includes a deployment plan if the checks got as far as replaying a sample of aggregates.
     #[error("the module is incompatible with the cluster's data or code: {}", listed(.0))]
     Incompatible(Vec<Reason>, Option<Box<DeploymentPlan>>),
     /// Nothing was activated.

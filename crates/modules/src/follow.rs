@@ -1,4 +1,5 @@
-//! Keeps a node at the newest revision, and reads a shard's marker (its minimum revision) on becoming leader.
+//! Keeps this node at the newest module revision. When the node becomes a shard's leader, also reads that shard's
+//! marker: the oldest revision with which it may decide commands.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -42,7 +43,8 @@ const REVISION: &str = "phalanx_modules_revision";
 /// How often a member polls for new revisions. Deployments notify connected members immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-/// The timeout for checking whether this node has missed a deployment, when a request names something unknown.
+/// The timeout for checking whether this node has missed a deployment. The check runs when a request names something
+/// that this node does not know, such as an aggregate type.
 const HEAD_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long old requests may keep arriving from socket buffers after this node resumes from a stall.
@@ -62,7 +64,7 @@ pub struct ModulesDeps {
 }
 
 impl Modules {
-    /// Installs the modules in the data directory. Call it before anything reads events.
+    /// Loads and activates the modules stored in the data directory. Call this before anything reads events.
     pub async fn open(
         settings: &Settings,
         own: &ModuleSettings,
@@ -90,8 +92,8 @@ impl Modules {
             };
             if let Some(Stored { head, texts }) = blocking::run(read).await {
                 installed = loader.load(&head.text, &texts, &installed)?;
-                // Ignore snapshots written by earlier module code. The check that follows a deployment replaces them,
-                // but without an fsync, so a crash can bring them back.
+                // Ignore snapshots written by earlier module code. The background check after a deployment
+                // overwrites them, but without an fsync, so a crash can bring the old snapshots back.
                 installed.ignore_earlier_snapshots();
                 let revision = loader.assemble_with_formers(&installed, model.revisions())?;
                 install(model.revisions(), revision);
@@ -125,7 +127,8 @@ impl Modules {
         Ok(modules)
     }
 
-    /// Starts the tasks, which run until they are aborted.
+    /// Spawns the tasks that read shard markers, check past deployments and install new revisions. They run until they
+    /// are aborted.
     pub fn start(
         self: &Arc<Self>,
         views: Arc<dyn ViewRunner>,
@@ -155,9 +158,9 @@ impl Modules {
         // the deployment, but only on its own node.
         self.installed().ignore_earlier_snapshots();
         if term.phase().is_standby() || term.phase().promotion().is_some() {
-            // A standby may copy a shard's minimum module revision before it copies the deployment itself. Copying the
-            // deployment restarts the `ShardTerm`, which leads here. Check for a new revision now, because a node
-            // without peers never polls.
+            // A standby may restore a shard's minimum module revision before it restores the deployment
+            // itself. Restoring the deployment restarts the `ShardTerm`, which runs this function again. Check
+            // for a new revision now, because a node without peers never polls for one.
             self.refresh.notify_one();
         }
         let read = async || {
@@ -183,7 +186,8 @@ impl Modules {
         }
     }
 
-    /// All installations happen here, so that none is cancelled halfway.
+    /// Installs each new revision. A running node installs revisions only in this task, so that a dropped request
+    /// cannot cancel an installation halfway.
     async fn follow(self: Arc<Self>, views: Arc<dyn ViewRunner>) {
         let (revisions, throttle) = (self.model.revisions(), LogThrottle::default());
         let (mut rounds, mut backoff) = (AlignedInterval::every(POLL_INTERVAL), BACKOFF);
@@ -220,8 +224,8 @@ impl Modules {
             if revisions.newest_known() == 0 {
                 return Ok(());
             }
-            // Modules can only be deployed once the cluster uses storage format 3. So this node can switch to that
-            // format without hearing from every member.
+            // A module revision is known to exist, and modules can only be deployed once the cluster uses
+            // storage format 3. So this node can switch to that format without hearing from every member.
             self.journal.raise_format(3).map_err(internal)?;
         }
         let before = self.installed();
@@ -300,7 +304,8 @@ impl Modules {
         Ok(texts)
     }
 
-    /// Writes the local copy. Errors such as a full disk are only logged, since the Raft log has everything.
+    /// Writes this node's copy of the modules to the data directory. Errors such as a full disk are only logged,
+    /// because the modules are also in the Raft log.
     async fn save(&self, installed: Arc<Installed>) {
         let directory = self.directory.clone();
         if installed.index.revision > 0

@@ -1,6 +1,6 @@
-//! Keeps track of the code that made each view's rows, so that no query result mixes two versions.
+//! Tracks which revision's code built each view's rows, so that no query result mixes rows from two code versions.
 //!
-//! See [`phalanx_actors::modules::Formers`] for what views do with it.
+//! See [`phalanx_actors::modules::Formers`] for how views use this information.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +17,14 @@ use super::index::{Former, Index};
 use super::loader::{Installed, Loader};
 use super::log::{self, REQUEST_TIMEOUT};
 
-/// The most earlier revisions whose code is kept for updating the view rows that it built. Rows from still older
-/// revisions stop updating.
+/// The maximum number of earlier revisions whose code is kept, so that it can go on updating the view rows that it
+/// built. Rows built by an even older revision are no longer updated.
 const MAX_FORMERS: usize = 10;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 impl Loader {
-    /// Assembles a revision that this node will serve.
+    /// Assembles a revision for this node to serve. Attaches loaders for the earlier revisions whose code built view
+    /// rows that are still in use.
     pub(super) fn assemble_with_formers(
         &self,
         installed: &Installed,
@@ -80,8 +81,8 @@ impl Modules {
         Ok(())
     }
 
-    /// Rebuilds any view for which this node sees the old and the new code produce different rows. It does so only
-    /// until a deployment's background check has finished. Runs until dropped.
+    /// After each deployment, rebuilds any view for which the old and the new code produce different rows on this node.
+    /// The comparison ends when the deployment's background check has finished. Runs until dropped.
     pub(super) async fn run_cross_checks(&self) {
         let mut installed = self.installed.subscribe();
         loop {
@@ -91,7 +92,7 @@ impl Modules {
             if let Some(current) = current.filter(|_| !active.index.formers.is_empty()) {
                 Box::pin(self.cross_check(&active, &current)).await;
             }
-            // The sender lives as long as `self`.
+            // This cannot fail, because the channel's sender lives as long as `self`.
             drop(installed.changed().await);
         }
     }
@@ -129,8 +130,8 @@ impl Modules {
     }
 }
 
-/// Whether a state view will receive new events that the active code cannot fold. Cross-checking against that code
-/// would stall the view.
+/// Whether `view` is built from aggregate states, and `next` adds events that the active code cannot apply to those
+/// states. Such a view would stall if the active code kept running on it for comparison with the new code.
 fn folds_new_events(view: &ViewManifest, before: &Installed, next: &Installed) -> bool {
     let sources = view.reader.sources.iter().filter(|_| view.is_of_state);
     let mut types =

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 /// How many predecessors of a module's active version are remembered.
 const MAX_LINEAGE: usize = 100;
-/// The maximum number of versions that the index lists per module. Older ones are archived separately. Every
-/// deployment writes the whole index to the log, which would otherwise grow quadratically.
+/// The maximum number of versions that the index lists per module. Older ones are moved to archive pages. Every
+/// deployment writes the whole index to the log, so without this limit the log would grow quadratically.
 const MAX_LISTED_VERSIONS: usize = 32;
 
 /// Sources, manifests and indexes by their SHA-256.
@@ -77,7 +77,7 @@ pub(super) struct Baseline {
     pub(super) revision: u64,
     /// The hash of the revision's `Index`.
     pub(super) index: String,
-    /// Whether to skip rebuilding a view even if the new code produces different rows than this revision's code.
+    /// If set, a view is not rebuilt even when the new code and this revision's code produce different rows for it.
     pub(super) keeps_rows: bool,
 }
 
@@ -108,15 +108,14 @@ pub struct Entry {
     pub(super) lineage: Vec<u64>,
     /// The revision that activated the active version.
     pub(super) revision: u64,
-    /// The active version, in case `recent` does not list it.
+    /// A copy of the active version, for when it has been archived and `recent` no longer lists it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restored: Option<Version>,
     /// The newest revision that deliberately changed how events fold into states, without changing `stateVersion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refolded: Option<u64>,
-    /// The last revision deployed with the `refold` option, or 0 if there was none. `refolded` normally holds that
-    /// revision, and this field is then `None`. But a deployment that adds state fields also overwrites `refolded`, so
-    /// the earlier value is saved here.
+    /// The last revision deployed with the `refold` option, or 0 if there was none. Set only once a deployment that
+    /// adds state fields has overwritten `refolded`. While this is `None`, `refolded` itself holds that revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) declared_refold: Option<u64>,
 }
@@ -143,7 +142,7 @@ pub struct Version {
 struct ViewBuild {
     version: u32,
     module: String,
-    /// The hash of the view's definition, excluding handler code. Empty while not deployed.
+    /// The hash of the view's definition, excluding handler code. Empty if no active module defines the view.
     shape: String,
     /// See [`ViewVersion::kept`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -169,7 +168,7 @@ impl Entry {
             .or(self.restored.as_ref())
     }
 
-    /// `number` is an existing version number, or the next unused one.
+    /// Makes `version` the active one as of `revision`. `number` is an existing version number, or the next unused one.
     fn activate(&mut self, revision: u64, number: u64, mut version: Version) {
         (version.activated, self.restored, self.revision) = (Some(revision), None, revision);
         match number.checked_sub(self.recent.first()) {
@@ -185,7 +184,8 @@ impl Entry {
         self.lineage.push(number);
     }
 
-    /// Invalidates the snapshots and recorded states of other versions.
+    /// Records that the active version computes different states from the same events. This invalidates the snapshots
+    /// and recorded states that other versions of the module wrote.
     pub(super) fn refold(&mut self) {
         (self.lineage, self.refolded) = (vec![self.active_number()], Some(self.revision));
     }
@@ -243,7 +243,7 @@ impl Index {
         }
     }
 
-    /// Records that a view keeps rows which this revision's code would not produce.
+    /// Records that `revision` changes a view's code, but that the view keeps the rows built by the earlier code.
     pub(super) fn keep_rows(&mut self, view: &str, revision: u64) {
         if let Some(build) = self.views.get_mut(view) {
             build.kept = Some(revision);
@@ -257,7 +257,7 @@ impl Index {
             .values_mut()
             .filter(|it| it.recent.versions.len() >= MAX_LISTED_VERSIONS)
         {
-            // Keep the newest versions listed, for `refuse_if_overtaken`.
+            // Keep the newest versions in the index, because `refuse_if_overtaken` does not read the archive.
             let moved = entry.recent.versions.len() - MAX_LISTED_VERSIONS / 4;
             entry.restored = entry.active().cloned();
             let versions = entry.recent.versions.split_off(moved);
@@ -271,8 +271,8 @@ impl Index {
         Ok(())
     }
 
-    /// Returns the index for a new revision that activates these versions. If `rebuilds` is set, all
-    /// their views are rebuilt.
+    /// Returns the index for a new revision that activates the versions in `modules`. If `rebuilds` is set, all views
+    /// of those modules are rebuilt.
     pub(super) fn activating(
         &self,
         revision: u64,

@@ -57,7 +57,7 @@ use phalanx_journal::Journal;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_projection::StartError;
 
-/// The node's views, which a revision may replace.
+/// Stops and starts this node's views when a new revision changes them.
 pub trait ViewRunner: Debug + Send + Sync {
     /// Stops the running views that `next` changes or lacks.
     fn withdraw<'a>(&'a self, next: &'a ProjectionRegistry) -> BoxFuture<'a, ()>;
@@ -80,7 +80,8 @@ pub struct Modules {
     installed_at: watch::Sender<std::time::Instant>,
     /// Triggers an immediate check for a new revision.
     refresh: Notify,
-    /// Held throughout a deployment. Across nodes, the head's compare-and-set serializes deployments.
+    /// Held throughout a deployment on this node. Deployments on different nodes are serialized by a compare-and-set on
+    /// the head stream, which names the active revision.
     deploying: Mutex<()>,
     /// The last time that this node skipped over revisions, and the revision that it served until then.
     missed: parking_lot::Mutex<Option<(Instant, u64)>>,

@@ -53,7 +53,8 @@ pub struct Installed {
     pub(super) active: BTreeMap<String, Arc<Module>>,
     /// The serialized `index`, and the source code and manifests of the active modules, keyed by hash.
     pub(super) texts: Texts,
-    /// The contents for [`Index::former_texts`], where available.
+    /// The indexes, sources and manifests of the earlier revisions that still update view rows, keyed by the hashes
+    /// from [`Index::former_texts`]. Some may be missing.
     pub(super) former_texts: Texts,
 }
 
@@ -216,8 +217,8 @@ impl Loader {
         self.engines.load(&program(name, source))
     }
 
-    /// Builds the index that activates these versions, with their sources and manifests. `types` gives the event
-    /// versions that their handlers expect.
+    /// Builds the index that activates `versions`, and returns it with their sources and manifests. `types` gives the
+    /// event versions that their handlers expect.
     pub(super) fn propose(
         &self,
         before: &Installed,
@@ -277,7 +278,7 @@ impl Loader {
         self.load(&hash, &texts, before)
     }
 
-    /// [`Self::load`] for a comparison, whose calls are neither logged nor counted.
+    /// Like [`Self::load`], but for comparing two revisions: calls into the modules are neither logged nor counted.
     pub(super) fn load_quietly(
         &self,
         sha256: &str,
@@ -291,7 +292,7 @@ impl Loader {
         self.quiet().load(sha256, texts, &unshared)
     }
 
-    /// The modules of the index with this hash. Modules already in `before` are reused, so that their
+    /// Loads the modules of the index whose hash is `sha256`. Modules already in `before` are reused, so that their
     /// aggregates stay loaded.
     pub(super) fn load(
         &self,

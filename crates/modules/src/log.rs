@@ -1,4 +1,5 @@
-//! Reads and writes the streams of `_modules`, through their shards' leaders.
+//! Reads and writes the streams of the hidden aggregate type `_modules`, which store the deployed modules. Each request
+//! goes to the leader of the stream's shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub(super) async fn read_text(router: &Router, hash: &str) -> Result<Arc<str>, L
     }
 }
 
-/// The command that stores a text or a higher revision in a `_modules` stream.
+/// Builds the command that stores `revision` and `text` in a `_modules` stream.
 pub(super) fn store(revision: u64, text: &str) -> ModuleLogCommand {
     let text = text.to_owned();
     ModuleLogCommand::Store { revision, text }

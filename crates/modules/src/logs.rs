@@ -166,7 +166,7 @@ impl Modules {
         MissingModuleLog { node, reason }
     }
 
-    /// Clears this node's module logs, once per purge.
+    /// Clears this node's module logs for the purge at `position` of `shard`. Repeating the call has no effect.
     pub fn purge_logs(&self, shard: ShardId, position: u64) {
         self.loader.logs.purge(shard, position);
     }

@@ -32,7 +32,7 @@ impl Stored {
     }
 }
 
-/// Runs stored modules, or candidates that replace them, on a private pool of engines.
+/// Runs the stored modules, or new versions that replace them, on its own pool of JavaScript engines.
 #[derive(Debug)]
 pub struct OfflineModules {
     loader: Loader,

@@ -119,7 +119,7 @@ impl StateChangeKind {
 }
 
 impl StateChanges {
-    /// Adds these counts to the entry of their type.
+    /// Adds these counts to the entry in `all` for the same aggregate type, creating the entry if needed.
     pub(crate) fn add_to(self, all: &mut Vec<Self>) {
         let known = all
             .iter()
@@ -138,7 +138,8 @@ impl StateChanges {
         sum.merge_fields();
     }
 
-    /// Reclassifies an added field as changed if the old code produces it in other states.
+    /// Reclassifies an added field as changed if it is in `former`, the field paths that the old code is known to
+    /// produce in some state.
     pub(crate) fn reclassify(&mut self, former: &BTreeSet<String>) {
         for field in &mut self.fields {
             if field.change == StateChangeKind::Added && former.contains(&field.path) {
@@ -170,7 +171,7 @@ impl StateChanges {
 }
 
 impl PendingCommands {
-    /// Adds these counts to the entry of their command.
+    /// Adds these counts to the entry in `all` for the same command, creating the entry if needed.
     pub(crate) fn add_to(self, all: &mut Vec<Self>) {
         let known = all
             .iter_mut()

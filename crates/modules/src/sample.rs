@@ -1,7 +1,8 @@
 //! Tests new module code (the *candidate*) before it is deployed. Each shard's leader runs it against sampled streams
 //! and pending commands.
 //!
-//! A failure counts only if the active version succeeds, so that one broken stream cannot block every deployment.
+//! A failure of the candidate counts only if the active version succeeds on the same input. Otherwise one broken stream
+//! would block every deployment.
 
 mod findings;
 mod pending;
@@ -42,14 +43,15 @@ use super::service::INSTALL_TIMEOUT;
 const DETAILED_STREAMS: usize = 16;
 /// How many records at the start of a stream are compared one by one, and have their upcast events validated.
 const DETAILED_RECORDS: usize = 256;
-/// How far a chunk of records, a page of effects or the per-record comparison may exceed the time budget.
+/// How long a step that has already started may run past the time budget. A step is a chunk of records, a page of
+/// effects or the record-by-record comparison of a stream.
 const MAX_OVERRUN: Duration = Duration::from_secs(1);
-/// Sampling starts with the streams that occur in this many of the shard's newest events.
+/// A stream counts as recently written, for sampling, if it occurs in this many of the shard's newest events.
 const NEWEST_EVENTS: u64 = 256;
 const NEWEST_BYTES: usize = 1 << 20;
-/// How many streams per type are listed for random sampling.
+/// The maximum number of streams per aggregate type from which the random sample is drawn.
 const MAX_LISTED: usize = 8192;
-/// One stream may use at most `1 / STREAM_SHARE` of its type's time budget.
+/// Replaying one stream may use at most `1 / STREAM_SHARE` of the time budget for its aggregate type.
 const STREAM_SHARE: u32 = 2;
 /// If a type has at least this many streams, its event count is estimated from sampled log pages.
 const MAX_COUNTED: usize = 1024;
@@ -59,7 +61,7 @@ const ESTIMATE_PAGE_BYTES: usize = 8 << 10;
 /// A request to test new module code (the candidate) on one shard, with limits on sample size and time.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Trial {
-    /// The module's name, sent for release 0.3.0, which deploys one module at a time.
+    /// The module's name. It is sent only for leaders that run release 0.3.0, which deploys one module at a time.
     pub(super) module: String,
     /// The revision that the candidate is based on.
     pub(super) base: u64,
@@ -168,7 +170,7 @@ fn sources_of_views(next: &Installed) -> BTreeSet<&str> {
     sources.map(|it| it.name.as_str()).collect()
 }
 
-/// Whether a value looks like a default, as from `?? ""`.
+/// Whether a value looks like the fallback for a missing field, such as the result of `event.name ?? ""`.
 fn is_blank(value: &Value) -> bool {
     value.is_null() || value == "" || value == 0 || value.as_array().is_some_and(Vec::is_empty)
 }
@@ -244,7 +246,8 @@ impl Sampler<'_> {
         }
     }
 
-    /// Samples streams with their lengths, alternating between recently written and random ones.
+    /// Picks up to `count` streams of type `kind`, alternating between recently written and random ones. Each comes
+    /// with its length, or with `u64::MAX` if it was picked as recently written.
     fn choose(&self, kind: &str, count: usize) -> Result<Vec<(StreamName, u64)>, JournalError> {
         let (journal, shard) = (self.journal, self.shard);
         let streams_after = |position| {
@@ -257,7 +260,8 @@ impl Sampler<'_> {
             Ok::<_, JournalError>(own.map(|it| (it.stream, u64::MAX)))
         };
         let end = journal.committed_position(shard);
-        // The index is ordered by id, so start at a random stream and wrap around.
+        // Streams are listed in id order. Start at a random stream and wrap around, so that the sample is
+        // not limited to the lowest ids.
         let start = streams_after(rand::random_range(0..=end))?
             .next()
             .map(|(stream, _)| stream);
@@ -288,7 +292,8 @@ impl Sampler<'_> {
         Ok(chosen)
     }
 
-    /// `manifests` holds the type's active and new manifest, if its code changes.
+    /// Replays `streams` under the active and the new code for about `time`, and records the differences. `manifests`
+    /// holds the aggregate type's active and new manifest, or is `None` if the type's code does not change.
     fn replay(
         &mut self,
         streams: &[(StreamName, u64)],
@@ -324,7 +329,8 @@ impl Sampler<'_> {
                         .read_stream(self.shard, stream, 1, DETAILED_RECORDS)
                         .map_err(not_ready)?;
                     self.check_upcasts(new, &records)?;
-                    // The per-record comparison is slow, so skip it once a field has changed or disappeared.
+                    // The record-by-record comparison is slow. Skip it if the replay above has already found
+                    // a changed or removed field.
                     if is_detailed && verdict.changes.counts(&new.name, None).only_adds() {
                         self.comparison
                             .compare_first_records(&records, &mut verdict)?;
@@ -407,7 +413,8 @@ impl Sampler<'_> {
         Ok(parsed.collect())
     }
 
-    /// Validates upcast events, because a replay would not notice an upcaster's typo or omission.
+    /// Checks upcast events against their schemas, and looks for values that the new upcasters lose or change. A replay
+    /// alone would not reveal a mistyped or omitted field in an upcaster.
     fn check_upcasts(
         &mut self,
         aggregate: &AggregateManifest,

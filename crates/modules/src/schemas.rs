@@ -1,5 +1,5 @@
 //! Compares the JSON Schemas of events with each other and with data, by their fields and types. Constraints such as
-//! `maxLength` do not count, because they may be tightened while older events stay.
+//! `maxLength` are ignored, because a module may tighten them even though older stored events violate them.
 
 pub(crate) mod fields;
 
@@ -20,7 +20,8 @@ pub(super) fn lost_value(old: &Value, new: &Value) -> Option<String> {
     lost_value_at([old, new], [vec![old], vec![new]], "", 0)
 }
 
-/// The first difference at a path common to both `schemas`. References resolve against `roots`.
+/// Describes the first difference at or below `path`, among the fields that both `schemas` have. A `$ref` is resolved
+/// against the corresponding entry of `roots`.
 fn compare(roots: [&Value; 2], schemas: [&Value; 2], path: &str, depth: usize) -> Option<String> {
     let [old, new] = [0, 1].map(|side| alternatives(roots[side], schemas[side], depth));
     changed_shape(&old, &new, path).or_else(|| {
@@ -69,7 +70,7 @@ fn lost_value_at(
     let [old, new] = members
         .each_ref()
         .map(|it| &texts(it, "enum") | &texts(it, "const"));
-    // Without `enum` or `const`, every string is allowed.
+    // If the new schema has no `enum` or `const`, it allows every string, so no value is lost.
     if let Some(value) = old.difference(&new).next().filter(|_| !new.is_empty()) {
         return Some(format!("the value `{value}` of `{path}`"));
     }
@@ -99,7 +100,8 @@ fn widens_at(roots: [&Value; 2], schemas: [&Value; 2], depth: usize) -> bool {
                     .is_some_and(|new| widens_at(roots, [old, new], depth + 1))
             })
     };
-    // Adding an `allOf` member narrows a schema, unlike adding a union member.
+    // Require the same number of `allOf` members, because an extra one narrows the schema. An extra
+    // `anyOf` or `oneOf` member widens it.
     let conditions = |all: &[&Value]| {
         all.iter()
             .filter_map(|it| it["allOf"].as_array())
@@ -253,7 +255,8 @@ fn misfit_at(
     })
 }
 
-/// Whether `data` matches the `const` tags of a union member.
+/// Whether `data` could belong to this member of a tagged union: none of its fields contradicts a `const` property of
+/// `member`.
 fn has_tag(member: &Value, data: &Value) -> bool {
     let mut properties = member["properties"].as_object().into_iter().flatten();
     properties.all(|(name, it)| {
@@ -278,7 +281,7 @@ fn referred<'a>(root: &'a Value, schema: &Value) -> Option<&'a Value> {
     root.pointer(schema["$ref"].as_str()?.strip_prefix('#')?)
 }
 
-/// A schema, what it refers to, and the members of its unions.
+/// Returns `schema` and, recursively, its `$ref` target and the members of its `anyOf`, `oneOf` and `allOf`.
 fn alternatives<'a>(root: &'a Value, schema: &'a Value, depth: usize) -> Vec<&'a Value> {
     if depth > MAX_DEPTH {
         return Vec::new();
@@ -287,7 +290,8 @@ fn alternatives<'a>(root: &'a Value, schema: &'a Value, depth: usize) -> Vec<&'a
         .into_iter()
         .filter_map(|key| schema[key].as_array());
     let inner = referred(root, schema).into_iter().chain(members.flatten());
-    // Count each step as three levels. Otherwise large recursive unions would take too long.
+    // Each expansion counts as three levels towards `MAX_DEPTH`. Otherwise large recursive unions would
+    // take too long.
     let inner = inner.flat_map(|it| alternatives(root, it, depth + 3));
     std::iter::once(schema).chain(inner).collect()
 }
@@ -301,7 +305,7 @@ fn texts<'a>(schemas: &[&'a Value], keyword: &str) -> BTreeSet<&'a str> {
     values.filter_map(Value::as_str).collect()
 }
 
-/// The schemas of properties by name, and that of an array's items as `*`.
+/// Maps each property name in `schemas` to its schema, and `*` to the schema of an array's items.
 fn children<'a>(schemas: &[&'a Value]) -> BTreeMap<&'a str, &'a Value> {
     let mut children = BTreeMap::new();
     for schema in schemas.iter().rev() {

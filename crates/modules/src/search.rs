@@ -1,7 +1,7 @@
-//! Searches the whole log for certain events, at the shards' leaders.
+//! Searches every shard's log, on its leader, for the stored events that match some queries.
 //!
-//! A search without hits can be *sealed*: each leader then refuses to store matching events, and checks the events
-//! that were stored since the search ran.
+//! A search that has found nothing can be *sealed*, so that its result stays true. Each leader then temporarily refuses
+//! to store matching events, and searches the events that were stored since the search ran.
 
 use std::time::{Duration, Instant};
 
@@ -26,10 +26,10 @@ use super::log::REQUEST_TIMEOUT;
 use super::service::{Argument, INSTALL_TIMEOUT, Request};
 use super::{Modules, schemas};
 
-/// The time budget of one call.
+/// The time budget of one search request to a shard's leader.
 const STEP_TIME: Duration = Duration::from_secs(1);
 const PAGE_BYTES: usize = 256 << 10;
-/// The maximum records per call.
+/// The maximum number of hits that one search request returns.
 const MAX_HITS: usize = 8;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl Query {
         }
     }
 
-    /// Like `match_event`, for a record. May block.
+    /// If an event in `record` matches, returns the text to append to the hit's `detail`. May block.
     fn match_record(
         &self,
         types: &TypeRegistry,
@@ -116,11 +116,12 @@ pub(super) struct Step {
     queries: Vec<Query>,
     /// The active revision.
     base: u64,
-    /// No matching event is older than this revision.
+    /// Events stored before this revision was activated are known not to match, so the search may skip them.
     since: u64,
     /// The position up to which the shard has been read.
     after: u64,
-    /// If set, the leader blocks new matching events before it searches. The value identifies that block.
+    /// If set, the leader starts refusing to store matching events before it searches. The value is the id under which
+    /// it registers this fence.
     fence: Option<String>,
 }
 
@@ -267,8 +268,8 @@ impl Modules {
         })
     }
 
-    /// Returns the position at which the shard last recorded a module revision older than `revision`. The search for a
-    /// rollback starts there.
+    /// Returns the position of the shard's last marker that names a module revision older than `revision`, or 0 if
+    /// there is none. When a module is rolled back, the search for unreadable events starts at this position.
     async fn position_before(&self, shard: ShardId, revision: u64) -> Result<u64, Failure> {
         let stream = modules::marker_stream(shard, self.router.shards()).map_err(internal)?;
         let (mut position, mut next) = (0, 1);
@@ -288,8 +289,8 @@ impl Modules {
     }
 }
 
-/// Searches at least one record. Upcasters may be slow, so it stops at `deadline`, and then also returns the position
-/// that it has reached.
+/// Returns the hits among `records`. Upcasters may be slow, so the search stops at `deadline`, though not before it has
+/// checked one record. If it stops early, it also returns the position that it has reached.
 fn find(
     queries: &[Query],
     types: &TypeRegistry,

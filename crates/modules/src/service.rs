@@ -19,7 +19,7 @@ use super::log;
 use super::sample::{Findings, Trial};
 use super::search::{Searched, Step};
 
-/// How long a node may take to install a revision, with a restart of its views.
+/// How long a node may take to install a revision, including the restart of its views.
 pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(7);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub(super) enum Request {
     Adopt(Argument<u64, Reply<()>>),
     /// Search part of the shard's log. Release 0.3.0 lacks this and all later variants.
     Search(Argument<Step, Reply<Searched, Json>>),
-    /// The shard's progress in this revision's background check.
+    /// Asks for the shard's progress in the background check of the given revision.
     Progress(Argument<u64, Reply<Progress, Json>>),
     /// The background check's progress across all shards. Answered by the leader of the shard that records the active
     /// revision.
@@ -40,8 +40,8 @@ pub(super) enum Request {
     Lacks(Argument<BTreeSet<String>, Reply<BTreeSet<String>, Json>>),
 }
 
-/// A call's argument and reply type. Serializes as the argument alone, whereas a two-field variant would
-/// be an array.
+/// Pairs a call's argument with a marker for its reply type. Only the argument is serialized. An enum variant with two
+/// fields would instead be serialized as an array.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Argument<T, R>(pub(super) T, #[serde(skip)] pub(super) R);
@@ -52,8 +52,8 @@ impl ServiceCall for Request {
 }
 
 impl Modules {
-    /// Installs the revision and stores it as the shard's minimum revision, both in the same term. Later leaders read
-    /// that minimum before serving.
+    /// Waits until this node has installed `revision`, and then stores it as the shard's minimum revision. Both happen
+    /// within `term`. Later leaders read that minimum before serving.
     async fn mark(&self, term: &Leadership, revision: u64) -> Result<(), Failure> {
         let installed = self.wait_for_revision(revision, INSTALL_TIMEOUT).await?;
         term.passivate_texts();

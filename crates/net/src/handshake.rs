@@ -1,8 +1,8 @@
 //! The handshake that decides whether two nodes may communicate.
 //!
 //! Each new connection opens with a `Hello`, which is answered by a `Welcome` or by a refusal
-//! (`refusal.rs`) that both sides log. Nothing a peer claims is trusted until it has been checked,
-//! and a mismatch is reported, never repaired.
+//! (`refusal.rs`) that both sides log. Nothing a peer claims is trusted until it has been checked.
+//! If the nodes' identities or settings conflict, the conflict is reported, never resolved automatically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,8 +34,8 @@ pub mod peer_addresses;
 mod refusal;
 pub(super) mod unauthenticated;
 
-/// The oldest supported node protocol version, used by release 0.1.0. Every peer has the features up to this version,
-/// so nothing checks for them.
+/// The oldest supported version of the protocol between nodes, which release 0.1.0 uses. Every peer supports the
+/// features introduced up to this version, so the code uses them without checking the peer's version.
 pub const PROTOCOL_MIN: u32 = 5;
 /// The newest supported version. Consecutive releases share at least one version, which allows rolling upgrades.
 pub const PROTOCOL_MAX: u32 = 10;
@@ -50,7 +50,7 @@ pub const PROTOCOL_WITH_FEEDS: u32 = 2;
 pub const PROTOCOL_WITH_UNDRAIN: u32 = 2;
 /// The first version in which nodes ping one another ([`CallKind::Ping`](super::rpc::transport::CallKind::Ping)).
 pub const PROTOCOL_WITH_PINGS: u32 = 3;
-/// The first version in which nodes report their reachable peers.
+/// The first protocol version in which nodes report which peers they can reach.
 pub const PROTOCOL_WITH_REACH: u32 = 4;
 /// The first version that tells a caller which calls were not processed ([`Tag::GoAway`]).
 pub const PROTOCOL_WITH_GO_AWAY: u32 = 4;
@@ -80,15 +80,16 @@ pub const FORMAT_PROTOCOLS: [(u32, u32); 4] = [
     (5, PROTOCOL_WITH_FORMAT_5),
 ];
 
-/// The header carrying the caller's [`peer_addresses::PeerAddresses::founders`]. Older releases neither send nor read
-/// it.
+/// The request header that carries the number of nodes that bootstrapped the caller's cluster; see
+/// [`peer_addresses::PeerAddresses::founders`]. Older releases neither send nor read it.
 pub(crate) const FOUNDERS: &str = "phalanx-founders";
 
-/// A refusal frame's `kind` when the sender belongs to a cluster that excludes the caller. Older releases send 0.
+/// The `kind` of a refusal frame if the refusing node already belongs to a cluster and the caller is not a member of
+/// that cluster. Older releases send 0.
 pub(crate) const FROM_OTHER_CLUSTER: u8 = 1;
 
-/// The lane number of a probe, which connects only to learn whether the peer refuses it with `FROM_OTHER_CLUSTER`.
-/// A probe makes no calls, so the caller's incarnation is not recorded.
+/// The value of `Hello::lane` that marks a connection as a probe. A node probes a peer only to learn whether the peer
+/// refuses it with `FROM_OTHER_CLUSTER`. A probe makes no calls, so the peer does not record the caller's incarnation.
 pub(crate) const PROBE_LANE: u8 = u8::MAX;
 
 /// The oldest and newest supported protocol versions. Tests simulate other releases with
@@ -120,9 +121,9 @@ pub(crate) struct Introduction {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) from: Introduction,
-    /// The node that the caller expects.
+    /// The id of the node that the caller intends to reach.
     pub(crate) to: NodeId,
-    /// Which of the lanes this connection is.
+    /// Which of the caller's parallel connections (lanes) to the peer this is, or `PROBE_LANE`.
     pub(crate) lane: u8,
 }
 
@@ -139,7 +140,7 @@ pub(crate) struct Welcome {
 pub(crate) struct Caller {
     pub(crate) hello: Hello,
     pub(crate) welcome: Welcome,
-    /// Kept as long as the connection lasts.
+    /// Marks the caller's process as connected. Must be kept as long as the connection lasts.
     pub(crate) presence: PresenceGuard,
 }
 
@@ -172,7 +173,8 @@ impl AnnouncedSettings {
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) me: Introduction,
-    /// The cluster name, plus `+CHECKSUM` of any boundaries. Even older releases then reject mismatched boundaries.
+    /// The cluster name, followed by `+` and a checksum of `cluster.boundaries` if there are any. Older releases do not
+    /// know boundaries, but they compare names, so they too refuse a peer whose boundaries differ.
     cluster: String,
     timeline: Timeline,
     pub(crate) security: Security,
@@ -184,15 +186,17 @@ pub(crate) struct Identity {
     pub(crate) removed: RwLock<BTreeSet<NodeId>>,
     /// Whether a member has reported that this node was removed from the cluster.
     reported_removed: AtomicBool,
-    /// Nodes known to have wiped data directories. Includes this node if a member reports so.
+    /// The nodes whose data directory is known to have been wiped. Includes this node if a member has refused it for
+    /// that reason.
     emptied: RwLock<BTreeSet<NodeId>>,
     /// Peers that have ever refused this node as unknown.
     refused_as_unknown_by: RwLock<BTreeSet<NodeId>>,
     /// Whether this node knows that the cluster is bootstrapped.
     founded: AtomicBool,
-    /// This node had a log when it started.
+    /// Whether this node already had a Raft log when it started.
     has_history: AtomicBool,
-    /// See [`FOUNDERS`].
+    /// The number of nodes that bootstrapped this cluster, or 0 if this node is not one of them. Sent to peers in the
+    /// [`FOUNDERS`] header.
     founders: AtomicUsize,
     /// The protocol version from the latest handshake with each peer. All connections with a peer use the same
     /// version: it can change only when a process restarts, which closes those connections.
@@ -221,7 +225,8 @@ impl Identity {
 
     fn introduce(&self) -> Introduction {
         Introduction {
-            // The timeline goes into the name, so that older releases also reject a mismatch.
+            // Append the timeline to the cluster name. Older releases do not know timelines, but they compare
+            // names, so they too refuse a peer on another timeline.
             cluster: self.timeline.qualify(&self.cluster),
             protocol_min: self.protocol_min(),
             ..self.me.clone()
@@ -307,7 +312,7 @@ impl Identity {
     ///
     /// If a peer reports that this node's data directory was wiped, this node admits no peers, because wiped nodes
     /// could bootstrap a second cluster together. Such reports are ignored once this node knows that its cluster is
-    /// bootstrapped, so that a stale peer cannot disable it.
+    /// bootstrapped, so that a peer with outdated information cannot cut this node off.
     pub(crate) fn admits(&self, node: NodeId) -> Result<(), Refusal> {
         if !self.founded.load(Ordering::Acquire) && self.is_emptied(self.me.node) {
             let me = self.me.node;
@@ -324,7 +329,7 @@ impl Identity {
         })
     }
 
-    /// Records a member's refusal of this node.
+    /// Records that the member `by` has refused this node's handshake with the refusal code `code`.
     pub(crate) fn refused(&self, by: NodeId, code: u64) {
         if !self.members.read().contains_key(&by) {
             return;
@@ -346,7 +351,7 @@ impl Identity {
         self.emptied.read().contains(&node)
     }
 
-    /// Whether a peer has ever refused this node as unknown.
+    /// Whether the peer `node` has ever refused this node for not being a known member.
     pub(crate) fn is_strange_to(&self, node: NodeId) -> bool {
         self.refused_as_unknown_by.read().contains(&node)
     }
@@ -400,7 +405,8 @@ impl Identity {
         self.reported_removed.load(Ordering::Acquire) || self.removed.read().contains(&self.me.node)
     }
 
-    /// Validates an inbound connection's [`Hello`] and process number.
+    /// Validates an inbound connection's [`Hello`]. `process` is the number that the caller's process has generated, so
+    /// that two processes with one node id can be told apart.
     pub(crate) fn receive(
         &self,
         bytes: &[u8],
@@ -420,7 +426,9 @@ impl Identity {
             });
         }
         let (node, me) = (hello.from.node, self.me.node);
-        // A probe must neither record a new incarnation, nor make a node without a cluster adopt the caller's timeline.
+        // A probe must not change this node's stored state, but `pin` would record an unknown caller's
+        // incarnation, and would make a node without a cluster adopt the caller's timeline. So a probe
+        // skips `pin` in those two cases.
         let is_unbound = self.pins.of(node).is_none() || !self.has_cluster();
         let presence = if hello.lane == PROBE_LANE && is_unbound {
             self.admits(node)?;
@@ -459,7 +467,8 @@ impl Identity {
         })
     }
 
-    /// Validates an outbound connection's [`Welcome`] and process number.
+    /// Validates the [`Welcome`] received on an outbound connection. `process` is the number that the peer's process
+    /// has generated, so that two processes with one node id can be told apart.
     pub(crate) fn reached(
         &self,
         wanted: NodeId,
@@ -528,7 +537,8 @@ impl Identity {
         Ok(newest)
     }
 
-    /// Refuses a node of another timeline. A node that knows no cluster yet adopts that timeline instead.
+    /// Refuses a peer that is on another timeline. If this node does not belong to a cluster yet, it adopts the peer's
+    /// timeline instead.
     fn check_timeline(&self, other: &Introduction) -> Result<(), Refusal> {
         let (node, me) = (other.node, self.me.node);
         let (_, theirs) = timeline::split_name(&other.cluster);
@@ -536,7 +546,8 @@ impl Identity {
             return Ok(());
         }
         if !self.founded.load(Ordering::Acquire) {
-            // Forget the old timeline's incarnations: those peers may have been restored since.
+            // Forget the peer incarnations recorded on the old timeline. The peers may since have been
+            // restored from a backup into new data directories, which have new incarnations.
             let adopted = self.timeline.adopt(theirs, || self.pins.clear());
             let adopted = adopted.map_err(|error| Refusal::Pin {
                 node,
@@ -556,8 +567,8 @@ impl Identity {
 
     fn pin(&self, other: &Introduction, process: u64) -> Result<PresenceGuard, Refusal> {
         let (node, me) = (other.node, self.me.node);
-        // Check membership first, so that a wiped node receives `Refusal::Stranger`. That stops it from
-        // bootstrapping a new cluster alongside a restored node.
+        // Check membership before the timeline. A wiped node that is not a member then receives
+        // `Refusal::Stranger`, which stops it from bootstrapping a second cluster next to a restored one.
         self.admits(node)?;
         self.check_timeline(other)?;
         let found = Uuid::from_bytes(other.incarnation);

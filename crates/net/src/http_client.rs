@@ -1,8 +1,8 @@
-//! The HTTP/1.1 client for everything that is not a member: token issuers, webhooks, object
-//! stores, and the node that a CLI command talks to.
+//! The HTTP/1.1 client for all requests other than those between cluster members: requests to token issuers, webhooks
+//! and object stores, and those from the CLI to a node.
 //!
-//! It speaks `http` and `https`, follows no redirect and takes no proxy from the environment. Only the
-//! TCP connection has a timeout here; callers put a deadline on the whole request, the TLS handshake included.
+//! It speaks `http` and `https`, follows no redirect and takes no proxy from the environment. It applies a timeout only
+//! to establishing the TCP connection. Callers put a deadline on the whole request, including the TLS handshake.
 
 mod ca_file;
 mod connector;

@@ -1,11 +1,11 @@
 //! Caches the leader of each shard, and which nodes are unresponsive.
 //!
-//! The local Raft groups and the responses of other nodes update it. Updates from a term older than
-//! the known leader's are ignored. An election alone does not clear the leader, because it may fail
-//! while the leader carries on with the other voters.
+//! The cache is updated by the local Raft groups and by the responses of other nodes. Updates from
+//! a term older than the known leader's are ignored. The start of an election does not clear the
+//! cached leader, because the election may fail while that leader carries on with the other voters.
 //!
-//! Invariant: a cached leader did lead in the cached term; only its own Raft group knows whether it
-//! still does.
+//! Invariant: a cached leader was the leader in the cached term. Only the Raft group on that node
+//! knows whether it still is.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,23 +50,23 @@ pub struct LeaderCache {
     /// Counts updates across all shards.
     update_count: AtomicU64,
     changes: metrics::Counter,
-    /// Wakes the leader discovery.
+    /// Wakes the task that looks for leaders, after a request has found no leader or a wrong one.
     misses: Notify,
 }
 
 #[derive(Debug)]
 struct Slot {
     known: watch::Sender<LeaderInfo>,
-    /// The leader in `known`, for lock-free reads; 0 for none.
+    /// A copy of the leader's id in `known`, for lock-free reads. It is 0 if no leader is known.
     leader: AtomicU64,
     /// The value of the cache's update counter when this shard was last updated.
     last_update: AtomicU64,
     /// Used to detect stale updates; locked while `known` changes.
     observed: Mutex<Observed>,
     voters: RwLock<Voters>,
-    /// This node leads, but no majority answers it.
+    /// Whether this node leads the shard but does not hear from a majority of its voters.
     cut_off: AtomicBool,
-    /// This node has missed entries and does not have them yet.
+    /// Whether the local replica still lacks entries that were written while this node was offline.
     behind: AtomicBool,
     /// The local replica has stalled, and may lack entries.
     stranded: AtomicBool,
@@ -88,7 +88,7 @@ struct Observed {
 }
 
 impl Observed {
-    /// Whether a leader of `term` supersedes `old`.
+    /// Whether a report of a leader in `term` should replace the cached entry `old`.
     fn supersedes(&self, old: LeaderInfo, term: u64) -> bool {
         term > old.term || old.leader.is_none() && term >= self.led
     }
@@ -166,7 +166,8 @@ impl LeaderCache {
         self.slot(shard).map_or(0, |slot| slot.observed.lock().term)
     }
 
-    /// Records the local Raft group's report, which may also clear the leader.
+    /// Records the term and leader that the local Raft group reports. Unlike a peer's hint, such a report can clear the
+    /// cached leader.
     pub fn report(&self, shard: ShardId, known: LeaderInfo) {
         self.update(shard, |old, observed| {
             observed.own = known;
@@ -175,7 +176,7 @@ impl LeaderCache {
         });
     }
 
-    /// Records a peer's hint. Returns whether the cache changed.
+    /// Records a peer's report of who leads the shard. Returns whether the cache changed.
     pub fn hear(&self, shard: ShardId, led: LeaderHint) -> bool {
         let (term, leader) = (led.term, Some(led.node));
         self.update(shard, |old, observed| {
@@ -240,7 +241,7 @@ impl LeaderCache {
         }
     }
 
-    /// Whether the voters matching `count` form a quorum; `None` if the voters are unknown.
+    /// Whether the voters for which `count` returns `true` form a quorum. Returns `None` if the voters are unknown.
     #[must_use]
     pub fn is_quorum(&self, shard: ShardId, count: impl Fn(NodeId) -> bool) -> Option<bool> {
         let voters = self.slot(shard)?.voters.read();
@@ -299,7 +300,8 @@ impl LeaderCache {
         }
     }
 
-    /// Whether the local replica has stalled for a lease duration, with no leader confirming it is current.
+    /// Whether the local replica has made no progress for a lease duration, and no leader has confirmed that the
+    /// replica is up to date.
     #[must_use]
     pub fn is_stranded(&self, shard: ShardId) -> bool {
         self.slot(shard)
@@ -313,8 +315,8 @@ impl LeaderCache {
         }
     }
 
-    /// Records that a request found no leader or a wrong one. Does nothing on voters, which learn the leader
-    /// through Raft.
+    /// Records that a request found no leader or a wrong one. Does nothing if this node is a voter of the shard,
+    /// because voters learn the leader through Raft.
     #[doc(hidden)]
     pub fn note_miss(&self, shard: ShardId) {
         if !self.voters(shard).contains(&self.me) {
@@ -345,7 +347,7 @@ impl LeaderCache {
         }
     }
 
-    /// Records what a poll of the members' status found.
+    /// Records whether a poll of the members' status found a node that serves the shard.
     #[doc(hidden)]
     pub fn note_served(&self, shard: ShardId, is_served: bool) {
         let known = self.known(shard);
@@ -361,8 +363,8 @@ impl LeaderCache {
         }
     }
 
-    /// Whether the last two polls found the shard unserved, with no leader change since. A single poll could
-    /// coincide with an election.
+    /// Whether the last two status polls found no node serving the shard, and the cached leader has not changed since.
+    /// Two polls are required because a single one could coincide with an election.
     #[doc(hidden)]
     pub fn is_unserved(&self, shard: ShardId) -> bool {
         let unserved = self.slot(shard).map(|slot| *slot.unserved.lock());

@@ -24,5 +24,5 @@ pub mod status;
 pub mod tls;
 pub mod webhook_signature;
 
-/// A node's id, from 1. An id belongs to one data directory and is never used again.
+/// A node's id. Ids start at 1. An id belongs to one data directory and is never reused.
 pub type NodeId = u64;

@@ -1,6 +1,6 @@
-//! Sends spans to a collector: OTLP with protobuf over the node's HTTP client.
+//! Sends trace spans to a collector, as OTLP with protobuf over the node's HTTP client.
 //!
-//! The endpoint and the headers never reach a log.
+//! The collector's URL and the request headers may hold credentials, so they are never logged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,13 +50,14 @@ impl OtlpError {
     }
 }
 
-/// Reads the files and variables that [`tracer`] would, and connects to nothing.
+/// Validates the tracing settings by reading the same files and environment variables as [`tracer`], without connecting
+/// to the collector.
 pub fn check(settings: &TracingSettings) -> Result<(), OtlpError> {
     let export = OtelVariables::read(settings).export;
     export.map_or(Ok(()), |export| exporter(settings, &export).map(drop))
 }
 
-/// The node's tracer, if tracing is on. Its requests run on the caller's runtime.
+/// Builds the node's tracer, if tracing is on. Its export requests run on the Tokio runtime that calls this function.
 pub fn tracer(settings: &Settings) -> Result<Option<Tracer>, OtlpError> {
     let OtelVariables { export, warnings } = OtelVariables::read(&settings.tracing);
     for warning in warnings {

@@ -29,7 +29,7 @@ pub struct ShardView {
     pub term: u64,
     /// The last local log index; `None` for an empty log or without a local replica.
     pub last_log_index: Option<u64>,
-    /// The last entry that is applied here.
+    /// The index of the last log entry that the local replica has applied.
     pub applied_index: Option<u64>,
     /// The other replicas' progress, as the leader sees it; empty if unknown.
     pub followers: Vec<FollowerView>,
@@ -68,7 +68,7 @@ pub struct NodeView {
     pub reached: Option<Vec<NodeId>>,
 }
 
-/// The end of a leader's log; greater means more recent.
+/// The term and last index of a leader's log. A greater value means a more recent log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// The leader's term.
@@ -78,7 +78,7 @@ pub struct LogEnd {
 }
 
 impl ShardView {
-    /// Where the log ends here.
+    /// The end of the reporting node's log, as its newest known term and its last log index.
     #[must_use]
     pub fn log_end(&self) -> LogEnd {
         LogEnd {
@@ -253,7 +253,7 @@ pub struct UndrainedShard {
 /// How a step of changing a shard's voters ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipChangeOutcome {
-    /// The voters match the goal, and no learners remain.
+    /// The shard has the requested voters, and no learners remain.
     Done,
     /// The change is unfinished; the next call resumes it.
     Unfinished {
@@ -301,7 +301,7 @@ pub enum MoveError {
         /// The shard.
         shard: u32,
     },
-    /// The responsible node is unreachable.
+    /// The node that must handle the request is unreachable.
     #[error(
         "node {node} is unreachable: {reason}{}",
         if *.unasked { "; nothing was done" } else { "" }

@@ -41,11 +41,11 @@ const TLS_ALERT: u8 = 0x15;
 const UNEXPECTED_MESSAGE_ALERT: [u8; 7] = [TLS_ALERT, 3, 3, 0, 2, 2, 10];
 /// An empty HTTP/2 SETTINGS frame, which a plaintext node sends to a TLS peer.
 const EMPTY_SETTINGS_FRAME: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// How long a refused connection is kept, so that its other side can read why.
+/// How long a refused connection is kept open, so that the peer can read the reason for the refusal.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits lingering connections; further ones close immediately.
+/// Limits how many refused connections are kept open for `LINGER_TIMEOUT`. Any further ones are closed immediately.
 static MAX_LINGERING: Semaphore = Semaphore::const_new(64);
-/// Bytes read and discarded while lingering.
+/// The maximum number of bytes to read and discard from a refused connection before closing it.
 const LINGER_BYTES: u64 = 64 * 1024;
 
 /// The DNS name that the certificate of a node must carry.
@@ -138,8 +138,8 @@ impl Security {
     }
 }
 
-/// Sends `last` and lingers until the peer has read it: closing a socket with unread bytes resets it, which discards
-/// the message.
+/// Sends `last` on a refused connection, and then discards incoming data until the peer closes its side or a limit is
+/// reached. Closing a socket that has unread data would reset the connection, and the peer might never see the refusal.
 async fn linger(mut socket: TcpStream, last: &'static [u8]) {
     let Ok(_permit) = MAX_LINGERING.try_acquire() else {
         return;
@@ -153,7 +153,8 @@ async fn linger(mut socket: TcpStream, last: &'static [u8]) {
     .await;
 }
 
-/// Describes a refused peer by IP address only, because its port changes each time.
+/// Describes a refused connection. The peer's port is left out because it changes with each attempt, and repeated log
+/// messages are throttled only if their text is identical.
 pub(crate) fn refused_from(address: SocketAddr, clause: &str) -> String {
     format!("a peer at {} {clause}", address.ip())
 }

@@ -1,6 +1,7 @@
-//! The fields in which one aggregate's states differ under two versions.
+//! Finds the fields in which an aggregate's state differs when two module versions replay the same events.
 //!
-//! Invariant: paths hold only identifiers from the modules' sources. Any other key may be a user's data, and becomes `*`.
+//! Invariant: a field path contains only identifiers that occur in the modules' source code. Any other object key may
+//! be a user's data, so it is replaced by `*`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -26,7 +27,7 @@ pub(crate) struct Changes {
 type ShownValues = [Option<String>; 2];
 
 impl Changes {
-    /// Compares the states after an event.
+    /// Records the differences between the states that the old and new code compute after event `sequence`.
     pub(crate) fn compare(&mut self, words: &Identifiers, sequence: u64, old: &Value, new: &Value) {
         self.compare_at(words, sequence, "", [Some(old), Some(new)]);
     }

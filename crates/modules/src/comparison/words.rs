@@ -1,11 +1,12 @@
-//! The identifiers in modules' sources. A module does not declare which fields it uses, so these are the best guess.
+//! Collects the identifiers in modules' source code. A module does not declare which fields it uses, so a field is
+//! assumed to be in use if its name occurs in the source.
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
 use crate::loader::Installed;
 
-/// The words in module sources, split lazily.
+/// The words in the source code of some modules. The code is split into words on the first lookup.
 #[derive(Debug)]
 pub(crate) struct Identifiers {
     sources: Vec<Arc<str>>,

@@ -34,9 +34,9 @@ const PARTIAL_PLAN: &str = "the deployment plan is incomplete, because the leade
 #[derive(Debug)]
 pub(super) struct Unreadable {
     pub(super) search: Search,
-    /// The refusal reason for each search query.
+    /// For each query of `search`, the reason to refuse the deployment if the query finds an event.
     reasons: Vec<Reason>,
-    /// Warnings about fields that the deployment drops on purpose. No search is needed for those.
+    /// Warnings about event fields that the deployment drops on purpose. Stored events are not searched for these.
     pub(super) warnings: Vec<String>,
 }
 
@@ -93,7 +93,8 @@ fn check_claims(deployment: &Deployment, active: &Revision, next: &Revision) -> 
     reasons.collect()
 }
 
-/// Warns that on several shards, unlike under `phalanx dev`, a transaction's ids must share a partition.
+/// Warns that the aggregate ids in a transaction must share a partition if the cluster has several shards. This is easy
+/// to miss, because `phalanx dev` does not require it.
 pub(super) fn partition_warning(
     next: &Installed,
     versions: &[NewVersion],
@@ -123,7 +124,8 @@ pub(super) fn partition_warning(
 }
 
 impl Modules {
-    /// The checks that replay nothing.
+    /// Runs the deployment checks that need no replay of stored events. Returns the search for unreadable events, which
+    /// the caller continues before it activates the revision.
     pub(super) async fn check(
         &self,
         before: &Installed,
@@ -170,8 +172,8 @@ impl Modules {
             );
         }
         let (queries, if_stored): (Vec<_>, _) = if_stored.into_iter().unzip();
-        // On a rollback, search only the events stored since that version was last activated. It is known
-        // to read all earlier ones.
+        // On a rollback, search only the events stored since the restored version was last activated. That
+        // version is known to be able to read all earlier events.
         let since = match versions {
             [only]
                 if is_rollback(&only.name)
@@ -237,7 +239,7 @@ impl Modules {
         refuse(reasons).map(|()| unreadable)
     }
 
-    /// The views whose table definitions change because their aggregate's state does.
+    /// The views whose table definitions differ in `next`, as happens when the shape of an aggregate's state changes.
     pub(super) fn views_with_changed_tables(
         &self,
         before: &Installed,
@@ -296,7 +298,7 @@ fn check_tables(next: &Installed, revision: &Revision) -> Result<(), DeployError
     Ok(())
 }
 
-/// The subscriptions to publications that `next` no longer has.
+/// Returns a reason to refuse the deployment for each subscription whose publication `next` removes.
 async fn subscribers(
     outbox: Option<&Outbox>,
     before: &Installed,

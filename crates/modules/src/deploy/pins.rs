@@ -1,9 +1,10 @@
-//! Determines which event versions a retired event's `replace` returns.
+//! Determines which event versions a retired event's `replace` function returns.
 //!
-//! A `replace` targets the event versions that were current when it was written. When a deployment raises one of those
-//! versions, `replace` may or may not have been updated to match. Its source does not show which, because the change
-//! may be in a helper function. So both the old and the new code are run on stored events. If their output is equal,
-//! the manifest records that `replace` still returns the old version. That record is called a *pin*.
+//! A `replace` returns other events, in the versions that were current when it was written. When a deployment raises
+//! the version of such an event, the author may or may not have updated `replace` to match. The function's source does
+//! not show whether they have, because the change may be in a helper function. So both the old and the new code are run
+//! on stored events. If their output is equal, the manifest records that `replace` still returns the old version. That
+//! record is called a *pin*.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::search::{Query, Search, Wanted};
 /// Maps an event's name to a version of that event.
 type Versions = BTreeMap<String, u16>;
 
-/// An event that is retired both in the active version and in a candidate.
+/// An event that is retired both in the active module version and in the version being deployed.
 struct Retired<'a> {
     /// The active module that defines the event.
     module: &'a str,
@@ -31,7 +32,8 @@ struct Retired<'a> {
     has_same_text: bool,
     /// The event versions that the active manifest records for the output of this event's `replace` function.
     pinned: Versions,
-    /// The event versions that the `replace` function returns, assuming that its behaviour has not changed.
+    /// The event versions that the new `replace` function returns if it behaves like the active one. Lists only events
+    /// that have a higher version in the module being deployed.
     unchanged: Versions,
 }
 
@@ -158,7 +160,8 @@ impl Modules {
         Ok(warnings)
     }
 
-    /// What the active and the new `replace` return for some stored events.
+    /// Runs the active and the new `replace` function on some stored instances of `event`. Returns their output as
+    /// `[active, new]`.
     async fn replacements(
         &self,
         before: &Installed,

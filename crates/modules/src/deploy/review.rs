@@ -166,7 +166,7 @@ impl Reviewer<'_> {
         rebuilds.collect()
     }
 
-    /// The events of a type that the candidate may store and the active version cannot read.
+    /// The events of the aggregate type `kind` that the new code may store and the active code cannot read.
     fn new_events(&self, kind: &str) -> Vec<String> {
         let (Some((_, old)), Some((_, new))) =
             (self.before.aggregate(kind), self.next.aggregate(kind))
@@ -186,8 +186,8 @@ impl Reviewer<'_> {
 /// Maps each changed field's path to whether the field is removed or changes type.
 type ChangedFields = BTreeMap<String, bool>;
 
-/// Compares two versions by `initial` and the state schema alone. Returns the old state's field paths, and the fields
-/// that are removed or change type.
+/// Compares two versions of an aggregate type using only their initial states and state schemas. Returns the old
+/// state's field paths, and the fields that are removed or change type.
 fn declared_changes(
     old: &AggregateManifest,
     new: &AggregateManifest,
@@ -206,7 +206,7 @@ fn declared_changes(
     (initial.former, lost.map(|path| (path, true)).collect())
 }
 
-/// Whether a module's views, publications or transactions may be given a type's state.
+/// Whether a module's views, publications or transactions may receive the state of aggregates of type `kind`.
 fn gets_state(manifest: &Manifest, kind: &str, words: &Identifiers) -> bool {
     let views = manifest
         .views

@@ -1,6 +1,7 @@
-//! Finds the fields that a new upcaster or `replace` loses, meaning that their values do not affect its result.
+//! Finds the event fields that a new upcaster or `replace` function loses. A field counts as lost if its value does not
+//! affect the function's result.
 //!
-//! The check uses synthetic data, so that the log is searched only for a field that would be lost.
+//! The functions are run on synthetic events. The log is then searched only for the fields that turn out to be lost.
 
 use std::time::{Duration, Instant};
 
@@ -18,15 +19,15 @@ use crate::loader::Installed;
 use crate::schemas::{self, fields};
 use crate::search::{Query, Wanted};
 
-/// The time budget for probing all upcasters, counted from the first result.
+/// The time budget for probing all upcasters. It starts when the first upcaster call returns.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
 /// An event that gets a new version or is retired.
 struct Converted<'a> {
     module: &'a Module,
-    /// The new version's definition.
+    /// The aggregate type, as the new module version defines it.
     aggregate: &'a AggregateManifest,
-    /// The active version's definition.
+    /// The event, as the active module version defines it.
     event: &'a Variant,
     /// The identifiers in the modules that read this aggregate type.
     words: Identifiers,
@@ -107,7 +108,8 @@ impl Converted<'_> {
         let example = fields::Example::of(&self.event.schema);
         let result = self.convert(&example.data)?;
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + PROBE_TIME);
-        // Dropping a whole event is deliberate, and failing code is reported by the sample replay.
+        // An empty result needs no report here. Either the code drops the whole event on purpose, or it
+        // has failed, and the replay of sampled aggregates reports failing code.
         if result.is_empty() {
             return Ok(Vec::new());
         }
@@ -150,7 +152,7 @@ impl Converted<'_> {
     }
 
     /// Upcasts `data`, and drops the fields that the resulting events' schemas do not declare. Returns no events if the
-    /// code fails on this data.
+    /// module's code fails on this data, or returns an event that violates its schema.
     fn convert(&self, data: &Value) -> Result<Vec<(String, Value)>, Failure> {
         let mut events = match Replay::upcast(self.module, &self.aggregate.name, self.event, data) {
             Err(ScriptError::Unavailable(reason)) => return Err(not_ready(reason)),

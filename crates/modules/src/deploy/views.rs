@@ -1,6 +1,7 @@
-//! Checks views against other code: link targets must exist, and erasures must be handled.
+//! Checks that a view's links point to existing targets, and that the view handles the erasure of its aggregates.
 //!
-//! Only a deployment checks this, so that a binary with other views or types still loads the stored modules.
+//! These checks run on deployment but not on load, so that a binary with different compiled-in views or aggregate types
+//! can still load the stored modules.
 
 use phalanx_actors::modules::Revision;
 use phalanx_actors::modules::manifest::{Manifest, ViewManifest};
@@ -9,7 +10,8 @@ use crate::compatibility::{Reason, ReasonCode};
 use crate::error::DeployError;
 use crate::loader::Installed;
 
-/// Fails if a deployed module's view is invalid. Returns how the deployment would break other modules' views.
+/// Fails if a view of a module being deployed is invalid. Otherwise returns a reason to refuse the deployment for each
+/// view of another module that it would break.
 pub(super) fn check(
     next: &Installed,
     revision: &Revision,

@@ -1,6 +1,6 @@
-//! What modules have printed on this node, and their failed calls.
+//! Buffers the console output and the failed calls of modules on this node.
 //!
-//! Invariant: the texts may quote personal data, so they stay in memory, and a purge drops them.
+//! Invariant: these lines may quote personal data, so they are kept only in memory, and a purge drops them.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -14,13 +14,14 @@ use serde::{Deserialize, Serialize};
 /// The size of each ring buffer. Output and failures have separate buffers, so output never evicts
 /// failures.
 const RING_BYTES: usize = 128 << 10;
-/// The maximum source locations with failure counts, per module.
+/// The maximum number of source locations per module for which failures are counted. Above it, the counts are reset.
 const MAX_COUNTED: usize = 256;
 const FAILURE: &str = "failure";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Line {
-    /// Strictly increasing on a node, so it is a cursor that survives a restart.
+    /// Unix time in microseconds, strictly increasing per module and node. Readers use it as a cursor, because unlike a
+    /// counter it stays valid across a restart.
     pub(super) time_us: i64,
     pub(super) version: u64,
     pub(super) level: String,
@@ -150,7 +151,8 @@ impl LogBuffer {
         }
     }
 
-    /// Drops all lines, once for each purge: any of them may quote an erased aggregate.
+    /// Drops the lines of all modules, because any line may quote an erased aggregate. Does nothing if this was already
+    /// done for the purge at `position` of `shard`, or for a later one.
     pub(super) fn purge(&self, shard: ShardId, position: u64) {
         let mut purged = self.purged.lock();
         if purged.get(&shard) < Some(&position) {

@@ -39,7 +39,7 @@ pub(crate) struct Survey {
     pub(crate) refusals: BTreeMap<String, Reason>,
     /// Like `refusals`, but `--accept-loss` makes them warnings.
     pub(crate) losses: BTreeMap<String, Reason>,
-    /// Keyed like `refusals`.
+    /// Warnings, keyed by what they are about, so that each is reported once.
     pub(crate) warnings: BTreeMap<String, String>,
 }
 
@@ -72,8 +72,9 @@ impl Survey {
         self.warnings.extend(other.warnings);
     }
 
-    /// Converts the survey into plain reasons and warnings. This is for a deploying node that runs release 0.4.0, which
-    /// neither refolds automatically nor sends `accept_loss`.
+    /// Converts the survey into plain reasons and warnings, for a deploying node that runs release 0.4.0. That release
+    /// does not recompute states automatically, so every undeclared state change becomes a refusal. It does not send
+    /// `accept_loss` either, so losses become warnings.
     pub(super) fn flatten_into(self, found: &mut Findings) {
         let undeclared = self
             .states
@@ -88,8 +89,8 @@ impl Survey {
     }
 }
 
-/// The reason for refusing a deployment that changes aggregate states without declaring it. It names an example, but
-/// the differing values appear only in the deployment plan.
+/// Builds the reason for refusing a deployment that changes aggregate states without declaring the change. The text
+/// names one affected aggregate. The old and new field values appear only in the deployment plan.
 pub(crate) fn undeclared_change(states: &StateChanges) -> Reason {
     let kind = &states.aggregate_type;
     let example = states.fields.first().and_then(|field| {

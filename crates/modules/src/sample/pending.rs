@@ -167,7 +167,8 @@ impl Sampler<'_> {
             let lost = both
                 .filter(|(_, (_, new))| !fields::is_open(&new.schema))
                 .and_then(|((_, old), (module, new))| {
-                    // Include the field that will receive the outcome.
+                    // A reply command gets the effect's outcome in one of its fields when it is sent. Fill
+                    // in that field now, so that it is checked too.
                     let sent = reply.map_or_else(|| body.clone(), |it| it.filled("").body);
                     let sent: Value = serde_json::from_str(&sent).ok()?;
                     Some((

@@ -1,4 +1,5 @@
-//! Warns that changed `unique` functions trigger a backfill pass, and reports duplicates in the sample.
+//! Warns that changing a type's `unique` functions reindexes its existing aggregates, and reports duplicate values
+//! among the sampled aggregates.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::loader::Installed;
 
-/// The most values of one type that a shard reports.
+/// The maximum number of unique values that a shard reports per aggregate type.
 const MAX_VALUES: usize = 8192;
 
 /// The values that new or changed `unique` functions return for the sampled states, by aggregate type. Duplicates may
@@ -51,7 +52,8 @@ impl SampledValues {
         }
     }
 
-    /// A new type gets no warning, because it has no aggregates.
+    /// Warns of changed `unique` functions, and of duplicates among the sampled values. A new aggregate type gets no
+    /// warning, because it has no aggregates yet.
     pub(crate) fn warnings(&self, active: &Installed, next: &Installed) -> Vec<String> {
         let mut warnings = Vec::new();
         for (module, new) in next.aggregates().filter(|(_, it)| !it.unique.is_empty()) {

@@ -31,7 +31,7 @@ pub(crate) fn is_open(schema: &Value) -> bool {
         .all(|it| it.get("properties").is_none())
 }
 
-/// The JavaScript types of each path, without null.
+/// Maps every field path in the schema to the JavaScript types that the field may have, excluding null.
 pub(crate) fn all(root: &Value) -> BTreeMap<String, BTreeSet<&str>> {
     let mut fields = BTreeMap::<String, BTreeSet<&str>>::new();
     let mut level = vec![(String::new(), root)];
@@ -52,7 +52,7 @@ pub(crate) fn all(root: &Value) -> BTreeMap<String, BTreeSet<&str>> {
     fields
 }
 
-/// The outermost fields that only `old` describes.
+/// The paths of the fields that `old` describes and `new` does not. Fields nested in a removed field are left out.
 pub(crate) fn removed(old: &Value, new: &Value) -> Vec<String> {
     if is_open(new) {
         return Vec::new();
@@ -93,7 +93,7 @@ pub(crate) fn is_set(data: &Value, path: &str) -> bool {
     }
 }
 
-/// Two schemas that accept anything: one declares this field, the other does not.
+/// Builds two schemas that accept any data. The first declares the field at `path`, and the second does not.
 pub(crate) fn with_and_without(path: &str) -> [Value; 2] {
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     [path, parent].map(|path| {
@@ -110,7 +110,7 @@ pub(crate) fn with_and_without(path: &str) -> [Value; 2] {
 #[derive(Debug, Default)]
 pub(crate) struct Example {
     pub(crate) data: Value,
-    /// Alternative values for each path, except where the schema allows only one value.
+    /// For each field path, values to try in place of the one in `data`. Fields with only one allowed value are absent.
     pub(crate) variations: BTreeMap<String, Vec<Value>>,
 }
 

@@ -1,16 +1,16 @@
 //! Detects two processes running under one node id.
 //!
-//! A lock keeps two processes off one data directory, but not off two copies of it, such as a
-//! restored backup or a cloned machine. Their acknowledgements do not form one history, and a
-//! quorum that counts one need not intersect a quorum that counts the other. So each process
-//! generates a number and sends it in the handshake. This module tracks which process of each peer
-//! is connected, and whether a peer has reported a duplicate of this node. Choosing the right
-//! process is left to the operator.
+//! A lock stops two processes from using one data directory, but not from using two copies of it,
+//! as on a restored backup or a cloned machine. Such processes acknowledge log entries
+//! independently, so two quorums that both include the node id may have no process in common. Each
+//! process therefore generates a number and sends it in the handshake. This module tracks which
+//! process of each peer is connected, and whether a peer has reported a duplicate of this node.
+//! Choosing the right process is left to the operator.
 //!
 //! Invariant: while one process of a node is connected, in either direction, no message from
-//! another is accepted. A restarted node waits until the previous process's connections have
-//! closed, which the operating system does when a process exits and the keepalive does when a
-//! machine is gone.
+//! another process of that node is accepted. A restarted node therefore waits until its previous
+//! process's connections have closed. The operating system closes them when a process exits, and
+//! the keepalive closes them when a machine is gone.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +25,7 @@ use crate::NodeId;
 /// The process number assumed for older releases, which do not send one.
 const UNKNOWN: u64 = 0;
 
-/// Tracks the connected process of each peer, and reports of a duplicate of this node.
+/// Tracks which process of each peer is connected, and whether peers report a second process with this node's id.
 #[derive(Debug)]
 pub(crate) struct DuplicateDetector {
     me: u64,
@@ -91,7 +91,8 @@ impl DuplicateDetector {
         *self.reported.borrow() > 0
     }
 
-    /// Returns once peers have reported a duplicate continuously for `patience`. Safe to cancel.
+    /// Returns once peers have continuously reported, for `patience`, that another process is using this node's id.
+    /// Safe to cancel.
     pub(crate) async fn displaced(&self, patience: Duration) {
         let mut reported = self.reported.subscribe();
         loop {

@@ -20,7 +20,7 @@ use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Bytes of a frame before its payload.
 pub(crate) const HEADER_LEN: usize = 18;
-/// Header bytes that the checksum covers.
+/// The number of header bytes that the checksum covers: `id`, `kind` and `timeout`.
 const COVERED_LEN: usize = 13;
 /// Ready frames are coalesced into writes of up to about this size.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -43,8 +43,8 @@ pub enum Tag {
     Failure = 6,
     /// The call did not reach the service.
     Busy = 7,
-    /// This call and later ones are not processed; earlier ones are still answered. Like HTTP/2's GOAWAY (RFC 9113,
-    /// 6.8).
+    /// The server will not process the call with this frame's id, or any later call. Earlier calls are still answered.
+    /// Like HTTP/2's GOAWAY (RFC 9113, 6.8).
     GoAway = 8,
     /// A connectivity probe, which the peer sends back unchanged. The reply proves that packets as large as the probe
     /// get through in both directions.

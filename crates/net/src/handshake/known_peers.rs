@@ -1,9 +1,8 @@
-//! Records the incarnation of each node id on first contact (trust on first use).
+//! Records each peer's incarnation, the random id of its data directory, on first contact (trust on first use).
 //!
-//! The incarnation is written to `data_dir/peers` and synced before the handshake succeeds. A
-//! different incarnation under a known id is always rejected, because a Raft voter that has lost
-//! its log may have lost entries it acknowledged. Invariant: a recorded incarnation never changes
-//! while this node has a log.
+//! The incarnation is written to `data_dir/peers` and synced before the handshake succeeds. A known node id with a
+//! different incarnation is always rejected, because a Raft voter that has lost its log may have lost entries it
+//! acknowledged. Invariant: a recorded incarnation never changes while this node has a log.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -72,7 +71,7 @@ impl KnownPeers {
     /// Records a node's announced incarnation, unless one is already known.
     pub(crate) fn learn(&self, node: NodeId, incarnation: Uuid) {
         if let Err(error) = self.check(node, incarnation) {
-            // Logging suffices: the node's handshakes fail with the same error.
+            // Logging is enough, because handshakes with that node will fail with the same error.
             phalanx_base::debug!(node, %error, "failed to record the id of a member's data directory");
         }
     }

@@ -6,15 +6,15 @@ use uuid::Uuid;
 
 use crate::NodeId;
 
-/// The membership, for the transport.
+/// The parts of the cluster membership that the transport needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerAddresses {
     /// The other members.
     pub peers: BTreeMap<NodeId, PeerAddress>,
     /// Former members, which are refused as removed.
     pub removed: BTreeSet<NodeId>,
-    /// The number of founding nodes; 0 unless the cluster is bootstrapped and this node is a
-    /// founder.
+    /// The number of nodes that bootstrapped the cluster. It is 0 if this node was not one of them, or if the cluster
+    /// is not bootstrapped yet.
     pub founders: usize,
 }
 

@@ -14,7 +14,7 @@ pub enum Refusal {
     /// The handshake message is malformed.
     #[error("the other side does not speak the Phalanx cluster protocol: {0}")]
     Unreadable(String),
-    /// The versions do not overlap.
+    /// The two nodes have no protocol version in common.
     #[error(
         "node {node} speaks versions {theirs_min} to {theirs_max} of the protocol between nodes, \
          but node {me} speaks versions {ours_min} to {ours_max}; upgrade via a release that \
@@ -150,7 +150,7 @@ pub enum Refusal {
         /// The recorded incarnation.
         known: Uuid,
     },
-    /// This node has been told that its own disk was emptied.
+    /// Another member has reported that this node's own data directory was emptied or replaced.
     #[error(
         "node {me} will not bootstrap a cluster with node {node}. Another member reports that the data directory of \
          node {me} was emptied or replaced, so its former cluster may still be running. Give it a new \
@@ -163,7 +163,7 @@ pub enum Refusal {
         /// This node.
         me: NodeId,
     },
-    /// Another process of the peer is connected.
+    /// Another process with the peer's node id is already connected.
     #[error(
         "another process of node {node} is connected to node {me} already. If node {node} has just restarted, it \
          will be accepted once its old connections have closed. Otherwise, two processes are running on copies of \

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// The limit on concurrent unauthenticated connections.
 pub(crate) const MAX_CONNECTIONS: usize = 256;
-/// Evicted connections that are still closing. At this limit, accepting pauses.
+/// The maximum number of evicted connections that are still closing. At this limit, no new connection is accepted.
 const MAX_CLOSING: usize = 64;
 /// Bytes allowed per connection before authentication; a `Hello` needs under 200.
 const MAX_BYTES: usize = 16 * 1024;

@@ -86,7 +86,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// Opens a `CONNECT` tunnel. hyper-util's version hides the proxy's error status.
+/// Opens a `CONNECT` tunnel. hyper-util's tunnel is not used, because it hides the status with which a proxy refuses.
 async fn tunnel(
     proxy: Tcp,
     server: &Uri,
@@ -115,7 +115,8 @@ async fn tunnel(
         .io)
 }
 
-/// A TCP connection that tells hyper whether to send absolute URLs, as proxies require.
+/// A TCP connection that tells hyper whether it leads to a proxy. If it does, hyper sends absolute URLs, as proxies
+/// require.
 #[derive(Debug)]
 pub struct Socket {
     tcp: Tcp,

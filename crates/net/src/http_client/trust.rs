@@ -27,7 +27,7 @@ pub(super) fn of_file(file: &Path) -> Result<Verifier, HttpClientError> {
     Ok(trust)
 }
 
-/// The system's CAs, read once. Without any, `http` still works; `https` fails with an unknown issuer.
+/// The system's CAs, read once. If the system has none, `http` still works, and `https` fails with an unknown issuer.
 pub(super) fn of_system() -> Arc<Verifier> {
     static SYSTEM: OnceLock<Arc<Verifier>> = OnceLock::new();
     let read = || {
@@ -38,7 +38,7 @@ pub(super) fn of_system() -> Arc<Verifier> {
     Arc::clone(SYSTEM.get_or_init(read))
 }
 
-/// The cause and the remedy of a common failure.
+/// Describes a common TLS failure in plain words, with its remedy if there is one. Returns `None` for other errors.
 pub(super) fn explain(error: &Error) -> Option<String> {
     let text = match error {
         Error::InvalidCertificate(why) => {
@@ -61,7 +61,7 @@ pub(super) fn explain(error: &Error) -> Option<String> {
 fn defect(why: &CertificateError) -> Option<String> {
     let date = |time: &UnixTime| Timestamp::from_second(time.as_secs().try_into().ok()?).ok();
     Some(match why {
-        // A bad signature indicates another CA with the same name.
+        // A bad signature means that the issuer is an untrusted CA with the same name as a trusted one.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not trusted: put its CA into `ca_file`, or the certificate itself if it is self-signed"
                 .to_owned()

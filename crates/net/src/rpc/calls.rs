@@ -39,7 +39,7 @@ struct Table {
     last_sent_id: u64,
     /// Pending calls, with their request sizes.
     waiting: HashMap<u64, (oneshot::Sender<Answer>, usize)>,
-    /// The total request size.
+    /// The total size of the requests in `waiting`.
     bytes: usize,
     ended: Option<String>,
 }
@@ -56,8 +56,8 @@ impl Calls {
     /// Creates a connection's call tracker and its stream of outbound frames.
     #[must_use]
     pub fn new(to: NodeId, limit: usize) -> (Arc<Self>, Outgoing) {
-        // Leave room for two control frames, an `Echo` and a `Refusal`. The `Hello` needs none, because it is sent
-        // before any call is queued.
+        // Leave room for two control frames, an `Echo` and a `Refusal`. The `Hello` needs no extra room,
+        // because it is sent before any call is queued.
         let (queue, frames) = mpsc::channel(limit + 2);
         let table = Arc::<Mutex<Table>>::default();
         let calls = Arc::new(Self {
@@ -188,8 +188,8 @@ pub(crate) fn text(payload: &[u8]) -> String {
     String::from_utf8_lossy(payload).into_owned()
 }
 
-/// A connection's outbound frames. Abandoned calls are skipped: on a slow link they would pile up and starve the
-/// others.
+/// A connection's outbound frames. A request is skipped if its caller has stopped waiting. On a slow link, such
+/// requests would otherwise pile up and delay the ones that still matter.
 #[derive(Debug)]
 pub struct Outgoing {
     frames: mpsc::Receiver<Frame>,

@@ -29,7 +29,7 @@ const MAX_POLLS: usize = 8;
 #[derive(Debug, Clone)]
 pub(crate) struct InlineExecutor(mpsc::UnboundedSender<Work>);
 
-/// The queued futures.
+/// Receives and runs the futures that an `InlineExecutor` queues.
 pub(crate) struct TaskSet(mpsc::UnboundedReceiver<Work>);
 
 /// The next wake-up must schedule the task.
@@ -106,9 +106,10 @@ impl InlineExecutor {
 }
 
 impl TaskSet {
-    /// Runs the futures until `lead` completes.
+    /// Runs `lead` together with the queued futures, until `lead` completes. Returns its output.
     pub(crate) fn follow<T>(mut self, lead: impl Future<Output = T>) -> impl Future<Output = T> {
-        // Polls only woken futures: polling an idle HTTP/2 connection is expensive.
+        // `FuturesUnordered` polls only the futures that were woken. This matters because polling an idle
+        // HTTP/2 connection is expensive.
         let mut parts = FuturesUnordered::new();
         parts.push(Box::pin(lead).map(Some).left_future());
         let coalescer = Arc::<CoalescingWaker>::default();
@@ -118,7 +119,7 @@ impl TaskSet {
             while let Poll::Ready(Some(work)) = self.0.poll_recv(context) {
                 parts.push(work.map(|()| None).right_future());
             }
-            // The set holds `lead` until it completes, so is never empty.
+            // `parts` holds `lead` until `lead` completes, so it is never empty, and this loop cannot spin.
             loop {
                 if let Some(Some(done)) = ready!(parts.poll_next_unpin(context)) {
                     return Poll::Ready(done);
@@ -131,8 +132,8 @@ impl TaskSet {
                     return done;
                 }
                 poll_fn(|context| coalescer.poll_notified(context)).await;
-                // Tokio runs a task right after the one that woke it, so each frame would get its own write.
-                // Yield to let other ready tasks queue their frames first.
+                // Tokio runs a woken task right after the task that woke it, so each frame would be sent
+                // in a separate write. Yield, so that other ready tasks can queue their frames first.
                 tokio::task::yield_now().await;
             }
         }

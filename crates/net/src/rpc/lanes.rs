@@ -1,8 +1,8 @@
-//! Keeps the connection of one lane to one peer open and reports its state: reconnection, backoff
-//! and the client side of the handshake.
+//! Keeps the connection of one lane to one peer open, and reports its state. This covers reconnection, backoff and the
+//! client side of the handshake.
 //!
-//! Calls are not queued while there is no connection. Invariant: a peer that comes back is retried
-//! within [`TransportOptions::reconnect_max`] plus the timeout of one attempt.
+//! Calls are not queued while there is no connection. Invariant: after a peer comes back, the next connection attempt
+//! starts within [`TransportOptions::reconnect_max`] plus the timeout of one attempt.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,15 +37,15 @@ type Body = UnsyncBoxBody<bytes::Bytes, tonic::Status>;
 
 /// The HTTP/2 flow-control window; fits a whole catch-up message.
 pub(crate) const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
-/// The maximum HTTP/2 frame size. Keepalive pings go between frames.
+/// The maximum HTTP/2 frame size. A keepalive ping can be sent only between frames, so larger frames would delay it.
 pub(crate) const HTTP2_FRAME_BYTES: u32 = 32 * 1024;
 /// HTTP/2's send buffer, on top of the socket's. Buffered data is sent even if its caller gives up.
 pub(crate) const BUFFER_BYTES: usize = 256 * 1024;
 /// The first pause before a reconnection.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
-/// The longest pause, whatever [`TransportOptions::reconnect_max`] allows.
+/// The longest pause before a reconnection, even if [`TransportOptions::reconnect_max`] is higher.
 const MAX_BACKOFF: Duration = Duration::from_millis(5120);
-/// The pause after a refusal, which only an operator can resolve.
+/// The pause before reconnecting after a refused handshake. It is long because only an operator can fix the cause.
 const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// The DNS timeout when there is no cached result. It is long because resolvers wait five seconds before
 /// trying the next server.
@@ -220,8 +220,8 @@ impl LaneLink {
         };
     }
 
-    /// Resolves an address. On failure or timeout, uses the previous result: a DNS outage must not partition the
-    /// cluster.
+    /// Resolves an address. If the lookup fails or times out, returns the result of the last successful one, so that a
+    /// DNS outage does not partition the cluster.
     async fn resolve(&self, address: &str, within: Duration) -> std::io::Result<Vec<SocketAddr>> {
         let mut lookup = std::pin::pin!(tokio::net::lookup_host(address));
         let known = self.resolved.lock().clone();
@@ -311,7 +311,8 @@ impl LaneLink {
         ended
     }
 
-    /// The error for a TLS refusal by either side.
+    /// Builds the error for a connection that either side refused during TLS setup. `clause` completes a sentence that
+    /// begins with "node N".
     fn refused(&self, clause: &str) -> LaneError {
         LaneError::Refused(format!("node {} {clause}", self.to))
     }
@@ -332,7 +333,8 @@ impl LaneLink {
         let unproven = identity.check_certificate(self.to, proof).err();
         calls.send_control(match &unproven {
             None => identity.introduction(Tag::Hello, hello),
-            // Send a refusal instead of the `Hello`, so that the peer learns the reason.
+            // The peer's certificate does not name it. Send a refusal instead of the `Hello`, so that the peer
+            // learns why this node disconnects.
             Some(refusal) => Frame::plain(Tag::Refusal, 0, refusal.to_string()),
         });
         let limit = Some(options.max_message_bytes);
@@ -402,13 +404,14 @@ impl LaneLink {
                     }
                     Err(refusal) => {
                         let reason = refusal.to_string();
-                        // The peer has accepted this node; tell it why no calls follow.
+                        // The peer has accepted this node, but this node refuses the peer. Tell the peer why.
                         calls.send_control(Frame::plain(
                             Tag::Refusal,
                             refusal.code(),
                             reason.clone(),
                         ));
-                        // Lets the writer send the refusal; no response is expected.
+                        // Keep the connection running until the refusal has been sent and the peer ends the
+                        // stream. No response is expected.
                         let _ended = frames.message().await;
                         Err(if refusal.code() == DUPLICATE_NODE {
                             // Treat this as temporary, because the other process with the peer's node id may exit
@@ -436,7 +439,7 @@ impl LaneLink {
     }
 }
 
-/// Opens the one stream of a connection.
+/// Opens the single HTTP/2 stream that carries all of a connection's frames.
 async fn open_stream(
     sender: &mut http2::SendRequest<Body>,
     identity: &Identity,
@@ -471,8 +474,8 @@ async fn open_stream(
     ))
 }
 
-/// Connects to the first address that answers. Each gets an equal share of the timeout, so that a silent one cannot
-/// block the others.
+/// Tries the addresses in order, and connects to the first that answers. Each address gets an equal share of the
+/// timeout, so that an unresponsive one cannot use up the time for the others.
 async fn dial(
     segments: &MtuProbe,
     found: &[SocketAddr],
@@ -493,8 +496,9 @@ async fn dial(
     Err(last.unwrap_or_else(|| std::io::Error::other("the host name resolves to no address")))
 }
 
-/// Configures either side's socket. By default it buffers megabytes; on a slow link, a keepalive queued after them
-/// would time out and close the connection during every large message.
+/// Configures a peer connection's socket, on both the client and the server side. Disables Nagle's algorithm and, on
+/// Linux, limits the unsent data that the kernel buffers. By default the kernel buffers megabytes. On a slow link, a
+/// keepalive ping queued after that much data would time out, which would close the connection on every large message.
 pub(crate) fn tune(socket: &TcpStream) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(HTTP2_FRAME_BYTES) {

@@ -1,11 +1,10 @@
 //! Detects links that silently drop large packets, as with a wrong MTU (RFC 2923, 2.1).
 //!
-//! On such a link every connection completes its handshake and then stalls on its first large
-//! message. So each connection immediately echoes one full-size TCP segment, without delaying
-//! calls. If it stalls on that, the lane's next connection uses small segments (RFC 4821, 7.7).
+//! On such a link every connection completes its handshake and then stalls on its first large message. So right after
+//! the handshake, the caller sends an `Echo` frame that fills a TCP segment, and the peer sends it back. Calls do not
+//! wait for the reply. If no reply arrives, the lane's next connection uses small segments (RFC 4821, 7.7).
 //!
-//! Invariant: only the one attempt after a stall uses small segments, so a repaired link returns to
-//! the full size.
+//! Invariant: only the one attempt after a stall uses small segments, so a repaired link returns to the full size.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +28,7 @@ pub(crate) struct MtuProbe(Mutex<Attempt>);
 #[derive(Debug, Default)]
 struct Attempt {
     is_small: bool,
-    /// The segment size.
+    /// The connection's TCP segment size, or 0 until TCP has connected.
     bytes: u32,
     /// When the outstanding echo was sent.
     echo_since: Option<Instant>,
@@ -37,7 +36,8 @@ struct Attempt {
 }
 
 impl MtuProbe {
-    /// Connects. The first packet announces the segment size, which applies in both directions.
+    /// Opens a TCP connection, with small segments if the previous attempt stalled. Setting the size on this side is
+    /// enough: the SYN packet announces it, and it then applies in both directions.
     pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let socket = match address {
             SocketAddr::V4(_) => TcpSocket::new_v4()?,
@@ -53,8 +53,8 @@ impl MtuProbe {
         Ok(socket)
     }
 
-    /// Records a connect timeout. If TCP had connected, the link is assumed to drop large packets, because TLS
-    /// certificates can fill one.
+    /// Records that TCP or TLS setup timed out. If TCP had already connected, this counts as a stall on a large packet,
+    /// because the certificates in the TLS handshake can fill a whole segment.
     pub(crate) fn timed_out(&self) {
         let mut attempt = self.0.lock();
         attempt.has_stalled = attempt.bytes > 0;
@@ -76,8 +76,8 @@ impl MtuProbe {
         attempt.is_small
     }
 
-    /// Ends a connection attempt. An unanswered echo counts as a stall only after `patience`. If the
-    /// connection ends sooner, the peer may simply have died.
+    /// Ends a connection attempt, and chooses the segment size for the next one. An unanswered echo counts as a stall
+    /// only if it was sent at least `patience` ago. If the connection ended sooner, the peer may simply have died.
     pub(crate) fn end(&self, patience: Duration) {
         let mut attempt = self.0.lock();
         let is_lost = attempt

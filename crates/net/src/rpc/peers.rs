@@ -73,7 +73,7 @@ pub trait Peers: Debug + Send + Sync + 'static {
         Box::pin(async move { begun?.answer().await })
     }
 
-    /// Replaces the set of peers to connect to and accept. Static networks may ignore this.
+    /// Replaces the set of peers to connect to and accept. An implementation with a fixed set of peers may ignore this.
     fn follow(&self, _contacts: &PeerAddresses) {}
 
     /// Whether this node has learned that it was removed from the cluster.
@@ -81,7 +81,7 @@ pub trait Peers: Debug + Send + Sync + 'static {
         false
     }
 
-    /// Whether a peer has ever refused this node as unknown.
+    /// Whether the given peer has ever refused this node for not being a known member.
     fn is_strange_to(&self, _peer: NodeId) -> bool {
         false
     }
@@ -163,7 +163,7 @@ impl Peers for Transport {
     }
 }
 
-/// A cluster of one has no other nodes.
+/// The `Peers` implementation for a single-node cluster. Every call fails as not sent.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoPeers;
 

@@ -4,9 +4,10 @@
 //! A connection has a single stream, which starts with the handshake, so no call can precede the handshake.
 //! Invariants:
 //!
-//! - The calls of a connection reach their service in the order in which they began. A peer's newer
-//!   connection on the same lane comes after them, and the older one is no longer read. A service
-//!   is polled once before the next call is dispatched, so it can preserve arrival order.
+//! - The calls of a connection reach their service in the order in which they began. The future of
+//!   each call is polled once before the next call is dispatched, so the service can keep that order.
+//! - Once a peer has opened a newer connection on the same lane, its older connection dispatches no
+//!   more calls. So a call on the older connection never arrives after one on the newer.
 //! - One task per connection reads frames, starts calls, awaits them and writes the responses.
 //!   Calls that may run long between awaits get their own task (`CallKind::is_brief`).
 //! - A connection that does not complete the handshake is closed soon and uses few resources until
@@ -58,7 +59,7 @@ const TOO_MANY_UNAUTHENTICATED: &str = "too many unauthenticated connections, so
      members should be able to reach cluster.listen";
 const TOO_LONG: &str =
     "a peer's message exceeds transport.max_message_bytes, which must be the same on every member";
-/// Limits a logged refusal, whose text may come from an unauthenticated client.
+/// The maximum length of a refusal's text in the log. The text may come from an unauthenticated client.
 const MAX_LOGGED_CHARS: usize = 1000;
 
 /// What every connection shares.
@@ -72,13 +73,14 @@ pub(crate) struct Server {
     pub(crate) unauthenticated: Arc<UnauthenticatedConnections>,
 }
 
-/// Counts connections per peer and lane. Only the newest may dispatch calls.
+/// Numbers each peer's successive connections on each lane. Only the newest connection may dispatch calls.
 #[derive(Debug, Default)]
 pub(crate) struct LaneGenerations(Mutex<HashMap<(NodeId, u8), Newest>>);
 
 type Newest = Arc<Mutex<u64>>;
 
-/// Numbers a peer's successive connections on one lane, so that a connection can tell when it has been replaced.
+/// One connection's number among those that a peer has opened on a lane. The connection compares it with `newest` to
+/// tell whether it has been replaced.
 struct LaneGeneration {
     newest: Newest,
     number: u64,
@@ -97,7 +99,8 @@ impl LaneGenerations {
 }
 
 impl LaneGeneration {
-    /// Runs `act` unless the peer has a newer connection; blocks new ones meanwhile.
+    /// Runs `act` unless the peer has a newer connection on this lane. No newer connection can register while `act`
+    /// runs.
     fn if_newest<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let newest = self.newest.lock();
         (*newest == self.number).then(act)
@@ -211,7 +214,8 @@ impl Server {
             let slot = Arc::clone(&opened);
             async move { Ok::<_, Infallible>(this.open(request, proof, slot)) }
         });
-        // An incomplete handshake or unused connection would otherwise stay open for ever.
+        // Close the connection if it has not completed the handshake in time. Otherwise a client that
+        // stalls or sends nothing could keep it open for ever.
         let handshake_timeout = async {
             tokio::time::sleep(options.connect_timeout * 2).await;
             if slot.is_known() {
@@ -251,7 +255,7 @@ impl Server {
         let body = LimitedBody::new(request.into_body(), Arc::clone(&slot));
         let frames = Streaming::new_request(FrameDecoder, body, None, limit);
         let (out, mut queue) = mpsc::channel(self.options.calls_in_flight + 2);
-        // Polling the response body drives the exchange, in the connection's task.
+        // `exchange` is not spawned. It runs in the connection's task whenever hyper polls the response body.
         let mut exchange = Box::pin(self.exchange(frames, proof, founders, out, slot).fuse());
         let answers = futures_util::stream::poll_fn(move |context| {
             let _goes_on = exchange.as_mut().poll(context);
@@ -324,7 +328,8 @@ impl Server {
             let message = tokio::select! {
                 biased;
                 Some(answer) = calls.next() => {
-                    // Backpressure: responses must not pile up for a peer that does not read them.
+                    // Wait for room in `out` before reading more requests, so that responses cannot pile up
+                    // for a peer that does not read them.
                     let Some(answer) = answer else { continue };
                     if out.send(answer).await.is_err() {
                         return;
@@ -366,7 +371,8 @@ impl Server {
                 }
                 Ok(Some(_)) | Ok(None) => return,
                 Err(status) => {
-                    // Log an oversized message as an error, because it also blocks the peer's other messages.
+                    // Log an oversized message as an error. It closes the connection, so the peer's other
+                    // calls on this lane fail too.
                     if status.code() == Code::OutOfRange && self.throttle.should_log(TOO_LONG) {
                         phalanx_base::error!(peer = from, reason = status.message(), "{TOO_LONG}");
                     }
@@ -456,8 +462,8 @@ enum Call {
     Superseded,
 }
 
-/// Closes the connection of a peer that is no longer admitted, reporting every call's outcome: those from `first` on
-/// were not dispatched, and the others are answered.
+/// Closes the connection of a peer that is no longer admitted, so that the peer learns each call's outcome. A `GoAway`
+/// tells it that the calls from id `first` onwards were not dispatched. Earlier calls still get their responses.
 async fn drain_and_close(
     refusal: &Refusal,
     first: u64,

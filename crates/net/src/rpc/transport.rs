@@ -43,7 +43,7 @@ pub enum Lane {
     Raft = 1,
     /// Commands and reads on their way to a leader, and the cluster's housekeeping.
     Command = 2,
-    /// Large, non-urgent messages: catch-up and histories.
+    /// Large, non-urgent messages, such as log entries for a lagging replica and the event histories of streams.
     Bulk = 3,
 }
 
@@ -59,7 +59,7 @@ pub enum CallKind {
     History = 3,
     /// Read a past state.
     Past = 4,
-    /// How a node sees the cluster.
+    /// Ask a node for its view of the cluster.
     Status = 5,
     /// Ask a shard's leader to transfer leadership.
     Transfer = 6,
@@ -75,9 +75,9 @@ pub enum CallKind {
     Query = 11,
     /// Read an aggregate's records from any replica.
     Stream = 12,
-    /// Ask a node to lead again after a drain.
+    /// Cancel a node's drain, so that it may lead shards again.
     Undrain = 13,
-    /// Check liveness, and fetch the peer's membership if newer.
+    /// Check that a peer is alive, and fetch its copy of the cluster membership if that is newer than the caller's.
     Ping = 14,
     /// Relay a leadership or membership request to a node that the caller cannot reach.
     Relay = 15,
@@ -205,7 +205,7 @@ pub struct Services {
     pub command: Arc<dyn Service>,
 }
 
-/// The error for calls that are refused because this process may be a duplicate.
+/// The error text for calls that are refused because another process may be running under this node's id.
 pub(crate) const PAUSED_AS_DUPLICATE: &str =
     "calls are paused: a member is connected to another process that uses this node's id";
 
@@ -217,7 +217,7 @@ pub(crate) const PATH: &str = "/phalanx.Node/Exchange";
 pub struct TransportOptions {
     /// The timeout for connecting and for the handshake.
     pub connect_timeout: Duration,
-    /// The longest pause between two attempts.
+    /// The longest pause between two connection attempts.
     pub reconnect_max: Duration,
     /// The interval between keepalive pings.
     pub keepalive_interval: Duration,
@@ -296,7 +296,7 @@ impl Links {
 }
 
 impl Transport {
-    /// Begins to connect to every peer. Needs a runtime.
+    /// Starts connecting to every peer. Must be called inside a Tokio runtime.
     ///
     /// # Errors
     /// When the stored peer incarnations cannot be read.
@@ -362,7 +362,7 @@ impl Transport {
         self.0.identity.members.read().get(&peer).cloned()
     }
 
-    /// The incarnation that a peer is known by; `None` before the first contact.
+    /// The incarnation (data directory id) recorded for a peer; `None` if none has been recorded yet.
     #[must_use]
     pub fn incarnation_of(&self, peer: NodeId) -> Option<Uuid> {
         self.0.identity.pins.of(peer)
@@ -393,7 +393,7 @@ impl Transport {
         self.0.identity.is_cast_out()
     }
 
-    /// Whether a peer has ever refused this node as unknown.
+    /// Whether the given peer has ever refused this node for not being a known member.
     #[must_use]
     pub fn is_strange_to(&self, peer: NodeId) -> bool {
         self.0.identity.is_strange_to(peer)
@@ -406,8 +406,8 @@ impl Transport {
         link.probe(identity, address, &self.0.options).await
     }
 
-    /// Records that this node has a Raft log, and so belongs to an existing cluster. From then on,
-    /// [`Self::has_other_cluster`] returns `true` when a node outside the cluster calls it with this node's address.
+    /// Records that this node has a Raft log, and so belongs to an existing cluster. From then on, a non-member that
+    /// probes this node with [`Self::has_other_cluster`] gets `true`.
     pub fn note_history(&self) {
         self.0.identity.note_history();
     }
@@ -418,11 +418,13 @@ impl Transport {
         self.0.identity.is_emptied(node)
     }
 
-    /// Returns when another running process is using this node's id; this process must then exit. Members must report
-    /// the duplicate for long enough to rule out stale connections of a crashed process. Safe to cancel.
+    /// Returns once another running process is known to be using this node's id. This process must then exit. It
+    /// returns only after members have reported the duplicate for long enough to rule out the stale connections of a
+    /// crashed process. Safe to cancel.
     pub async fn displaced(&self) {
         let options = &self.0.options;
-        // By then the connections of a dead predecessor have timed out, so a duplicate that remains is alive.
+        // Within this time, the connections of a crashed earlier process of this node will have timed out. A
+        // duplicate that is still reported after that must be running.
         let patience = 4 * (options.keepalive_interval + options.keepalive_timeout);
         self.0.identity.duplicates.displaced(patience).await;
     }
@@ -453,7 +455,7 @@ impl Transport {
         let before = self.0.identity.members.write().insert(peer, address);
         let mut links = self.0.links.write();
         if links.contains_key(&peer) && before.is_some() {
-            // The next attempt goes to the new address.
+            // The peer's lanes are already running, and use the new address when they next reconnect.
             return;
         }
         let lanes = [Lane::Raft, Lane::Command, Lane::Bulk].map(|lane| {
@@ -520,7 +522,7 @@ impl Transport {
             return Err(not_sent(PAUSED_AS_DUPLICATE.to_owned()));
         }
         let calls = self.calls(to, lane).map_err(not_sent)?;
-        // The data format may have been raised since the handshake.
+        // Check the peer's version again: this node may have switched to a newer data format since the handshake.
         if (self.protocol_of(to)).is_some_and(|version| version < self.0.identity.protocol_min()) {
             return Err(not_sent(
                 "its release cannot read this node's data format".to_owned(),

@@ -33,7 +33,7 @@ const END: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
 pub(crate) struct Credentials {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
-    /// The hash of the source files.
+    /// The hash of the contents of the certificate, key and CA files.
     pub(super) content_hash: u64,
     /// The start of validity, in Unix seconds.
     pub(super) not_before: u64,
@@ -139,8 +139,9 @@ fn server(
     Ok(Arc::new(config))
 }
 
-/// A certificate's validity period. Only the verifier parses dates: given a time outside the period, it reports the
-/// violated bound before checking anything else.
+/// Returns the start and end of a certificate's validity period, in Unix seconds. This crate does not parse certificate
+/// dates itself. Instead it asks `verifier` to check the certificate at a time before the period, and at one after it.
+/// The verifier checks dates first, and its error names the bound that was violated.
 fn dates(
     chain: &[CertificateDer<'static>],
     verifier: &dyn ClientCertVerifier,

@@ -17,7 +17,8 @@ pub(crate) const SPEAKS_TLS: &str =
 pub(crate) const SPEAKS_PLAINTEXT: &str = "does not speak TLS, and this node requires it: \
      configure transport.tls on every member or on none";
 
-/// Classifies a connection error as a refusal, by either side, or a failure.
+/// Classifies a connection error as `Refused` if either side rejected the other during TLS setup, and as `Broken`
+/// otherwise.
 pub(crate) fn classify(error: io::Error) -> SecurityError {
     match refusal(&error) {
         Some(clause) => SecurityError::Refused(clause),
@@ -53,7 +54,7 @@ pub(crate) fn certificate(error: &Error) -> String {
         return format!("cannot be accepted: {error}");
     };
     match why {
-        // A bad signature indicates another CA with the same name.
+        // A bad signature means that the issuer is an untrusted CA with the same name as a trusted one.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is not signed by any CA in `transport.tls.ca_file`: sign the certificates of all \
              members with the same CA, or add the other CA to that file"
@@ -90,7 +91,8 @@ pub(crate) fn lacks(name: &str, carried: &[String]) -> String {
     format!("has {carried} but needs {name}: issue a certificate with exactly this DNS name{hint}")
 }
 
-/// Why the peer refuses; `None` for alerts that say nothing about certificates.
+/// Explains a TLS alert with which the peer refused this node's certificate. Returns `None` for alerts that are not
+/// about certificates.
 fn alert_of_peer(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
