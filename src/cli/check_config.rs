@@ -2,8 +2,8 @@
 //!
 //! It reads the certificates and the policy, but does not open the data directory, listen or connect.
 //!
-//! Invariant: the plain output is valid TOML with the same values, so it can be saved, compared and
-//! used as a configuration file. The keys of `[app]` are comments, without their values.
+//! Invariant: the plain output is valid TOML that yields the same settings, so it can be saved, compared and
+//! used as a configuration file. The exception is `[app]`: its keys are printed as comments, without their values.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};

@@ -219,7 +219,8 @@ fn ask(
     page.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// The [`origin`] and a proxy's path prefix, without a trailing slash. Rejects paths under `/v1`.
+/// Returns the prefix of every request URL: the [`origin`] of `url`, followed by its path (a proxy's prefix) without a
+/// trailing slash. `None` if `url` is invalid, or its path starts with the API's own `/v1`.
 fn base(url: &str) -> Option<String> {
     let (scheme, rest) = url.trim().split_once("://")?;
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -229,7 +230,8 @@ fn base(url: &str) -> Option<String> {
     is_prefix.then(|| origin + prefix)
 }
 
-/// Normalizes a URL to `scheme://host:port`. `None` if anything but a slash follows.
+/// Normalizes an HTTP or HTTPS URL to `scheme://host[:port]`. `None` if the URL is invalid, or has a user name, a query
+/// or a path other than `/`.
 pub(crate) fn origin(url: &str) -> Option<String> {
     let (scheme, rest) = url.trim().split_once("://")?;
     let scheme = scheme.to_ascii_lowercase();
@@ -301,7 +303,7 @@ async fn exchange(
 fn unanswered(url: &str, error: &hyper_util::client::legacy::Error) -> RequestError {
     let url = url.to_owned();
     let mut cause: &(dyn Error + 'static) = error;
-    // `io::Error::source` skips the wrapped error.
+    // Find the root cause. `wrapped` is needed because `io::Error::source` skips the error that it wraps.
     while let Some(next) = wrapped(cause).or_else(|| cause.source()) {
         cause = next;
     }

@@ -30,7 +30,7 @@ use super::table::table;
 use super::{output, refusal, standby};
 use crate::cli::client::{NodeUrl, get};
 
-/// How long a node may take to answer; it asks its peers first.
+/// How long a node may take to answer. This includes the time that it needs to query its peers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
@@ -244,7 +244,7 @@ fn local_role(shard: &ShardView, node: NodeId) -> &'static str {
     match (&shard.refusal, shard.serving) {
         (Some(_), _) => "refused",
         (None, true) => "serves",
-        // This node was only just elected, or cannot reach a majority.
+        // This node is the leader but does not serve: it was only just elected, or cannot reach a majority.
         (None, false) if shard.leader == Some(node) => "waits",
         (None, false) if has_replica() => "follows",
         (None, false) => "-",

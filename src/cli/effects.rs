@@ -13,8 +13,8 @@ use super::table::table;
 use super::{output, refusal};
 use crate::cli::client::{self, NodeUrl};
 
-/// The request timeout. It is slightly above a node's default, so that the node's own timeout response
-/// still arrives.
+/// The request timeout. It is slightly longer than a node's default request timeout, so that the CLI receives the
+/// node's timeout response instead of giving up first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]

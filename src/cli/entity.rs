@@ -311,7 +311,7 @@ impl Target {
     }
 }
 
-/// Where the next page of a history begins, from the link to it.
+/// Extracts the next page's first sequence number from a history response's `Link` header.
 fn first_of_next_page(link: &str) -> Option<u64> {
     let (_, rest) = link.split_once("from_sequence=")?;
     let end = rest.find(|c: char| !c.is_ascii_digit())?;

@@ -169,7 +169,8 @@ fn create(
     Ok(())
 }
 
-/// Runs the new project's setup script, which explains its own failures. The project is complete without it.
+/// Runs the new project's RocksDB setup script, and returns whether it succeeded. The script prints its own errors. A
+/// failure is not fatal, because the user can run the script later.
 fn set_up_rocksdb(name: &Name) -> bool {
     Command::new("sh")
         .arg(format!("./{SETUP_SCRIPT}"))

@@ -82,7 +82,7 @@ impl ProgressLine {
     }
 }
 
-/// Replaces the progress line with a permanent message. The next update redraws it.
+/// Replaces the progress line with a permanent message. The next update draws the progress line again below it.
 pub(crate) fn notice(text: &dyn Display) {
     let is_terminal = io::stderr().is_terminal();
     let clear = if is_terminal { CLEAR_LINE } else { "" };

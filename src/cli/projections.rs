@@ -3,7 +3,7 @@
 //! It only renders the responses of `/v1/projections`, which cover just the queried node.
 //!
 //! Invariants: `--json` prints a response verbatim; the exit code is 0 only if the operation is
-//! complete, or has started and need not be awaited.
+//! complete or, for a rebuild without `--wait`, has started.
 
 mod rebuild;
 
@@ -255,7 +255,7 @@ impl Arguments {
 }
 
 impl Node {
-    /// The flags that address the same node in a suggested command.
+    /// The `--url` and `--node` flags to include in a suggested command, so that it reaches the same node.
     fn node_flags(&self) -> String {
         match self.node {
             Some(node) => format!("--url {} --node {node}", self.url),
@@ -296,7 +296,7 @@ impl Node {
         client::post(&self.url, &path, "", time_limit).map_err(Failed::Request)
     }
 
-    /// Adds `--node` to the path's query.
+    /// Appends the query parameter `node` to `path`, if `--node` was given.
     fn addressed(&self, path: &str) -> String {
         let Some(node) = self.node else {
             return path.to_owned();

@@ -61,7 +61,8 @@ impl Arguments {
         }
         let owner = Owner::of(&loaded.settings.node.data_dir);
         let code = self.recover(&loaded.settings);
-        // Restore file ownership even without `--yes`: opening the database creates files.
+        // If run as root, give any new files to the data directory's owner. This is needed even without `--yes`,
+        // because merely opening the database creates files.
         match owner.map_or(Ok(()), |owner| owner.hand_over()) {
             Ok(()) => code,
             Err(error) => output::failed(&error),
@@ -138,8 +139,8 @@ struct Stored {
     erased: BTreeSet<StreamName>,
 }
 
-/// What the backup holds, for comparison with the replicas. It is `None` without a backup, or when resuming
-/// a recovery that was already confirmed.
+/// What the backup holds, for comparison with the replicas. It is `None` if no backup is configured, if the data came
+/// from `restore --drill`, or when resuming an interrupted recovery.
 type Comparison = Result<Option<Stored>, ComparisonError>;
 
 fn compare(recovery: &Recovery, settings: &Settings) -> Comparison {
@@ -211,7 +212,7 @@ fn with_progress<T>(work: impl FnOnce(&mut dyn FnMut(&str, f64)) -> T) -> T {
     outcome
 }
 
-/// The plan, and what it may lose.
+/// Renders the recovery plan as a table, followed by warnings about the data that may be lost.
 fn describe(recovery: &Recovery, backup: &Comparison) -> String {
     let stored = backup.as_ref().ok().and_then(Option::as_ref);
     let positions = stored.map(|stored| &stored.positions);

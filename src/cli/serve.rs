@@ -40,7 +40,7 @@ impl Arguments {
         }
         let loopback = LoopbackMember::find(&loaded.settings.cluster).map(|found| found.message);
         for warning in loaded.warnings().iter().chain(&loopback) {
-            // Print to standard error if the log level hides warnings. They must be seen, because
+            // If the log level hides warnings, print them to standard error instead. They must be seen, because
             // they can mean that the node will start without its data.
             if tracing::enabled!(tracing::Level::WARN) {
                 tracing::warn!("{warning}");

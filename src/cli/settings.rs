@@ -1,8 +1,8 @@
 //! Loads a node's settings and the files they name, with the same validation for `serve` and
 //! `check-config`.
 //!
-//! Invariant: an unusable file is reported like an invalid value, with its key and origin, and all
-//! such problems are reported at once.
+//! Invariant: an unusable file is reported like an invalid value, with its key and origin. Problems with the TLS
+//! and authentication files are reported together; the other checks stop at the first problem.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -46,8 +46,8 @@ pub(crate) fn check_files(loaded: LoadedSettings) -> Result<LoadedSettings, Sett
     Ok(loaded)
 }
 
-/// Writes a warning about the settings to standard error.
+/// Writes a warning to standard error.
 pub(crate) fn warn(warning: &str) {
-    // A closed standard error is no reason to stop.
+    // Ignore write errors, so that a closed standard error does not stop the command.
     writeln!(io::stderr().lock(), "phalanx: warning: {warning}").ok();
 }

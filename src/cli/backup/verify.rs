@@ -28,7 +28,8 @@ pub(super) struct Arguments {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
-    // Overrides the `--url` of `backup`: silently ignoring it could verify the wrong backup.
+    // Shadows the `--url` of the parent command `backup`, in order to refuse it. If it were silently ignored, the
+    // user might verify a different backup than intended.
     #[arg(id = "url", long = "url", hide = true, value_parser = refuse_url)]
     _url: Option<String>,
 }

@@ -26,13 +26,13 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, by multiplication instead of division.
+    /// A random number in `0..bound`. Scales by multiplication, to avoid the cost of a modulo.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         let wide = u128::from(self.next()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(0)
     }
 
-    /// True in about `share` of the calls. 0 never, 1 always.
+    /// Returns true with probability `share`.
     pub(super) fn chance(&mut self, share: f64) -> bool {
         share > 0.0 && self.fraction() < share
     }
@@ -44,13 +44,13 @@ impl Random {
     }
 }
 
-/// How the next aggregate is found.
+/// The distribution from which the next aggregate is drawn.
 #[derive(Debug)]
 pub(crate) enum Choice {
     /// Chooses uniformly among this many aggregates.
     Uniform(u64),
-    /// Walker's alias table. Each slot holds the probability of choosing its own aggregate, and the
-    /// alternative.
+    /// Walker's alias table, with one slot per aggregate. A slot is drawn uniformly. It yields its own aggregate with
+    /// probability `keep`, and otherwise the aggregate `other`.
     Alias(Vec<Slot>),
 }
 
@@ -78,7 +78,7 @@ impl Choice {
         }
     }
 
-    /// The number of an aggregate, from 0.
+    /// Draws an aggregate and returns its zero-based number.
     pub(super) fn next(&self, random: &mut Random) -> u64 {
         match self {
             Self::Uniform(bound) => random.below(*bound),
@@ -117,7 +117,8 @@ impl Pairs {
     }
 }
 
-/// Builds the table by Vose's method: slots that are too light borrow from one that is too heavy.
+/// Builds the alias table of a Zipf distribution by Vose's method: each slot with less than the mean weight is
+/// filled up from a slot with more, which becomes its alias.
 fn alias_table(aggregates: u32, exponent: f64) -> Vec<Slot> {
     let weight = |rank: u32| 1.0 / f64::from(rank + 1).powf(exponent);
     let mean = (0..aggregates).map(weight).sum::<f64>() / f64::from(aggregates);

@@ -30,7 +30,7 @@ pub(crate) struct Window {
     pub(super) start: Instant,
     /// When the warm-up ends and recording starts.
     pub(super) measure_from: Instant,
-    /// No request begins from here on.
+    /// When the run ends. No request starts at or after this time.
     pub(super) end: Instant,
 }
 
@@ -73,7 +73,7 @@ impl Client {
         }
     }
 
-    /// Sends the next request when the last one is answered, within the window.
+    /// Runs a closed loop: sends each request as soon as the previous one has finished, until the window ends.
     pub(super) async fn run_closed(mut self) {
         sleep_until(self.window.start).await;
         let mut now = Instant::now();

@@ -16,7 +16,7 @@ use super::target::Target;
 use crate::cli::client;
 
 const BATCH_COMMANDS: u64 = 100;
-/// Holds the whole reply to a batch.
+/// The size of a connection's read buffer: large enough for the whole reply to a batch.
 const REPLY_BYTES: usize = 128 << 10;
 const TIMERS_PER_SECOND: u64 = 1000;
 const LATENESS_BUCKET: &str = "phalanx_timer_lateness_seconds_bucket{le=\"";
@@ -45,7 +45,7 @@ type Result<T> = std::result::Result<T, EffectsBenchError>;
 enum Until {
     Time(Duration),
     Requests(u64),
-    /// The phase ends after this many requests, sent at a rate of [`TIMERS_PER_SECOND`].
+    /// After this many requests, which are sent at a rate of [`TIMERS_PER_SECOND`].
     Paced(u64),
 }
 
@@ -56,7 +56,8 @@ struct Bench<'a> {
     prefix: String,
 }
 
-/// Runs all phases; `idle_timers` are set before the timers are measured, and do not fire.
+/// Runs all phases and returns the report. Before the timer phase, creates `idle_timers` extra timers that stay
+/// pending throughout.
 pub(super) fn measure(args: &Args, idle_timers: u64) -> Result<String> {
     let targets = args.urls.iter().map(|url| Target::parse(url));
     let bench = Bench {
@@ -119,7 +120,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Commands a second for single deposits and for batches, and completed transfers a second.
+    /// Measures three rates, per second: single deposits, deposits sent in batches, and completed transfers.
     async fn rates(&self) -> Result<[f64; 3]> {
         let time = Until::Time(self.args.duration);
         let deposit = |n| (self.path(n, "Deposit"), r#"{"amount_cents":1}"#.to_owned());
@@ -173,7 +174,7 @@ impl Bench<'_> {
         self.drive(batches, |n| batch(n, order)).await.map(drop)
     }
 
-    /// Schedules deposits at a fixed rate, and waits until all have been sent.
+    /// Schedules delayed deposits at a fixed rate, and waits until all their timers have fired. Returns their number.
     async fn fire_timers(&self) -> Result<u64> {
         let before = self.wait_for_totals(|_| true).await?["timers"].as_u64();
         let count = self.args.duration.as_secs().max(1) * TIMERS_PER_SECOND;
@@ -235,8 +236,8 @@ impl Bench<'_> {
         Ok(connection.with_buffer(REPLY_BYTES))
     }
 
-    /// Waits until the cluster's counts of effects satisfy `holds` twice in a row, because the shards are not
-    /// counted at one moment.
+    /// Polls the cluster's effect counts until they satisfy `holds` twice in a row, and returns them. One poll is
+    /// not enough, because it counts the shards at different moments.
     async fn wait_for_totals(&self, holds: impl Fn(&Value) -> bool) -> Result<Value> {
         let target = self.targets.first().ok_or(EffectsBenchError::Stuck)?;
         let mut connection = self.connect(target).await?;

@@ -13,7 +13,7 @@ use super::run::BenchError;
 use super::target::Target;
 use super::template::{Shape, Template};
 
-/// Upper bounds of what one process can sensibly drive.
+/// This limit and the next two reflect what one load generator process can handle.
 const MAX_CLIENTS: usize = 20_000;
 const MAX_AGGREGATES: u64 = 50_000_000;
 const MAX_URLS: usize = 100;
@@ -90,7 +90,7 @@ impl Plan {
         }
     }
 
-    /// The schedule's rate, when there is one.
+    /// The request rate of an open-loop run. `None` in a closed-loop run.
     pub(super) fn rate_per_second(&self) -> Option<f64> {
         if self.args.mode == Mode::Open {
             self.args.rate
@@ -144,7 +144,7 @@ impl Plan {
         }
     }
 
-    /// A client's fixed target.
+    /// The node that client number `client` is assigned to. Clients are spread round-robin over the targets.
     pub(super) fn target_of(&self, client: usize) -> Option<&Target> {
         self.targets.get(client % self.targets.len().max(1))
     }

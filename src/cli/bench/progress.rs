@@ -10,7 +10,7 @@ use super::table::thousands;
 
 const PRINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports the preparation until the sender is dropped.
+/// Prints the setup's progress every second, until all senders of `done` are dropped.
 pub(crate) fn show_setup(plan: &Plan, live: &Live, done: &Receiver<()>) {
     while done.recv_timeout(PRINT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let prepared = live.prepared.load(Ordering::Relaxed);
@@ -24,7 +24,7 @@ pub(crate) fn show_setup(plan: &Plan, live: &Live, done: &Receiver<()>) {
     }
 }
 
-/// Reports rates until the sender is dropped.
+/// Prints the request rates every second, until all senders of `done` are dropped.
 pub(crate) fn show_run(plan: &Plan, live: &Live, done: &Receiver<()>) {
     let start = Instant::now();
     let mut before = Counts::read(live, start);
@@ -32,7 +32,7 @@ pub(crate) fn show_run(plan: &Plan, live: &Live, done: &Receiver<()>) {
         let now = Counts::read(live, Instant::now());
         if !plan.args.quiet {
             let elapsed = now.at.duration_since(start);
-            // Each line covers the preceding second.
+            // Each line covers the preceding second, so label it with the phase at the middle of that second.
             let phase = if elapsed < plan.args.warmup + PRINT_INTERVAL / 2 {
                 "warm-up"
             } else {

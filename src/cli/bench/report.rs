@@ -1,5 +1,5 @@
 //! The result of a run as `--json` prints it: rates, percentiles, the correction for coordinated
-//! omission, and the verdict.
+//! omission, and the unexpected outcomes that fail the run.
 //!
 //! Every failure is named and counted. Field names are stable and end in their unit.
 
@@ -23,7 +23,7 @@ pub(crate) struct Measured {
     pub(super) unsent: u64,
     /// All requests that ended, warm-up included.
     pub(super) requests: u64,
-    /// Shards whose leader changed, if routing depends on leaders.
+    /// How many shards changed leader during the run. `None` for `--route any`.
     pub(super) leaders_moved: Option<u64>,
     /// The generator's CPU time, warm-up included.
     pub(super) cpu_time: Option<Duration>,
@@ -44,7 +44,7 @@ pub struct Report {
     pub event_bytes: Option<usize>,
     /// `closed` or `open`.
     pub mode: &'static str,
-    /// Connections.
+    /// The number of concurrent clients, each with at most one request in flight.
     pub clients: usize,
     /// The scheduled rate of an open loop.
     pub rate_per_second: Option<f64>,
@@ -76,7 +76,7 @@ pub struct Report {
     pub schedule: Option<Schedule>,
     /// The generator's resource usage.
     pub generator: Generator,
-    /// What should not have happened; empty means success.
+    /// One message per kind of unexpected outcome, such as an error status. The run has failed unless this is empty.
     pub unexpected: Vec<String>,
 }
 
@@ -111,8 +111,8 @@ pub struct Part {
     pub count: u64,
     /// The number of requests per second.
     pub per_second: f64,
-    /// In a closed loop, this is measured from when a request was sent. In an open loop, it is
-    /// measured from the request's scheduled start.
+    /// The latency until the reply: from the actual send time in a closed loop, and from the scheduled start in an
+    /// open loop.
     pub latency: Latency,
     /// Closed loop only: corrected for coordinated omission.
     pub latency_corrected: Option<Latency>,
@@ -140,14 +140,14 @@ pub struct Latency {
 pub struct Schedule {
     /// Requests that were due but never sent, because no client was free.
     pub unsent: u64,
-    /// How long after its intended start a request was sent. Part of the latencies.
+    /// How long after their scheduled start requests were sent. The reported latencies include this delay.
     pub lateness: Latency,
 }
 
 /// The generator's own cost.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Generator {
-    /// Threads.
+    /// The number of threads that ran clients.
     pub threads: usize,
     /// CPU time, warm-up included, if the OS reports it.
     pub cpu_seconds: Option<f64>,

@@ -8,7 +8,7 @@ use thiserror::Error;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(super) status: u16,
-    /// The length of the head with its empty line.
+    /// The length of the status line and headers, including the blank line that ends them.
     pub(super) head_len: usize,
     pub(super) body_len: usize,
     /// The server closes the connection after this reply.
@@ -84,7 +84,8 @@ pub(crate) fn leader_hint(head: &[u8]) -> Option<(usize, u64)> {
     Some((shard, id as u64))
 }
 
-/// The text of a string field in a flat part of a JSON body, such as a problem's `code`.
+/// Returns the value of the first string field named `field` in a JSON body, such as a problem's `code`. This is a
+/// plain text search, which ignores nesting and escapes.
 pub(crate) fn json_text<'a>(body: &'a [u8], field: &str) -> Option<&'a str> {
     let body = std::str::from_utf8(body).ok()?;
     let (_, rest) = body.split_once(&format!("\"{field}\":"))?;

@@ -30,7 +30,7 @@ pub(crate) struct Directory {
     nodes: Vec<u64>,
     /// For each shard, the URL index of its latest known leader. Empty unless the route is `leader`.
     followed: Vec<AtomicUsize>,
-    /// The shard of all aggregates, if their type is in a boundary.
+    /// If the measured aggregate type is in a boundary, the shard that holds all of its aggregates.
     boundary_shard: Option<u32>,
 }
 
@@ -114,8 +114,8 @@ impl Directory {
         }
     }
 
-    /// After a URL fails, sends its shards' requests to the next URL. The replies from there will
-    /// identify the new leaders.
+    /// Called when connecting to the URL at index `place` has failed: reroutes the shards that used it to the next
+    /// URL. The replies from there will identify the new leaders.
     pub(super) fn avoid(&self, place: usize) {
         for followed in &self.followed {
             if followed.load(Ordering::Relaxed) == place {
@@ -198,7 +198,7 @@ impl TargetPicker {
     }
 }
 
-/// Who leads each shard as the first node sees it, once every shard has a leader.
+/// Returns each shard's leader according to the first URL. Polls until every shard has one, up to `--timeout`.
 fn leaders(args: &Args) -> Result<Vec<u64>, BenchError> {
     let url = args.urls.first().map_or("", String::as_str);
     let deadline = Instant::now() + args.timeout;

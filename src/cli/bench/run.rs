@@ -23,7 +23,7 @@ use super::route::Directory;
 use super::setup::{Setup, await_view};
 use super::stats::{Live, Stats};
 
-/// Time for all threads to start before the schedule does.
+/// Delays the start of the warm-up, so that all threads are running by then.
 const START_DELAY: Duration = Duration::from_millis(20);
 
 /// Why a run could not be made.
@@ -54,7 +54,7 @@ pub enum BenchError {
     /// A thread or its runtime could not be created, or the thread panicked.
     #[error("failed to run a load generator thread: {0}")]
     Thread(String),
-    /// A histogram could not be made or added.
+    /// A histogram could not be created, or merged with another.
     #[error("failed to record latencies: {0}")]
     Histogram(String),
 }
@@ -212,7 +212,8 @@ fn drive(
     Ok((stats, thread_cpu_time()))
 }
 
-/// Runs `work` on every thread with its share of the clients, and `watch` beside them.
+/// Spawns the generator's threads and runs `work` on each, with its range of client numbers. Meanwhile runs `watch` on
+/// the calling thread; its receiver disconnects when all threads have finished.
 fn on_threads<T: Send + 'static>(
     plan: &Plan,
     watch: impl FnOnce(&mpsc::Receiver<()>),

@@ -33,7 +33,8 @@ pub(super) async fn await_view(plan: &Plan) {
     let _either = timeout(plan.args.timeout, Box::pin(caught_up)).await;
 }
 
-/// `None` if the request fails or the reply has no lag field. The run itself reports failures.
+/// Whether `--view` still lags on `target`; a 503 counts as lagging. `None` if the request fails or the reply has no
+/// lag field. Such failures are left for the measurement to report.
 async fn is_view_behind(plan: &Plan, target: &Target) -> Option<bool> {
     let mut connection = Connection::open(target, plan.args.timeout).await.ok()?;
     let mut read = plan.read(target);

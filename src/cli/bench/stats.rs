@@ -162,7 +162,7 @@ impl Stats {
         self.not_sent += 1;
     }
 
-    /// Counts the requests still in flight as having missed the deadline.
+    /// Records all requests that are still in flight as failed, under the name `deadline`.
     pub(super) fn give_up(&mut self, now: Instant) {
         let open = self.all_sent() - self.answered() - self.unanswered();
         if open > 0 {

@@ -1,5 +1,5 @@
-//! Parses a target URL, `http://host:port` or `https://host:port`, and adds the token and the CA of
-//! the command line. User names and paths are rejected, because the client does not support them.
+//! Parses a target URL, `http://host:port` or `https://host:port`, and attaches the token and CA certificate that
+//! the CLI is configured with. URLs with a user name or path are rejected, because the client does not support them.
 
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -33,7 +33,7 @@ pub(crate) struct Shape<'a> {
 pub(crate) struct Template {
     bytes: Vec<u8>,
     number: Range<usize>,
-    /// The number of a transfer's second account.
+    /// In a transfer, the byte range of the receiving account's number.
     payee: Option<Range<usize>>,
     amount: Option<Range<usize>>,
     counter: Option<Range<usize>>,
@@ -111,7 +111,7 @@ impl Template {
         }
     }
 
-    /// Sets the second account of a transfer; other requests have none.
+    /// Sets the receiving account of a transfer. Does nothing for other requests.
     pub(super) fn set_payee(&mut self, number: u64) {
         if let Some(hole) = &self.payee {
             put_decimal(self.bytes.get_mut(hole.clone()), number);
@@ -172,7 +172,7 @@ fn render_body(body: &str, payload_bytes: usize) -> (Vec<u8>, Option<usize>) {
 /// Writes a number right aligned with leading zeros.
 pub(crate) fn put_decimal(slot: Option<&mut [u8]>, mut value: u64) {
     for digit in slot.into_iter().flatten().rev() {
-        // The remainder is below ten.
+        // The cast is lossless, because the remainder is below ten.
         *digit = b'0' + (value % 10) as u8;
         value /= 10;
     }

@@ -9,7 +9,7 @@ use super::plan::{Plan, WeightedCommand};
 use super::route::{Directory, TargetPicker};
 use super::template::Template;
 
-/// What is being timed.
+/// The kind of a request. Each kind has its own latency histogram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Command,
@@ -25,7 +25,8 @@ pub(crate) struct Workload {
     random: Random,
     /// One for each target.
     requests: Vec<Requests>,
-    /// Numbers the idempotency keys; clients differ in the upper digits.
+    /// The number that ends this client's latest idempotency key. Each client counts in its own range, so keys
+    /// never collide.
     counter: u64,
 }
 

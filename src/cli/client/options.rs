@@ -1,4 +1,4 @@
-//! The token and the CA with which CLI commands reach a node. They hold for the whole process.
+//! The token and the CA certificate with which CLI commands connect to a node. They are process-wide settings.
 
 use std::ffi::OsString;
 use std::io;
@@ -9,7 +9,8 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use phalanx_net::http_client::HttpClientError;
 
-/// Holds the token itself. There is no flag for it, because other users can see command lines.
+/// The environment variable that holds the token. There is no equivalent flag, because other users can see command
+/// lines.
 const TOKEN_VARIABLE: &str = "PHALANX_TOKEN";
 
 static INSTALLED: Mutex<Option<ClientOptions>> = Mutex::new(None);
@@ -37,7 +38,7 @@ pub(crate) struct ClientOptions {
     authorization: Option<HeaderValue>,
 }
 
-/// Why the options cannot be used. No variant holds the token.
+/// Why the options cannot be used. No variant contains the token, so these errors are safe to print.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OptionsError {
     #[error("failed to read the token file {}: {source}", file.display())]
@@ -120,7 +121,7 @@ pub(crate) fn ca_file() -> Option<PathBuf> {
     given(INSTALLED.lock().as_ref()?.ca.as_ref())
 }
 
-/// An empty variable counts as unset.
+/// Treats an empty path, as from an empty environment variable, as unset.
 fn given(path: Option<&OsString>) -> Option<PathBuf> {
     path.filter(|path| !path.is_empty()).map(PathBuf::from)
 }

@@ -52,7 +52,7 @@ impl Arguments {
                 missing.join(", ")
             ));
         }
-        // A token file or a CA in the environment is meant for another cluster.
+        // Ignore any token file or CA set in the environment: they are meant for another cluster.
         ClientOptions::default().install();
         match LocalCluster::run("demo", move |cluster| demo(cluster, self.port)) {
             Ok(()) | Err(DemoError::Local(LocalError::Interrupted)) => {
@@ -77,7 +77,7 @@ fn demo(cluster: &LocalCluster, port: Option<u16>) -> Result<(), DemoError> {
     }
     let [first, _, last] = &nodes;
     let mut traffic = Traffic::seed(&first.url)?;
-    // A custom binary may already define the same names as the module.
+    // Deploying may fail, because a custom binary may already define a name that the sample module uses.
     if let Err(error) = traffic::deploy(&first.url) {
         say(&format!("The demo runs without its module: {error}"));
     }

@@ -105,7 +105,8 @@ impl Transfer {
 }
 
 impl Connection {
-    /// Prints a response. `render` returns its text and whether the requested state was reached.
+    /// Prints a node's response and returns the exit code. `render` returns the text to print and whether the
+    /// requested state was reached.
     fn end<T: DeserializeOwned>(
         &self,
         response: Result<Vec<u8>, RequestError>,
@@ -138,7 +139,8 @@ impl Connection {
     }
 }
 
-/// What a drain achieved, and whether the node leads nothing now.
+/// Returns the text that reports a drain, and whether the drain is complete: the node is still draining and leads no
+/// shard.
 fn describe_drain(drained: &Drained, url: &str) -> (String, bool) {
     let (node, moved, kept) = (drained.node, drained.moved.len(), &drained.kept);
     let mut text = if !drained.draining {

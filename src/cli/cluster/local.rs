@@ -59,8 +59,8 @@ struct Node {
 #[derive(Debug, Default)]
 struct Nodes {
     running: Vec<Node>,
-    /// Once set, no more nodes can start. The worker thread may still try to start one after an
-    /// interruption.
+    /// Set by cleanup, and stops further nodes from starting. After a signal, the worker thread keeps running and may
+    /// still try to start one.
     closed: bool,
 }
 
@@ -263,7 +263,7 @@ impl LocalCluster {
     pub(super) fn stop(&self) {
         let mut nodes = self.nodes.lock();
         for node in &nodes.running {
-            // A node that has ended already needs no signal.
+            // Ignore the error, which means that the node has already exited.
             kill_process(Pid::from_child(&node.child), Signal::TERM).ok();
         }
         let deadline = Instant::now() + STOP_TIMEOUT;

@@ -24,9 +24,9 @@ use crate::cli::client::{RequestError, delete, get, post};
 use crate::cli::progress::{ProgressLine, WithoutTerminal};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Consecutive polls that may fail, as during a leader change.
+/// Waiting ends after this many consecutive failed polls. Some failures are expected, such as during a leader change.
 const MAX_FAILURES: u32 = 40;
-/// Allows time for the contacted node to find a leader first.
+/// The timeout of a join or leave request. It includes time for the contacted node to find a leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ struct Connection {
     json: bool,
 }
 
-/// Why waiting ended.
+/// Why requesting a membership change, or waiting for it, failed.
 #[derive(Debug, thiserror::Error)]
 enum WaitError {
     #[error(transparent)]
@@ -137,7 +137,8 @@ impl Leave {
         let path = format!("/v1/nodes/{}", self.id);
         let ask = || delete(&self.connection.url, &path, CHANGE_TIMEOUT);
         let left = || {
-            // Repeating the request is idempotent, and gets an authoritative answer through any node.
+            // Poll by repeating the leave request: it is idempotent, and its answer is authoritative whichever
+            // node is asked.
             let change: MemberChange = self.connection.read(&ask()?)?;
             let seen = self.connection.fetch_member(self.id)?;
             let words = seen.and_then(|(cluster, member)| change_progress(&cluster, &member));
@@ -150,7 +151,8 @@ impl Leave {
 }
 
 impl Connection {
-    /// Prints a request's outcome. `poll` returns the progress, or `None` when the change is complete.
+    /// Takes the `response` to a join or leave request, waits for the change unless `--no-wait` is set, and prints the
+    /// outcome. `poll` returns a progress message, or `None` when the change is complete.
     fn end(
         &self,
         id: NodeId,
@@ -194,7 +196,7 @@ impl Connection {
         serde_json::from_slice(bytes).map_err(|source| WaitError::Malformed { url, source })
     }
 
-    /// A member, as the contacted node sees it.
+    /// Fetches the contacted node's view of the cluster and of member `id`. `None` if it lists no such member.
     fn fetch_member(&self, id: NodeId) -> Result<Option<(ClusterView, MemberView)>, WaitError> {
         let cluster: ClusterView = self.read(&get(&self.url, "/v1/cluster", REQUEST_TIMEOUT)?)?;
         let member = cluster.members.iter().find(|member| member.id == id);
@@ -227,7 +229,7 @@ fn wait(poll: impl Fn() -> Result<Option<String>, WaitError>) -> Result<(), Wait
     ended
 }
 
-/// A change's progress; `None` when it is complete.
+/// A progress message for a joining or leaving `member`. `None` if it is neither, so the change is complete.
 fn change_progress(cluster: &ClusterView, member: &MemberView) -> Option<String> {
     if !matches!(member.role, MemberRole::Joining | MemberRole::Leaving) {
         return None;

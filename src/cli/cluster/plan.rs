@@ -1,6 +1,6 @@
 //! `phalanx cluster plan`: prints the boundaries that the cluster's transactions need with another shard count.
 //!
-//! Invariant: the text is valid TOML for a node's settings; all else in it is a comment.
+//! Invariant: the plain output can be pasted into a node's settings file. Notes and warnings are TOML comments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -105,7 +105,8 @@ fn choose(shards: u32, current: &Layout, summary: &TypeSummary) -> Layout {
         return Layout::new(1);
     }
     let (needed, present) = (summary.boundaries(), current.boundaries());
-    // Keep the current names: a boundary's name determines its shard, so a standby needs the same names.
+    // If the same sets of types are needed as now, keep the current boundary names. A boundary's name determines its
+    // shard, so a standby must use the same names as its source.
     if needed.values().collect::<BTreeSet<_>>() == present.values().collect::<BTreeSet<_>>() {
         return Layout::with_boundaries(shards, present.clone());
     }

@@ -28,7 +28,7 @@ pub(crate) fn state(answer: &Value) -> Option<String> {
     Some(text)
 }
 
-/// A page of the history, and where the next one begins if there is more.
+/// Renders a page of an aggregate's events. `next` is the first sequence number of the next page, if there is one.
 pub(crate) fn history(page: &Value, next: Option<u64>) -> Option<String> {
     let events = page.as_array()?;
     let mut text = String::new();
@@ -92,8 +92,8 @@ pub(crate) fn diff(answer: &Value) -> Option<String> {
     let named = rows
         .last()
         .and_then(|row| row.first()?.parse::<u64>().ok())?;
-    // The list can be truncated only if it has reached the limit. A shorter list may also stop
-    // before `last`, if upcasters dropped the final events.
+    // The node lists at most `MAX_EVENTS_BETWEEN` events. `named < last` alone does not show that it cut the list off,
+    // because upcasters may have dropped the final events.
     let is_cut = rows.len() >= MAX_EVENTS_BETWEEN && named < last;
     table(&mut text, &["SEQUENCE", "EVENT"], rows);
     if is_cut {

@@ -44,7 +44,7 @@ enum Command {
     },
 }
 
-/// The number of claims of each holder.
+/// The number of claims, keyed by the aggregate that holds them.
 type Counts = BTreeMap<String, u64>;
 
 #[derive(Default, Deserialize)]

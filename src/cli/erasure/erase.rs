@@ -13,8 +13,8 @@ use super::{Connection, EXIT_CODES, EXIT_NOT_PURGED, obstacles};
 use crate::cli::entity::{self, aggregate_path, encoded};
 use crate::cli::output::printable;
 
-/// How long to wait for an erasure's effects. A purge misses cascaded erasures that arrive after it
-/// starts.
+/// How long to wait for an erasure's effects, which may erase further aggregates. Waiting matters because a purge
+/// covers only the aggregates that were erased before it started.
 const EFFECTS_WAIT: &str = "5s";
 
 #[derive(Debug, Args)]

@@ -46,13 +46,14 @@ pub(super) struct Letter {
 }
 
 impl Letter {
-    /// Identifies a dead letter across rebuilds, which change its `id`.
+    /// The view and the aggregate. Unlike `id`, they stay the same when the view is rebuilt.
     fn identity(&self) -> (&str, &str, &str) {
         (&self.view, &self.aggregate_type, &self.aggregate_id)
     }
 }
 
-/// The dead letters of one node's views. Every node replays the same events.
+/// Fetches the dead letters of all views. It does not ask every node that holds a view, because they all replay the
+/// same events.
 pub(super) fn all(connection: &Connection) -> Result<Vec<Letter>, RequestError> {
     let listed = match get::<Projections>(connection, "/v1/projections") {
         Ok(Some(listed)) => listed,
@@ -90,7 +91,7 @@ fn get<T: DeserializeOwned>(
     Ok(serde_json::from_slice(&connection.get(path)?).ok())
 }
 
-/// The dead letters that are new, or now start at an earlier event.
+/// Keeps the dead letters whose view and aggregate had none in `before`, or had one at a later event.
 pub(super) fn new_among(mut letters: Vec<Letter>, before: &[Letter]) -> Vec<Letter> {
     let before: HashMap<_, _> = before
         .iter()

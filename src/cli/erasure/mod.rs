@@ -1,4 +1,4 @@
-//! `phalanx erase`, `purge` and `claims`: erase an aggregate, remove the erased data, and free its unique values.
+//! `phalanx erase`, `purge` and `claims`: erase an aggregate, remove the erased data, and release its claims.
 //!
 //! Invariant: with `--status` or `--wait`, the exit code is 0 only if the node says that the data is purged.
 
@@ -19,8 +19,8 @@ pub(super) use self::purge::Purge;
 use super::client::{self, NodeUrl, RequestError};
 use super::{output, refusal};
 
-/// The request timeout. It is slightly above a node's default, so that the node's own timeout response
-/// still arrives.
+/// The request timeout. It is slightly longer than a node's default request timeout, so that the CLI receives the
+/// node's timeout response instead of giving up first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Exit code for data that is erased and not purged yet.
 const EXIT_NOT_PURGED: u8 = 3;
@@ -80,7 +80,7 @@ impl Connection {
     }
 }
 
-/// Formats `waiting_for`, adding advice for entries that may need an operator.
+/// Formats the list of things that a purge is waiting for, adding advice for those that may need an operator.
 fn obstacles(waiting_for: &[String]) -> String {
     let explain = |name: &String| match name.as_str() {
         "effects" => "effects (check `phalanx effects list` for parked or paused ones)".to_owned(),

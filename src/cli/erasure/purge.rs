@@ -19,7 +19,8 @@ const PROGRESS_PATH: &str = "/v1/erasures";
 /// How often to poll the purge's progress. A poll is costly: every shard's leader asks all members and the
 /// backup.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Polls in a row that may fail, as they do while a node restarts or a shard elects a leader.
+/// How many consecutive polls may fail before `--wait` gives up. Polls fail while a node restarts or a shard elects a
+/// leader.
 const MAX_FAILURES: u32 = 60;
 /// Exit code for a purge that completed, but caused dead letters when it rebuilt the views.
 const EXIT_NEW_LETTERS: u8 = 3;
@@ -155,8 +156,8 @@ impl Progress {
         }
     }
 
-    /// Whether the purge is waiting for a member or the backup. If so, they may just be
-    /// unreachable, and the progress may be understated.
+    /// Whether the purge is waiting for a member or the backup. If so, that member or the backup may merely be
+    /// unreachable, and more shards may be purged than `shards_purged` says.
     fn awaits_member_or_backup(&self) -> bool {
         let mut names = self.waiting_for.iter();
         names.any(|name| name == "backup" || name.starts_with("node-"))

@@ -13,7 +13,7 @@ use super::output;
 
 /// What is percent-encoded in a path segment.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
-/// A request may have to wait for an election.
+/// Long enough for a request that has to wait for a leader election.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn path(collection: &str, segments: &[&str]) -> String {

@@ -77,7 +77,7 @@ struct Selection {
     all: bool,
 }
 
-/// A method that fails with an exit code has already printed the error.
+/// A method here that returns `Err(ExitCode)` has already printed the error.
 impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
         self.execute().unwrap_or_else(|code| code)
@@ -131,8 +131,8 @@ impl Arguments {
                 // Another operator has resolved it since it was listed.
                 Some(404) => {}
                 Some(409) => failed.push(json!({"id": id, "reason": problem["detail"]})),
-                // The other messages would probably get the same error. It goes to standard error even with `--json`,
-                // so that the output stays a single document.
+                // Stop, because the remaining messages would probably get the same error. Print the error to
+                // standard error even with `--json`, so that standard output stays a single JSON document.
                 _ => {
                     let _code =
                         refusal::show(&error, refusal::Subject::Sources(&self.node.url), false);

@@ -25,7 +25,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 #[error("{last}")]
 pub(super) struct Failure {
     pub(super) last: RequestError,
-    /// Whether one of the attempts may have activated a version.
+    /// Whether an attempt had an unknown outcome, so that it may have activated a module version despite the failure.
     pub(super) may_have_applied: bool,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct DeployFlags {
 }
 
 impl DeployFlags {
-    /// Includes only the flags that are set, since older releases may not know them all.
+    /// The flags as a URL query string. Unset flags are omitted, since a node of an older release may not know them.
     fn query(self) -> String {
         let flags = [
             ("dry_run", self.dry_run),
@@ -64,7 +64,7 @@ impl DeployFlags {
     }
 }
 
-/// The modules of the node at this URL.
+/// A client of `/v1/modules`. The field is the node's URL.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Api<'a>(pub(super) &'a str);
 

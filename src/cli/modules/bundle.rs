@@ -1,4 +1,4 @@
-//! Turns a JavaScript or TypeScript file into the name and the single source text that a node takes.
+//! Turns a JavaScript or TypeScript file into what a node needs to deploy it: a module name and a single source text.
 //!
 //! Invariant: the text depends on the sources and the version of esbuild, but not on the working
 //! directory, nor on the file's byte order mark, Unicode encoding or line endings.
@@ -30,7 +30,7 @@ pub(crate) struct ModuleSource {
     pub(crate) text: String,
 }
 
-/// The text of a module, and where it comes from.
+/// A module's deployable source text, with the files that it was built from.
 #[derive(Debug)]
 pub(super) struct Bundle {
     pub(super) text: String,
@@ -125,7 +125,7 @@ pub(super) fn build(file: &Path) -> Result<Bundle, BundleError> {
     }
     if !is_typescript(file) && !imports::has_any(&decoded) {
         return Ok(Bundle {
-            // JavaScript reads all three line endings alike, even in template literals.
+            // Normalizing line endings is safe: JavaScript treats CRLF, CR and LF alike, even in template literals.
             text: decoded.replace("\r\n", "\n").replace('\r', "\n"),
             inputs: Vec::new(),
             warnings: String::new(),
@@ -133,8 +133,8 @@ pub(super) fn build(file: &Path) -> Result<Bundle, BundleError> {
     }
     let replacement = (decoded.as_bytes() != bytes).then_some(decoded.as_str());
     let mut bundle = esbuild::bundle(file, replacement, false)?;
-    // Use `--keep-names` only for `api: 2` and later, because events stored under `api: 1` may
-    // contain identifiers that esbuild renamed.
+    // `--keep-names` makes a class or function keep its `name` when esbuild renames it. Use it only for `api: 2` and
+    // later: an `api: 1` module may have stored the changed names in its events, so they must stay as they are.
     if api_of(&bundle.text)? > 1 {
         bundle = esbuild::bundle(file, replacement, true)?;
     }

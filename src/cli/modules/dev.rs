@@ -28,7 +28,7 @@ use crate::cli::client::ClientOptions;
 use crate::cli::{output, settings, token};
 use crate::node::{NodeBuilder, NodeError};
 
-/// The settings that environment variables may override. Any others could point the node at a real
+/// Prefixes of the settings that environment variables may override. Any other setting could point the node at a real
 /// database or backup store.
 const OVERRIDABLE: [&str; 5] = [
     "MODULES__",
@@ -39,7 +39,8 @@ const OVERRIDABLE: [&str; 5] = [
 ];
 /// The sections allowed in `--config`. Others could point at a real database or backup store.
 const SECTIONS: [&str; 3] = ["endpoints", "inboxes", "calls"];
-/// The usual ports of front-end development servers. `http.allowed_origins` takes no wildcard.
+/// The usual ports of front-end development servers, from which browsers may call the node. They are listed one by one
+/// because `http.allowed_origins` takes no wildcard.
 const FRONT_END_PORTS: [u16; 11] = [
     3000, 3001, 4173, 4200, 4321, 5173, 5174, 5500, 8000, 8080, 8081,
 ];
@@ -139,7 +140,7 @@ impl Arguments {
     fn set_up(&self) -> Result<(Reloader, LoadedSettings), SetupError> {
         let file = self.module.file.clone();
         let name = bundle::name_of(&file, self.module.name.as_deref())?;
-        // A mistyped name must be reported before `--reset` deletes anything.
+        // Check now that the file is readable, so that a mistyped path is reported before `--reset` deletes anything.
         if let Err(source) = std::fs::read(&file) {
             return Err(BundleError::Unreadable { file, source }.into());
         }
@@ -197,7 +198,7 @@ async fn until_stopped(
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = hangup.recv() => Ok(()),
-        // `shutdown` reports the panic.
+        // `Ok`, because `node.shutdown()` below reports the panic.
         _ = node.panicked() => Ok(()),
         panicked = reloading => panicked.map_err(io::Error::from),
     };
@@ -262,7 +263,7 @@ fn variables(listen: SocketAddr) -> Vec<(OsString, OsString)> {
     merged.into_iter().collect()
 }
 
-/// Writes a line of progress. A closed pipe is no reason to stop the node.
+/// Prints a line of progress. Write errors are ignored, so that a closed pipe does not stop the node.
 fn say(line: &str) {
     writeln!(io::stdout().lock(), "{line}").ok();
 }

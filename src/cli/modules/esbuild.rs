@@ -34,7 +34,8 @@ const OPTIONS: [&str; 11] = [
     "--color=false",
 ];
 
-// The files in the temporary directory. esbuild lists its inputs only if it writes to a file.
+// The names of the files in the temporary directory. esbuild writes its output there rather than to standard output,
+// because only then does it produce the metafile that lists its inputs.
 const STDIN: &str = "stdin";
 const CODE: &str = "module.js";
 const MAP: &str = "module.js.map";
@@ -45,7 +46,8 @@ struct Metafile {
     inputs: BTreeMap<PathBuf, IgnoredAny>,
 }
 
-/// Bundles a file. `replacement` overrides its content, because esbuild reads only UTF-8.
+/// Bundles a file. `replacement`, if given, is used in place of the file's content. It is for files that had to be
+/// decoded first, because esbuild reads only UTF-8.
 pub(super) fn bundle(
     file: &Path,
     replacement: Option<&str>,
@@ -61,7 +63,8 @@ pub(super) fn bundle(
     let temporary = tempfile::tempdir().map_err(BundleError::Temporary)?;
     let scratch = temporary.path().canonicalize();
     let scratch = scratch.map_err(BundleError::Temporary)?;
-    // The output names files relative to the working directory.
+    // Run esbuild in the entry file's directory. Its output contains paths relative to its working directory, and must
+    // not depend on where the user runs this command.
     let directory = entry.parent().unwrap_or(&entry);
     let mut command = Command::new(native_binary(&program).unwrap_or(program));
     command.current_dir(directory).args(OPTIONS);

@@ -1,7 +1,7 @@
 //! Tells whether JavaScript imports anything, so that a file without imports needs no bundler.
 //!
-//! It scans tokens and does not parse. A wrong guess only causes a clear error: esbuild is missing, or the node
-//! refuses an import.
+//! It scans tokens and does not parse, so it can be wrong, but never harmfully. A false positive at worst reports that
+//! esbuild is missing. After a false negative, the node refuses the import.
 
 /// Words after which a slash begins a regular expression.
 const OPERATOR_WORDS: [&str; 7] = ["return", "typeof", "case", "in", "of", "else", "void"];
@@ -68,7 +68,8 @@ fn expects_value(previous: Option<&Token<'_>>) -> bool {
     }
 }
 
-/// The text after the closing delimiter. Only a template literal goes on past the end of its line.
+/// Skips the rest of a string, template or regular expression literal, and returns the text after its closing
+/// `delimiter`. A line ending also ends the literal, unless it is a template.
 fn skip_literal(text: &str, delimiter: char) -> &str {
     let mut characters = text.chars();
     let mut is_in_class = false;

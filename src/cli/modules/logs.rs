@@ -51,7 +51,7 @@ impl Logs {
                     warnings.extend(logs.missing.into_iter().map(|it| it.reason));
                     after = Some(logs.next_after);
                 }
-                // The node may be restarting.
+                // With `--follow`, keep polling after a connection error, because the node may be restarting.
                 Err(failure)
                     if after.is_some() && !matches!(failure.last, RequestError::Status { .. }) =>
                 {

@@ -193,7 +193,7 @@ impl Connection {
     }
 }
 
-/// The next step after a problem that is specific to modules.
+/// Advice on what to do about the module-related problem `code`. `None` for any other code.
 fn advice(code: &str, url: &str) -> Option<String> {
     let list = format!("`phalanx modules list --url {url}`");
     Some(match code {

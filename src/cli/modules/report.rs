@@ -280,7 +280,8 @@ fn joined(names: &[String]) -> String {
     }
 }
 
-/// A problem's title, its detail, a line for each of its reasons, and its plan.
+/// Renders a problem response as text: its title and code, a line per reason (or its detail if it has no reasons), and
+/// its deployment plan, if any.
 pub(super) fn problem(problem: &Value) -> String {
     let text = |value: &Value| printable_lines(value.as_str().unwrap_or_default());
     let mut lines = vec![format!(

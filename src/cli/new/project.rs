@@ -77,7 +77,7 @@ pub(super) enum NameError {
 }
 
 impl Name {
-    /// The name of the crate or of the module.
+    /// The name with `_` for `-`, which becomes the name of the Rust crate or of the TypeScript module.
     pub(super) fn snake_case(&self) -> String {
         self.0.replace('-', "_")
     }

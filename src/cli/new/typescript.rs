@@ -1,6 +1,6 @@
 //! The files of a new TypeScript project: the template, and a copy of the SDK's tarball.
 //!
-//! The SDK is in no registry, so the project depends on that copy and never on the SDK's name.
+//! The SDK is not published to any registry, so the project depends on that copy by its path.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -57,7 +57,8 @@ pub(super) fn files(name: &Name, sdk: Option<&Path>) -> Result<Vec<(String, Vec<
     Ok(files)
 }
 
-/// Finds the tarball beside the program (npm package) or in `target/packages` (checkout).
+/// Finds the SDK's tarball. It is next to this executable when installed from the npm package, and in
+/// `target/packages` when built in a checkout.
 fn find_sdk() -> Option<PathBuf> {
     let program = env::current_exe().ok()?;
     let directory = program.parent()?;

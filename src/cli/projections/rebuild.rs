@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(super) fn run(&self) -> Result<String, Failed> {
         let named = &self.named;
-        // A rebuild has succeeded if the build number changes.
+        // Remember the current build number: if it has changed when the rebuild ends, the rebuild succeeded.
         let before = self.fetch()?;
         let begun = named.node.post(&named.path("/rebuild"), REQUEST_TIMEOUT);
         match begun {
@@ -59,8 +59,8 @@ impl Arguments {
         read(&node.get(&self.named.path(""))?)
     }
 
-    /// Looks up the store's current writer, which only `/v1/projections` reports. Ignores errors, so waiting
-    /// continues.
+    /// The node that writes the projection's store, if it is not the queried node. This takes an extra request, since
+    /// only `/v1/projections` reports it. Returns `None` on errors too, so that `--wait` continues.
     fn other_writer(&self, projection: &Projection) -> Option<u64> {
         let answer = self.named.node.get("/v1/projections").ok()?;
         read::<Projections>(&answer).ok()?.other_writer(projection)
@@ -133,8 +133,8 @@ pub(crate) fn progress_text(rebuild: &Rebuild) -> String {
     format!("{percent:.1} %, {events_per_second:.0} events/s{left}")
 }
 
-/// Progress of a rebuild on another node: a lower bound, since rows buffered in that node's memory are not
-/// visible.
+/// Formats the progress of a rebuild that runs on node `writer`. The percentage is only a lower bound, because the
+/// queried node cannot see the rows still buffered in the writer's memory.
 pub(super) fn lower_bound(rebuild: &Rebuild, writer: u64) -> String {
     format!("at least {:.1} %, see --node {writer}", rebuild.percent)
 }

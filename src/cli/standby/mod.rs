@@ -16,7 +16,7 @@ use self::node::Node;
 use super::client::{NodeUrl, RequestError};
 use super::{output, refusal};
 
-/// Exit code for a failing standby, and for a promotion that has left something out.
+/// Exit code for a failing standby, and for a promotion that succeeded but left out some of the source's data.
 const EXIT_NEEDS_ATTENTION: u8 = 3;
 
 #[derive(Debug, Args)]
@@ -114,7 +114,8 @@ impl Target {
     }
 }
 
-/// Prints the error of a request to a route that earlier releases lack.
+/// Prints the error of a standby-related request. A `not-found` problem is explained as a node whose release has no
+/// standby support.
 pub(super) fn refused(url: &str, error: &RequestError, as_json: bool) -> ExitCode {
     if !as_json && refusal::problem(error).is_some_and(|it| it["code"] == "not-found") {
         return output::failed(&format_args!(

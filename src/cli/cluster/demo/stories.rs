@@ -26,7 +26,8 @@ pub(super) const LATE_PAYMENT: &str =
 /// The source of the module `seats`.
 pub(super) const MODULE: &str = include_str!("../../../../modules/examples/seats.js");
 
-/// The customers whose accounts see traffic. `ada` is left out, so that her story stays as it is.
+/// The customers whose accounts get background traffic. `ada` is left out, so that her balance keeps matching the
+/// what-if example.
 const CUSTOMERS: [&str; 12] = [
     "amara", "bruno", "chen", "dalia", "emil", "farid", "grace", "hana", "ines", "jonas", "kofi",
     "lena",
@@ -94,7 +95,7 @@ pub(super) fn initial() -> Story {
     let open = ("OpenAccount", json!({"owner": "Otto", "currency": "EUR"}));
     let close = ("CloseAccount", json!({}));
     all.extend(story("account/otto", "branch", [open, close]));
-    // Otto's account is closed, so the first of these is refunded.
+    // Otto's account is closed, so the transfer to it is refunded.
     all.extend(transfer("refunded", "grace", "otto", 7500));
     all.extend(transfer("birthday", "bruno", "hana", 2500));
     for (id, from, to, cents, every_s) in [
@@ -125,7 +126,8 @@ fn transaction() -> Story {
     steps
 }
 
-/// Registers and erases a customer. The erasure is retried until the email address has been claimed.
+/// Registers and erases a customer. The erasure is refused while the claim on the email address is still pending, so
+/// it relies on the seeding's retries.
 fn erasure() -> Story {
     let body = json!({"name": "Otto", "email": "otto@example.com"});
     let mut steps = story("customer/otto", "branch", [("RegisterCustomer", body)]);
@@ -134,7 +136,7 @@ fn erasure() -> Story {
     steps
 }
 
-/// A command of [`MODULE`].
+/// Holds a random seat, using the aggregate that [`MODULE`] defines.
 fn seat() -> Story {
     let (row, letter) = (random_range(1..=20), any(&['a', 'b', 'c', 'd']));
     let guest = any(&CUSTOMERS);

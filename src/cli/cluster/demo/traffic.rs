@@ -22,10 +22,11 @@ const CONCURRENT_STORIES: usize = 24;
 /// Each subscription with its publication.
 const SUBSCRIPTIONS: [(&str, &str); 2] = [("billing", "payments"), ("warehouse", "shipping")];
 const PULL_INTERVAL: Duration = Duration::from_secs(2);
-/// One pull per shard, because each pull returns events from only one of the demo's eight shards.
+/// The most pulls per subscription and interval. It equals the demo's shard count, because each pull returns events
+/// from only one shard.
 const MAX_PULLS: usize = 8;
-/// The consumer refuses a payment of at least this amount once, so that the user can cause a dead
-/// letter.
+/// The demo's consumer refuses a payment of at least this amount on its first delivery. This lets the user create a
+/// dead letter and then retry it successfully.
 const REFUSED_FROM_CENTS: i64 = 1_000_000;
 const MAX_REFUSED: usize = 100;
 
@@ -97,8 +98,8 @@ impl Traffic {
         }
     }
 
-    /// Pulls and acknowledges one batch. `None` if there is none or a request fails; the batch is
-    /// then delivered again.
+    /// Pulls and acknowledges one batch of subscription `name`. Returns `None` if there are no messages or a request
+    /// fails. An unacknowledged batch is delivered again later.
     fn consume(&mut self, url: &str, name: &str) -> Option<()> {
         let path = format!("/v1/subscriptions/{name}/pull?lease=5s");
         let batch = post(url, &path, "", REQUEST_TIMEOUT).ok()?;

@@ -11,7 +11,7 @@ use crate::cli::client::{get, post, post_with};
 use crate::cli::cluster::REQUEST_TIMEOUT;
 use crate::cli::cluster::local::{LocalCluster, LocalError, ignore_overrides, say};
 
-/// The standby's only node.
+/// The node id of the standby, which is a single-node cluster.
 const NODE: usize = 4;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -64,7 +64,7 @@ pub(super) fn grow(cluster: &LocalCluster, source: &str, backup: &str) -> Result
     super::status(&standby)
 }
 
-/// Returns the node's URL.
+/// Starts a single-node standby with `shards` shards that follows `backup`, and returns its URL.
 fn start_standby(cluster: &LocalCluster, shards: u64, backup: &str) -> Result<String, LocalError> {
     let (http, member) = free_addresses().map_err(LocalError::Prepare)?;
     let from = toml_edit::Value::from(backup);
@@ -116,8 +116,8 @@ fn switch(
     Ok(())
 }
 
-/// Retries a failed command at the other cluster with the same idempotency key, like the client
-/// libraries.
+/// Sends deposits during the switch. Like the client libraries, it retries a failed command at the other cluster,
+/// with the same idempotency key.
 #[derive(Debug)]
 struct Client<'a> {
     /// Both clusters' URLs, the current one first.

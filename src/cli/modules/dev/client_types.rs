@@ -40,7 +40,7 @@ pub(super) enum ClientTypesError {
 pub(super) struct ClientTypes {
     generator: PathBuf,
     target: PathBuf,
-    /// The OpenAPI document that the target was last made from.
+    /// The OpenAPI document from which `target` was last generated.
     document: Vec<u8>,
 }
 

@@ -28,7 +28,7 @@ pub(super) fn prepare(is_reset: bool) -> Result<(), DataError> {
     Ok(())
 }
 
-/// Deletes a node's data, unless it is in use or behind a symbolic link.
+/// Deletes a node's data directory. Fails if it is in use, is a symbolic link, or is not a data directory.
 fn delete(directory: &Path) -> Result<(), DataError> {
     let metadata = match fs::symlink_metadata(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

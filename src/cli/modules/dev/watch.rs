@@ -16,8 +16,8 @@ const SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 struct Stamp {
     inode: u64,
     bytes: u64,
-    /// The inode's ctime. Unlike the mtime, it changes even when a file is overwritten with its
-    /// timestamps preserved.
+    /// The inode's ctime, in seconds and nanoseconds. Unlike the mtime, it changes even when a file is overwritten with
+    /// its timestamps preserved.
     changed: (i64, i64),
 }
 
@@ -38,8 +38,8 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Replaces the watched files. A newly added file counts as changed, since it may have been saved
-    /// after bundling.
+    /// Replaces the watched files. A newly added file counts as changed, since it may have been saved between the
+    /// build that read it and this call.
     pub(super) fn set(&mut self, files: impl IntoIterator<Item = PathBuf>) {
         let known = |file: PathBuf| {
             let stamp = self.stamps.get(&file).copied().flatten();
