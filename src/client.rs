@@ -76,7 +76,8 @@ impl Client {
         SendCommand::new(self, id, &command)
     }
 
-    /// Prepares a transaction that [`NodeBuilder::transaction`](crate::node::NodeBuilder::transaction) has added.
+    /// Prepares a transaction. Its type must have been registered with
+    /// [`NodeBuilder::transaction`](crate::node::NodeBuilder::transaction).
     pub fn transact<T: Transaction + Serialize>(&self, transaction: T) -> SendTransaction<'_, T>
     where
         T::Rejection: DeserializeOwned,
@@ -90,7 +91,8 @@ impl Client {
         Erase::new(self, A::TYPE, id)
     }
 
-    /// Whether the data of the erased aggregate `id` is gone from every member and the backup. It asks all of them.
+    /// Whether the data of the erased aggregate `id` is gone from every cluster member and from the backup. Each
+    /// call queries all members.
     ///
     /// # Errors
     /// `not-erased` if the aggregate has not been erased. Also fails if its shard's leader is unavailable.
@@ -100,8 +102,8 @@ impl Client {
         self.run(asked).await.map_err(Error::new)
     }
 
-    /// Prepares a fresh read of the aggregate `id`. It needs [`after`](ReadState::after) or
-    /// [`justified`](ReadState::justified).
+    /// Prepares a fresh read of the aggregate `id`. The caller must give a justification for the read, with
+    /// [`after`](ReadState::after) or [`justified`](ReadState::justified).
     pub fn state<A: Aggregate>(&self, id: &str) -> ReadState<'_, A> {
         ReadState::new(self, id)
     }
@@ -111,14 +113,14 @@ impl Client {
         ViewQuery::new(self, P::NAME)
     }
 
-    /// Prepares a `SELECT` over a consistent snapshot of any views. `T` is a struct with fields named after the
-    /// columns, a tuple, or the type of the only column.
+    /// Prepares a `SELECT`, which may use any of the views and sees one consistent snapshot of them. `T` is the row
+    /// type: a struct with fields named after the columns, a tuple, or the type of the only column.
     pub fn sql<T: DeserializeOwned>(&self, statement: &str) -> Sql<'_, T> {
         Sql::new(self, statement)
     }
 
-    /// Every shard's committed position, for a read that must reflect writes made elsewhere. This asks every shard's
-    /// leader, so prefer `after(&sent)`.
+    /// Returns every shard's committed position, for a read that must reflect other clients' writes. This asks
+    /// every shard's leader, so prefer `after(&sent)` to read your own write.
     ///
     /// # Errors
     /// When any shard has no leader that answers.

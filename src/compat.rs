@@ -1,7 +1,7 @@
 //! Aliases for public items of earlier releases that have since been moved or renamed.
 //!
-//! The modules here mirror the released module tree. A module that still exists re-exports its part
-//! with `#[doc(hidden)]`. Nothing else in the crate may use these names.
+//! The modules here mirror the module tree of those releases. Each public module that still exists re-exports
+//! its aliases from here with `#[doc(hidden)]`. Nothing else in the crate may use these names.
 
 #![allow(
     missing_docs,

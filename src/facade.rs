@@ -1,6 +1,7 @@
 //! Re-exports of the internal crates as modules of `phalanx`.
 //!
-//! A layer makes public whatever the layers above it need. Users get only what is listed here.
+//! An internal crate makes public whatever the crates that depend on it need. Users of `phalanx` get only the items
+//! that are listed here.
 
 /// Membership, request routing and the control plane of a cluster.
 pub mod cluster {
@@ -71,7 +72,7 @@ pub mod replication {
 
 /// A node's settings: their sections and defaults, loading from TOML and the environment, and validation.
 ///
-/// What [`Settings::load`](settings::Settings::load) returns is valid.
+/// [`Settings::load`](settings::Settings::load) returns only settings that have passed validation.
 pub mod settings {
     #[doc(inline)]
     pub use phalanx_base::settings::{

@@ -100,7 +100,7 @@ pub mod prelude {
     };
 }
 
-/// The examples in this page must compile.
+/// Includes a page of the manual, so that its examples are compiled as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/rust/views.md")]
 mod projections_page {}

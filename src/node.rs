@@ -58,9 +58,10 @@ use self::read_side::runner::ReadSide;
 use self::shapes::{Held, ShapeCheck};
 use crate::client::Client;
 
-/// Time reserved for final responses and flushing, capped at a quarter of the grace period.
+/// The last part of the shutdown grace period, which is reserved for final responses and flushing. At most a quarter
+/// of the grace period is reserved.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for the raft groups to end.
+/// How long a shutdown waits for the Raft groups to stop.
 const GROUP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running node.
@@ -85,7 +86,7 @@ pub struct Node {
     journal: Journal,
     grace: Duration,
     linger: Duration,
-    /// Keeps the translations of stored event shapes installed while the node runs.
+    /// Never read. While it is alive, the translations of events that were stored in older shapes stay installed.
     _shapes: Arc<ShapeCheck>,
     /// Receives failures from the startup checks that keep running in the background. A failure stops the node.
     refusals: mpsc::UnboundedReceiver<NodeFailure>,
@@ -122,8 +123,8 @@ impl Node {
         &self.manager
     }
 
-    /// The views in this node's default store, or `None` until it has any. Deploying a module may add some.
-    /// [`Self::client`] can query every store.
+    /// The views in this node's default store, or `None` if that store has no views yet. Deploying a module may
+    /// add some. [`Self::client`] can query the views of every store.
     #[must_use]
     pub fn views(&self) -> Option<&Views> {
         self.read_side.views()
@@ -142,9 +143,9 @@ impl Node {
         self.http_address
     }
 
-    /// Completes when this process must exit because another process with the same node id is connected to
-    /// the cluster, which happens when both run on copies of one data directory. The other members now ignore
-    /// this process, so it must not transfer leadership. Cancel-safe.
+    /// Completes when another process with the same node id has taken this one's place in the cluster, which happens
+    /// when both run on copies of one data directory. This process must then exit without transferring leadership,
+    /// because the other members ignore it. Cancel-safe.
     pub async fn displaced(&self) -> NodeError {
         self.peers.displaced().await;
         NodeError::Displaced {
@@ -159,8 +160,8 @@ impl Node {
     }
 
     /// Shuts down gracefully: transfers leadership, stops accepting connections and requests, finishes those
-    /// in flight, completes the backup, flushes and closes. Requests that cannot finish are answered shortly
-    /// before the grace period ends; a command then has an unknown outcome, as after a crash.
+    /// in flight, completes the backup, and flushes and closes the journal. Requests that cannot finish get an error
+    /// shortly before the grace period ends. The outcome of such a command is unknown, as after a crash.
     ///
     /// # Errors
     /// [`NodeError::Unfinished`] when requests were still in flight after the grace period. [`NodeError::Runtime`]
@@ -174,13 +175,13 @@ impl Node {
         let deadline = end - CLOSE_TIMEOUT.min(self.grace / 4);
         tracing::info!(in_flight = self.model.in_flight(), "shutting down");
         self.application.request_stop();
-        // Stop the outbox while this node is still the leader. If that times out, some messages are merely
-        // delivered twice.
+        // Stop the outbox while this node is still the leader and can store its checkpoints. A timeout only means
+        // that some messages are delivered twice.
         let stopped = self.outbox.stop_delivery();
         let _late = tokio::time::timeout(CLOSE_TIMEOUT.min(self.grace / 4), stopped).await;
         if self.router.has_peers() {
-            // Keep admitting requests until leadership has moved, since no other node can serve them yet. Reserve
-            // time for in-flight requests.
+            // Keep admitting requests until leadership has moved, since no other node can serve them yet. Give up
+            // on the transfer before the deadline, to leave time for in-flight requests.
             let until = deadline - self.linger.min(self.grace / 4);
             let drained = tokio::time::timeout_at(until, self.manager.drain_to_stop()).await;
             match drained {
@@ -214,7 +215,7 @@ impl Node {
         }
         let finished = finished_by(&self.model, end).await;
         let unfinished = self.model.in_flight();
-        // The server closes idle keep-alive connections; the rest are cut off.
+        // The server closes idle keep-alive connections itself. Wait only briefly for the other connections.
         if !http.is_finished() {
             let _cut = tokio::time::timeout(Duration::from_millis(500), http).await;
         }

@@ -34,7 +34,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What is escaped in a path segment: all but the unreserved characters of RFC 3986.
+/// The characters to percent-encode in a path segment: all but the unreserved characters of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -174,7 +174,7 @@ impl TestNode {
         )
     }
 
-    /// Purges the erased aggregates, and waits until that is done. The views are rebuilt by then.
+    /// Purges the data of the erased aggregates. Returns once the purge is done, including any rebuild of views.
     ///
     /// # Panics
     /// When the purge cannot be started, or is not done within a minute.
@@ -221,7 +221,7 @@ impl Drop for TestNode {
     fn drop(&mut self) {
         if let Some((runtime, node)) = self.running.take() {
             let stopped = outside_runtime(move || runtime.block_on(node.stop()));
-            // Requests that were still in flight do not matter: the data is removed next.
+            // Report only panics. Unfinished requests do not matter, because the data directory is removed next.
             if let Err(NodeFailure::Panic(panic)) = stopped
                 && !thread::panicking()
             {
@@ -231,7 +231,7 @@ impl Drop for TestNode {
     }
 }
 
-/// Runs `work` on another thread: Tokio panics when an async test blocks on or drops a runtime.
+/// Runs `work` on another thread, because Tokio panics if code in an async test calls `block_on` or drops a runtime.
 fn outside_runtime<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(work).join())
         .unwrap_or_else(|payload| panic::resume_unwind(payload))

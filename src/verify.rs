@@ -1,4 +1,4 @@
-//! Checks that this binary can read every event in a journal, and replays them to the recorded states.
+//! Checks that this binary can read every event in a journal, and that replaying the events gives the recorded states.
 //!
 //! Scans a data directory read-only on all cores and totals the results. `phalanx_actors::replay::verify` checks
 //! each stream, `pending` checks its unsent commands, and `groups` checks that transactions are complete.
@@ -50,7 +50,7 @@ pub enum VerifyError {
     /// The directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Its contents cannot be read.
+    /// The journal cannot be read.
     #[error(transparent)]
     Journal(#[from] JournalError),
 }
@@ -70,7 +70,7 @@ pub struct Finding {
     pub failure: Option<String>,
 }
 
-/// The events of one type and version.
+/// The counts of the stored events of one type and version.
 #[derive(Debug, Clone, Serialize)]
 pub struct TypeCount {
     /// The aggregate's type.
@@ -109,13 +109,13 @@ pub struct Report {
     pub without_recorded_state: u64,
     /// Aggregates that diverge.
     pub diverging: u64,
-    /// Aggregates that cannot be folded, or have a pending command that no longer parses.
+    /// Aggregates that cannot be replayed, or have a pending command that no longer parses.
     pub failing: u64,
     /// Aggregate counts for each type unknown to this binary.
     pub unknown_types: BTreeMap<String, u64>,
     /// Every event type and version that occurs.
     pub event_types: Vec<TypeCount>,
-    /// The aggregates that diverge or fail, at most a hundred, by name.
+    /// The aggregates that diverge or fail, sorted by type and id. Only the first hundred are listed.
     pub findings: Vec<Finding>,
     /// How long it took.
     pub seconds: f64,
@@ -128,7 +128,7 @@ pub struct Report {
 pub struct Progress {
     /// Events that were replayed.
     pub events: AtomicU64,
-    /// Events to replay: an estimate when sampling, and 0 until known.
+    /// The total number of events to replay. It is 0 until known, and an estimate when sampling.
     pub of: AtomicU64,
     /// The run has ended.
     pub ended: AtomicBool,
@@ -193,7 +193,7 @@ pub fn verify(
         };
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| {
-            // Domain panics are caught inside the worker. Propagate any other.
+            // The worker itself catches panics in the aggregates' code. Propagate any other panic.
             worker
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -237,7 +237,7 @@ fn work(
     }
 }
 
-/// Where the streams come from.
+/// Hands out the streams to check in batches: either all of the journal's streams, or a chosen sample.
 struct Source<'a> {
     journal: &'a Journal,
     /// The shard being listed.
@@ -245,7 +245,7 @@ struct Source<'a> {
     shards: u32,
     after: Option<StreamName>,
     chosen: Option<Vec<(ShardId, StreamName)>>,
-    /// Aggregates that the journal has.
+    /// The number of aggregates listed so far. When sampling, it is the journal's total from the start.
     seen: u64,
 }
 
@@ -300,8 +300,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Returns a uniform sample of the streams, and their total count. The sample is deterministic, so findings can be
-/// reproduced.
+/// Returns a uniform sample of the streams, and the number of all streams in the journal. The sample is deterministic,
+/// so findings can be reproduced.
 fn choose(
     journal: &Journal,
     shards: u32,
@@ -384,7 +384,7 @@ impl Total {
         };
         let key = (kind.to_owned(), stream.id().to_owned());
         self.findings.insert(key, finding);
-        // Keep the first by name, independent of worker order.
+        // Keep the findings that sort first by type and id, so that the report does not depend on thread timing.
         while self.findings.len() > MAX_FINDINGS {
             self.findings.pop_last();
         }

@@ -2,7 +2,7 @@
 
 use super::output::printable;
 
-/// A column's alignment and width in characters. A longer cell is not cut.
+/// A column's alignment and width in characters. A cell that exceeds the width is not truncated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Column {
     Left(usize),

@@ -1,4 +1,4 @@
-//! `phalanx token new`: makes an API token and the block of the policy file that admits it.
+//! `phalanx token new`: generates an API token and its `[[tokens]]` entry for the policy file.
 //!
 //! Standard output gets the token and nothing else, so that it can be redirected into a file.
 

@@ -1,10 +1,10 @@
 //! `phalanx verify`: checks whether this binary can be deployed on a data directory.
 //!
-//! Exit codes: 0 everything replays as recorded, 1 something does not, 2 the check could not be
+//! The exit code is 0 if every aggregate replays as recorded, 1 if one does not, and 2 if the check could not be
 //! completed.
 //!
-//! Invariant: the report goes to standard output and progress to standard error if that is a
-//! terminal. The directory is never written.
+//! The report goes to standard output. Progress is shown on standard error, but only if it is a terminal.
+//! Invariant: nothing is written to the data directory.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -97,7 +97,7 @@ impl Arguments {
     }
 }
 
-/// Keeps one line on the terminal up to date, and removes it at the end.
+/// Redraws the progress bar until the check ends, and then erases it.
 fn draw(mut line: ProgressLine, progress: &Progress) {
     let started = Instant::now();
     while !progress.ended.load(Ordering::Acquire) {

@@ -14,7 +14,7 @@ use super::draft::{Draft, amend};
 use super::send::{positions_of, submit};
 use super::{Client, Error, Positions, Principal};
 
-/// An erasure that is sent when awaited. It needs no idempotency key: a repeat gets the same reply.
+/// An erasure that is sent when awaited. It needs no idempotency key, because it is safe to repeat.
 ///
 /// Its errors include `aggregate-not-found`, `erasure-refused` and `sequence-mismatch`.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ pub struct Erased {
 }
 
 impl Erased {
-    /// Whether the aggregate was erased before.
+    /// Whether an earlier request had already erased the aggregate.
     #[must_use]
     pub fn replayed(&self) -> bool {
         self.replayed
@@ -99,7 +99,7 @@ impl Erased {
         self.settled
     }
 
-    /// The position of the erasure and, if it is settled, those of its effects.
+    /// The position of the erasure, plus the positions of its effects if they finished within the wait.
     #[must_use]
     pub fn positions(&self) -> Positions {
         self.positions.clone()

@@ -28,7 +28,7 @@ impl Error {
         }
     }
 
-    /// A mistake in the application's code.
+    /// Creates the error for a mistake in the application's code. It reports the request as not applied.
     pub(super) fn internal(detail: &'static str, cause: &dyn fmt::Display) -> Self {
         Self {
             cause: Some(cause.to_string()),
@@ -36,7 +36,8 @@ impl Error {
         }
     }
 
-    /// The events of an accepted command cannot be decoded. The caller must not conclude that nothing was stored.
+    /// Creates the error for an accepted command whose events cannot be decoded. It reports the outcome as unknown,
+    /// so that the caller does not conclude that nothing was stored.
     pub(super) fn unreadable_events(cause: &dyn fmt::Display) -> Self {
         let detail = "the command is stored, but its events cannot be read";
         Self {
@@ -79,7 +80,7 @@ impl Error {
         self.problem.member("rejection")?.as_str()
     }
 
-    /// The name of the [unique](Aggregate::UNIQUE) function, if the rejection is `value-taken`.
+    /// If the rejection is `value-taken`, the name of the [unique](Aggregate::UNIQUE) function that computed the value.
     #[must_use]
     pub fn unique(&self) -> Option<&str> {
         let name = self.problem.member("unique")?.as_str()?;

@@ -1,6 +1,7 @@
 //! Principals, idempotency keys, and the ids and digests derived from them.
 //!
-//! Invariant: the derivations never change. A retry may reach a node of a later release.
+//! Invariant: the way that ids and digests are derived never changes, because a retry may reach a node that runs a
+//! later release.
 
 use axum::extract::FromRequestParts;
 use http::request::Parts;
@@ -13,7 +14,7 @@ use super::Error;
 
 /// The sender of a command: a [`Caller`], a name, or an application's own user type.
 pub trait Principal {
-    /// The name that `decide` sees and that is stored with the events; `None` for nobody.
+    /// The name that `decide` sees and that is stored with the events, or `None` for an anonymous sender.
     fn principal(&self) -> Option<&str>;
 }
 

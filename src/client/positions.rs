@@ -16,7 +16,7 @@ use super::{Erased, Sent, Transacted};
 pub struct Positions(BTreeMap<ShardId, u64>);
 
 impl Positions {
-    /// Adds further writes.
+    /// Merges `other` into these positions, keeping the later position in each shard.
     pub fn include(&mut self, other: impl Into<Self>) {
         let other: Self = other.into();
         for (shard, number) in other.0 {

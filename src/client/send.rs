@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 use super::draft::{Draft, amend};
 use super::{Client, Error, IdempotencyKey, Positions, Principal, SendError};
 
-/// A command that is sent when it is awaited. Dropping the future does not undo it.
+/// A command that is sent when it is awaited. Dropping the future does not cancel a command that was already sent.
 #[derive(Debug)]
 #[must_use = "a command is sent only when it is awaited"]
 pub struct SendCommand<'a, A> {
@@ -51,14 +51,15 @@ impl<'a, A: Aggregate> SendCommand<'a, A> {
         self.change(|draft| draft.set_principal(principal.principal()))
     }
 
-    /// Makes a retry safe: the same key and command get the stored reply.
+    /// Sets the idempotency key, which makes a retry safe: repeating the command with the same key returns the
+    /// stored reply.
     pub fn key(self, key: impl Into<IdempotencyKey>) -> Self {
         self.change(|draft| draft.set_key(key.into()))
     }
 
-    /// Like [`key`](Self::key), but a retry is recognised by the caller's `request` and the command's name. Fields
-    /// such as a price or a salted hash may then differ between attempts. The principal must stay the same, even
-    /// without `[auth]`.
+    /// Like [`key`](Self::key), but a retry is recognised by comparing `request` (the input that the command was
+    /// built from) and the command's name. The command's fields, such as a price or a salted hash, may then differ
+    /// between attempts. The principal must be the same in every attempt, even if `[auth]` is not configured.
     ///
     /// `request` may contain a password if the key is random: only the key's hash and an HMAC of `request` are
     /// stored.
@@ -163,7 +164,8 @@ pub(super) fn positions_of(accepted: &Accepted, settlement: &Settlement) -> Posi
     positions
 }
 
-/// Decodes a typed error. An unknown rejection, say from a newer leader, becomes an untyped error with its code.
+/// Converts a refusal into a `SendError`. A rejection that does not decode as `A::Rejection`, for example one from a
+/// leader with newer code, becomes an untyped error that keeps the rejection's code.
 fn decode_refusal<A: Aggregate>(answer: Answer) -> SendError<A>
 where
     A::Rejection: DeserializeOwned,
@@ -180,7 +182,7 @@ where
     typed.unwrap_or_else(|| SendError::failed(Error::new(refusal(answer))))
 }
 
-/// The possible JSON forms of a rejection: a struct, tuple or unit variant.
+/// Returns the JSON that a rejection would have as a struct, tuple or unit variant, so that each form can be tried.
 pub(super) fn rejection_forms(code: &str, fields: &Map<String, Value>) -> Vec<Value> {
     let variant = |content| Value::Object(Map::from_iter([(code.to_owned(), content)]));
     let mut forms = vec![variant(Value::Object(fields.clone()))];
@@ -201,7 +203,7 @@ pub(super) fn decode_event<A: Aggregate>(event: &EventView) -> Result<A::Event, 
         .map_err(|mismatch| Error::unreadable_events(&mismatch.detail))
 }
 
-/// The reply to an accepted command. Pass it to a read with `after(&sent)`.
+/// The reply to an accepted command. Pass it to a read with `after(&sent)`, so that the read reflects the command.
 #[derive(Debug)]
 pub struct Sent<A> {
     accepted: Accepted,
@@ -215,9 +217,9 @@ pub struct Sent<A> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Outcome {
-    /// The aggregate's sequence number after the last of `events`.
+    /// The sequence number of the command's aggregate after the last of `events`.
     pub sequence_number: u64,
-    /// The types of the events that the effects have stored in this aggregate.
+    /// The types of the events that the effects have stored in the command's own aggregate.
     pub events: Vec<String>,
     /// The distinct rejection codes of the effects.
     pub rejections: Vec<String>,
@@ -271,8 +273,8 @@ impl<A: Aggregate> Sent<A> {
     /// The events that the command stored, in order.
     ///
     /// # Errors
-    /// When this binary cannot decode another binary's events, or the reply was stored for an HTTP request that did
-    /// not ask for event data. The events are still stored.
+    /// When another build wrote the events and this one cannot decode them, or when this is the stored reply to an
+    /// earlier HTTP request that did not ask for event data. The command has succeeded in either case.
     pub fn events(&self) -> Result<Vec<A::Event>, Error> {
         self.accepted.events.iter().map(decode_event::<A>).collect()
     }
@@ -283,7 +285,8 @@ impl<A: Aggregate> Sent<A> {
         self.settled
     }
 
-    /// How the effects ended. `None` if they are unfinished, or one ran on a leader with an older release.
+    /// The result of the command's effects. `None` if they have not finished, or if one of them ran on a leader
+    /// with an older release.
     #[must_use]
     pub fn outcome(&self) -> Option<&Outcome> {
         self.outcome.as_ref()

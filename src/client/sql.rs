@@ -60,8 +60,8 @@ impl<'a, T: DeserializeOwned> Sql<'a, T> {
         self
     }
 
-    /// Waits for `after` no longer than this, and then fails with `view-behind`. The default and the
-    /// maximum is `projections.max_wait_ms`.
+    /// Limits how long the statement waits for the writes given to `after`. On timeout it fails with `view-behind`.
+    /// `projections.max_wait_ms` is both the default and the maximum.
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.statement.wait = timeout;
         self
@@ -93,7 +93,7 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Sql<'a, T> {
 
 impl Statement<'_> {
     async fn fetch(self) -> Result<SqlRows, Error> {
-        // SQLite would bind NaN as NULL. Infinities compare correctly.
+        // Refuse NaN, which SQLite would bind as NULL. Infinities are allowed, because they compare correctly.
         let is_nan = |value: &SqlValue| matches!(value, SqlValue::Float(it) if it.is_nan());
         if let Some(at) = self.query.values.iter().position(is_nan) {
             let cause = format!("parameter {} is NaN", at + 1);

@@ -47,7 +47,8 @@ impl<'a, A: Aggregate> ReadState<'a, A> {
         self
     }
 
-    /// Justifies the read by one of `Aggregate::justifications`, whose rate limit applies.
+    /// Justifies the read with `name`, which must be one of `Aggregate::justifications`. The read counts against
+    /// that justification's rate limit.
     pub fn justified(mut self, name: &str) -> Self {
         self.read.justification = Some(name.to_owned());
         self
@@ -56,7 +57,7 @@ impl<'a, A: Aggregate> ReadState<'a, A> {
     /// The state, or `None` if the aggregate does not exist, is erased, or the id is invalid.
     ///
     /// # Errors
-    /// When the read is not justified or over its rate, or no leader answers.
+    /// When the read has no justification or exceeds its rate limit, or no leader answers.
     pub async fn optional(self) -> Result<Option<A::State>, Error> {
         let absent = [
             Code::AggregateNotFound,
@@ -73,7 +74,7 @@ impl<'a, A: Aggregate> ReadState<'a, A> {
     /// The state with its sequence number, for [`if_sequence`](super::SendCommand::if_sequence).
     ///
     /// # Errors
-    /// When there is no such aggregate, the read is not justified or over its rate, or no leader answers.
+    /// When there is no such aggregate, the read has no justification or exceeds its rate limit, or no leader answers.
     pub async fn versioned(self) -> Result<(A::State, u64), Error> {
         let view = self.read.fetch().await?;
         let state = serde_json::from_str(view.state.get())

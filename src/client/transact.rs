@@ -19,7 +19,8 @@ use super::draft::{Draft, amend};
 use super::send::{decode_event, decode_rejection, rejection_forms};
 use super::{Client, Error, IdempotencyKey, Positions, Principal};
 
-/// A transaction that is sent when it is awaited. Dropping the future does not undo it.
+/// A transaction that is sent when it is awaited. Dropping the future does not cancel a transaction that was
+/// already sent.
 #[derive(Debug)]
 #[must_use = "a transaction is sent only when it is awaited"]
 pub struct SendTransaction<'a, T> {
@@ -57,16 +58,16 @@ impl<'a, T: Transaction> SendTransaction<'a, T> {
         self
     }
 
-    /// Makes a retry safe: the same key and transaction get the stored reply. The key belongs to the first
-    /// participant.
+    /// Sets the idempotency key, which makes a retry safe: repeating the transaction with the same key returns the
+    /// stored reply. The key is stored with the transaction's first participant.
     pub fn key(mut self, key: impl Into<IdempotencyKey>) -> Self {
         amend(&mut self.draft, |it| it.set_key(key.into()));
         self
     }
 
     /// Like [`key`](Self::key), but a retry is recognised by the caller's `request` and the transaction's name, as
-    /// [for a command](super::SendCommand::key_for). Its fields may then differ between attempts, but its first
-    /// participant may not.
+    /// [for a command](super::SendCommand::key_for). The transaction's fields may then differ between attempts, but
+    /// its first participant, which stores the key, must stay the same.
     pub fn key_for<R: Serialize + ?Sized>(
         mut self,
         key: impl Into<IdempotencyKey>,
@@ -109,7 +110,8 @@ async fn submit(client: &Client, draft: Result<Draft, Error>) -> Result<Transact
     client.run(sent).await.map_err(Error::new)
 }
 
-/// Decodes a typed error. An unknown rejection, say from a newer leader, becomes an untyped error with its code.
+/// Converts a refusal into a `TransactError`. If the transaction's own rejection does not decode as `T::Rejection`,
+/// for example because the leader has newer code, it becomes an untyped error that keeps the rejection's code.
 fn decode_refusal<T: Transaction>(answer: TransactionAnswer) -> TransactError<T>
 where
     T::Rejection: DeserializeOwned,
@@ -142,7 +144,7 @@ where
 pub struct Transacted {
     position: Position,
     replayed: bool,
-    /// One for each command, in order.
+    /// One result for each command of the transaction, in order.
     results: Vec<Accepted>,
 }
 
@@ -153,7 +155,8 @@ impl Transacted {
         self.replayed
     }
 
-    /// A participant's sequence number after the transaction; `None` if it was sent no command.
+    /// The sequence number of the aggregate `id` after the transaction, or `None` if the transaction sent it no
+    /// command.
     #[must_use]
     pub fn sequence_number<A: Aggregate>(&self, id: &str) -> Option<u64> {
         let results = self.results_of(A::TYPE, id);
@@ -163,8 +166,8 @@ impl Transacted {
     /// The events that the transaction stored in a participant, in order.
     ///
     /// # Errors
-    /// When this binary cannot decode another binary's events, or they were too large to forward. The events are
-    /// still stored.
+    /// When another build wrote the events and this one cannot decode them, or when they were too large for the
+    /// leader to include in a forwarded reply. The transaction has succeeded in either case.
     pub fn events<A: Aggregate>(&self, id: &str) -> Result<Vec<A::Event>, Error> {
         let mut events = Vec::new();
         for result in self.results_of(A::TYPE, id) {
@@ -201,7 +204,8 @@ pub enum TransactError<T: Transaction> {
     /// The transaction failed, and nothing was stored.
     #[error(transparent)]
     NotApplied(Error),
-    /// The transaction may have been stored, atomically. Retry with the same idempotency key to find out.
+    /// The outcome is unknown: either all of the transaction was stored, or none of it. Retry with the same
+    /// idempotency key to find out.
     #[error(transparent)]
     Unknown(Error),
 }

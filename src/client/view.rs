@@ -33,11 +33,11 @@ pub struct ViewQuery<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Page<T> {
-    /// The rows. A page with fewer than the limit need not be the last.
+    /// The rows. There may be further pages even if this one has fewer rows than the limit.
     pub rows: Vec<T>,
     /// Pass this to [`cursor`](ViewQuery::cursor) on the same query to get the next page. `None` on the last page.
     pub next_cursor: Option<String>,
-    /// With [`count`](ViewQuery::count), the number of rows on all pages.
+    /// The number of rows on all pages together, or `None` if the query did not call [`count`](ViewQuery::count).
     pub total: Option<u64>,
     /// Whether counting stopped at its limit, so that there are more rows than `total`.
     #[serde(default)]
@@ -96,7 +96,8 @@ impl<'a> ViewQuery<'a> {
             self.matches_nothing = true;
             return self.is_null(column).is_not_null(column);
         }
-        // Prefer `[in]`, which older members also support. It cannot carry values with commas.
+        // Prefer the `[in]` operator, which nodes with older releases also support. It separates values with
+        // commas, so a value that contains one needs `[any]`.
         if !values.iter().any(|value| value.contains(',')) {
             return self.filter(column, "in", &values.join(","));
         }
@@ -141,7 +142,7 @@ impl<'a> ViewQuery<'a> {
         self.set(&format!("{column}[match]"), &words)
     }
 
-    /// Sorts by comma-separated columns; `-` before one reverses it, as in `-created,id`.
+    /// Sorts by a comma-separated list of columns. A leading `-` means descending order, as in `-created,id`.
     pub fn sort(self, columns: &str) -> Self {
         self.set("sort", &columns)
     }
@@ -161,7 +162,7 @@ impl<'a> ViewQuery<'a> {
         self.set("cursor", &cursor)
     }
 
-    /// Asks for [`total`](Page::total).
+    /// Also counts the matching rows on all pages, and returns the count in [`total`](Page::total).
     pub fn count(mut self) -> Self {
         self.counts = true;
         self.set("page[count]", &true)
@@ -172,7 +173,7 @@ impl<'a> ViewQuery<'a> {
         (columns.into_iter()).fold(self, |query, column| query.append("page[fields]", &column))
     }
 
-    /// Adds a field named `link` to each row: the linked row, or null.
+    /// Follows the view's link named `link`. Each row gets a field of that name, which holds the linked row or null.
     pub fn with(self, link: &str) -> Self {
         self.append("page[with]", &link)
     }
@@ -183,22 +184,22 @@ impl<'a> ViewQuery<'a> {
         self
     }
 
-    /// Waits for `after` no longer than this, and then fails with `view-behind`. The default and the
-    /// maximum is `projections.max_wait_ms`.
+    /// Limits how long the query waits for the writes given to `after`. On timeout it fails with `view-behind`.
+    /// `projections.max_wait_ms` is both the default and the maximum.
     pub fn wait(mut self, timeout: Duration) -> Self {
         self.wait = timeout;
         self
     }
 
-    /// Fails with `view-behind` if the answer may be older than this, or the view has dead letters.
+    /// Makes the query fail with `view-behind` if the view may lag by more than `lag`, or has dead letters.
     pub fn max_lag(mut self, lag: Duration) -> Self {
         let millis = u32::try_from(lag.as_millis()).unwrap_or(u32::MAX);
         self.headers = vec![("phalanx-max-lag", format!("{millis}ms"))];
         self
     }
 
-    /// Reads all matching rows, or one page with a `limit`, as CSV with a header line. Text that a spreadsheet could
-    /// read as a formula is escaped with `'`.
+    /// Reads the matching rows as CSV with a header line: all of them, or one page if `limit` was called. Text that
+    /// a spreadsheet could read as a formula is escaped with `'`.
     ///
     /// # Errors
     /// As [`page`](Self::page), or when the result exceeds 32 MiB.
@@ -244,7 +245,7 @@ impl<'a> ViewQuery<'a> {
         serde_json::from_slice(&body).map_err(row_decode_error)
     }
 
-    /// Reads the row with this key. Combine it only with `after` and `wait`.
+    /// Reads the row with this key, if there is one. Of the query's options, use only `after` and `wait` with this.
     ///
     /// # Errors
     /// As [`page`](Self::page).
@@ -256,7 +257,7 @@ impl<'a> ViewQuery<'a> {
     }
 
     async fn fetch_row(self, key: &str) -> Result<Option<Value>, Error> {
-        // An empty key has no URL path.
+        // An empty key cannot be written as a URL path segment, so treat the row as missing.
         if key.is_empty() {
             return Ok(None);
         }
@@ -308,7 +309,7 @@ impl<'a> ViewQuery<'a> {
         self
     }
 
-    /// Adds to a comma-separated list.
+    /// Appends `item` to the comma-separated list in the query parameter `name`, and adds the parameter if it is new.
     fn append(mut self, name: &str, item: &dyn Display) -> Self {
         if let Some((_, list)) = self.pairs.iter_mut().find(|(known, _)| known == name) {
             *list = format!("{list},{item}");

@@ -51,7 +51,8 @@ pub struct NodeBuilder {
     refused_publication: Option<PublicationError>,
     refused_inbox: Option<InboxError>,
     validates_commands: bool,
-    /// Whether the samples were requested. They are added last, because the settings may disable them.
+    /// Whether `samples` was called. The samples are registered only later, once it is known whether the settings
+    /// disable them.
     wants_samples: bool,
     has_samples: bool,
     pub(crate) engines: EngineOptions,
@@ -61,7 +62,7 @@ pub struct NodeBuilder {
     settings_file: Option<Box<SettingsFile>>,
     /// The `check-config` warnings, reported by `phalanx doctor`.
     pub(crate) settings_warnings: Vec<String>,
-    /// Hash of the `phalanx dev` token, which may deploy regardless of the policy.
+    /// Hash of the `phalanx dev` token, whose holder may deploy modules regardless of the policy.
     deployer: Option<[u8; 32]>,
 }
 
@@ -87,8 +88,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds effects to the events of `A` without changing `A`. `hook` is called like [`Aggregate::effects`],
-    /// for newly decided events only. `name` is the namespace of its timers.
+    /// Adds effects to the events of `A` without changing `A`. `hook` is called like [`Aggregate::effects`]: only for
+    /// newly decided events, not on replay. `name` is the namespace of the timers that the hook sets.
     #[must_use]
     pub fn reactor<A: Aggregate>(
         mut self,
@@ -99,10 +100,12 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds the handler that runs for each [`Effects::call`] with a `C`, on the leader of the caller's shard.
+    /// Adds the handler for calls of type `C`, which aggregates request with [`Effects::call`]. It runs on the leader
+    /// of the requesting aggregate's shard.
     ///
-    /// The handler runs at least once, so pass [`Attempt::key`] to the provider. Timeouts, panics and errors
-    /// other than [`CallError::rejected`] are retried. `[calls.NAME]` sets its limits.
+    /// The handler may run more than once for a call, so pass [`Attempt::key`] to the called service as an
+    /// idempotency key. Timeouts, panics and errors other than [`CallError::rejected`] are retried. The settings
+    /// section `[calls.NAME]` sets the handler's limits.
     #[must_use]
     pub fn call<C, F>(mut self, handler: impl Fn(C, Attempt) -> F + Send + Sync + 'static) -> Self
     where
@@ -123,9 +126,11 @@ impl NodeBuilder {
         }
     }
 
-    /// Validates client commands against their JSON Schema, such as `#[schemars(range(max = 99))]`. Violations
-    /// get 400 with a JSON pointer. Applies to all types and transactions, whenever they are added. Effects are
-    /// not checked, and a retry still gets its stored reply.
+    /// Validates client commands against the constraints in their JSON Schema, such as
+    /// `#[schemars(range(max = 99))]`. An invalid command gets status 400 with a JSON pointer to the invalid field.
+    ///
+    /// Applies to all types and transactions, whether added before or after this call. Commands that effects send
+    /// are not validated, and a retry of a stored command still gets its stored reply.
     #[must_use]
     pub fn validate_commands(mut self) -> Self {
         self.validates_commands = true;
@@ -183,16 +188,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Adds the sample aggregates of the stock node, with their transaction, views, publications and inbox.
+    /// Adds the sample aggregates of the `phalanx` binary, with their transaction, views, publications and inbox.
     /// A publication of your own that is named `erasures` replaces the sample of that name. The setting
-    /// `modules.samples = false` leaves them out.
+    /// `modules.samples = false` leaves out all samples.
     #[must_use]
     pub fn samples(mut self) -> Self {
         self.wants_samples = true;
         self
     }
 
-    /// Makes the node that `phalanx dev` runs.
+    /// Configures the node for `phalanx dev`: it has no samples, and `token` may deploy modules.
     pub(crate) fn for_development(mut self, token: &str) -> Self {
         self.deployer = Some(phalanx_auth::policy::digest(token.as_bytes()));
         self.extra.modules.samples = false;

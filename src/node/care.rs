@@ -1,5 +1,5 @@
-//! Background maintenance of the data directory: scrubbing, purging, snapshots, spare space, copied directories and
-//! the restart that rebuilds an index.
+//! Background maintenance of the data directory: scrubbing, purging, refreshing snapshots, reserving disk space,
+//! catching up after the directory was copied, and restarting to rebuild an index.
 
 pub(super) mod ballast;
 pub(super) mod clock_file;

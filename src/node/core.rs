@@ -1,5 +1,5 @@
-//! The part of a node without sockets or files of its own: shards, Raft groups, routing and the
-//! cluster manager, on top of a journal, a clock and a peer transport.
+//! The core of a node: shards, Raft groups, routing and the cluster manager. It opens no sockets or files itself,
+//! and does all I/O through a journal, a clock and a peer transport.
 //!
 //! A real node supplies RocksDB and the network, and adds HTTP. The simulation runs the same code
 //! on a simulated disk, clock and network; the core cannot tell them apart.
@@ -73,13 +73,13 @@ pub struct CoreDeps {
 /// A node's shards, Raft groups, routing and cluster manager.
 #[derive(Debug)]
 pub struct Core {
-    /// The aggregates that this node leads.
+    /// Direct access to the aggregates of the shards that this node leads.
     pub model: CommandModel,
     /// Routes requests to any aggregate in the cluster.
     pub router: Router,
     /// The cluster manager: members, shards and leaders.
     pub steward: Arc<ClusterManager>,
-    /// The committed events of all shards, once [`ClusterFeed::run`] runs.
+    /// The committed events of all shards. The caller must run [`ClusterFeed::run`] to keep it up to date.
     pub feed: ClusterFeed,
     /// Reads any aggregate's records from a replica.
     pub streams: ClusterStreams,
@@ -87,14 +87,14 @@ pub struct Core {
     pub queries: Queries,
     /// The shards of this node.
     pub shards: Vec<ShardHandle>,
-    /// This node's Raft groups, which change at run time.
+    /// This node's Raft groups. Groups are added and removed while the node runs.
     pub groups: Arc<RaftCalls>,
     /// Tasks that run until they are aborted.
     pub background: Vec<JoinHandle<()>>,
 }
 
 impl Core {
-    /// Starts every shard. Needs a runtime; leaders are found later.
+    /// Starts every shard, and returns without waiting for leader elections. Must be called in a Tokio runtime.
     ///
     /// # Errors
     /// When a shard's actor cannot be started.
@@ -158,8 +158,8 @@ impl Core {
         let (consent, consented) = watch::channel(alone && guard.is_none());
         if !alone {
             deps.journal.gate_formats();
-            // A starting Raft group reads old entries before it knows its voters. Assume other replicas exist, so
-            // that damage disables only that shard instead of failing startup.
+            // A starting Raft group reads old entries before it knows whether it has other voters. Assume that it
+            // has, so that a damaged entry disables only that shard instead of failing the node's startup.
             for shard in 0..settings.cluster.shards {
                 deps.journal.set_replaceable(shard, true);
             }
@@ -298,7 +298,8 @@ impl Core {
         })
     }
 
-    /// Starts the purge of this node's replicas, which slows down for commands and for readers of `views`.
+    /// Starts purging erased data from this node's replicas. The purge is throttled while commands are in flight or
+    /// `views` are being read.
     pub(super) fn start_replica_purge(
         &mut self,
         extra: &ExtraSettings,
@@ -346,8 +347,8 @@ fn spawn_cluster_tasks(
         extra.cluster.leader_zones.clone(),
     );
     vec![
-        // Run both in one task. Each writes the membership to disk, so as separate tasks they could block two
-        // threads on a slow disk.
+        // Run the pings and the membership sync in one task. Each writes the membership to disk, so as separate
+        // tasks they could block two threads on a slow disk.
         tasks.spawn(
             "membership",
             join(manager().ping(lease, key_lifetime), follow).map(drop),
@@ -370,7 +371,7 @@ fn query_limits(settings: &Settings) -> QueryLimits {
     }
 }
 
-/// Every shard of this node.
+/// The result of `start_shards`: the shards' handles, their Raft groups and their background tasks.
 #[derive(Default)]
 struct Started {
     shards: Vec<ShardHandle>,
@@ -400,7 +401,7 @@ async fn start_shards(
         proposals_in_flight: settings.raft.proposals_in_flight,
     };
     for (shard, replicas) in (0..).zip(placed) {
-        // Start a group even without a local replica: one may move here.
+        // Start a Raft group even if the shard has no replica on this node, because one may be moved here later.
         let group = if holds_replicas {
             Some(starter.start(shard, replicas).await)
         } else {
@@ -432,8 +433,8 @@ async fn start_shards(
     Ok(started)
 }
 
-/// Refuses to drop the role `command` from a node that may have acknowledged entries: its shards would silently lose
-/// a replica.
+/// Checks a node that lacks the role `command`. Fails if the node may have acknowledged log entries earlier, because
+/// those shards would silently lose a replica.
 fn check_no_replicas(settings: &Settings, deps: &CoreDeps) -> Result<(), NodeError> {
     let refused = |what: String| Err(NodeError::HoldsCopies { what });
     if deps.roster.founders().contains(&settings.node.id) {
@@ -453,8 +454,9 @@ const DAMAGED_REPLICAS: &str = "phalanx_damaged_replicas";
 /// How often to poll for damage that reads have found.
 const HEALTH_CHECK_INTERVAL: Duration = GRANULARITY;
 
-/// Takes shards with damaged storage out of service, which `/readyz` reports. Their Raft group keeps running if this
-/// node is one of several voters, since the quorum may need it. Also updates the in-flight gauge.
+/// Takes shards with damaged storage out of service, which `/readyz` reports. Such a shard's Raft group keeps running
+/// if this node is one of several voters, since the quorum may need its vote. Also updates the gauges of damaged
+/// replicas and of requests in flight.
 async fn watch_health(
     journal: Journal,
     services: Arc<Services>,
@@ -479,7 +481,8 @@ async fn watch_health(
                 tracing::error!(shard = handle.shard(), %error, "the shard is refused: this node will not serve it");
                 handle.refuse(error.to_string());
             }
-            // Shut down first: other code assumes that a group missing from `groups` has stopped.
+            // Shut the group down before removing it: other code assumes that a group missing from `groups` has
+            // stopped.
             if let Some(group) = groups.get(handle.shard())
                 && !group.is_one_of_several_voters()
             {

@@ -58,15 +58,15 @@ pub enum NodeError {
          list at least one in [[cluster.peers]]"
     )]
     NobodyToJoin,
-    /// A joining node's data directory already holds a separate cluster. The node would appear to be a
-    /// member while writing its own history.
+    /// A joining node's data directory already holds a separate cluster. If the node started, it would appear to be
+    /// a member while writing its own history.
     #[error(
         "cluster.bootstrap = false makes this node wait to be added to a cluster, but its data directory already \
          holds a cluster of its own, because the node was once started alone. To join its peers, set node.data_dir \
          to an empty directory; to keep this data and have the peers join this node, set cluster.bootstrap = true"
     )]
     FoundedAlone,
-    /// The certificates for other members cannot be used.
+    /// The TLS certificates for connections between members cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The data directory cannot be used.
@@ -114,7 +114,7 @@ pub enum NodeError {
         /// The evidence that it holds replicas.
         what: String,
     },
-    /// The grace period was too short.
+    /// Requests were still in flight when the shutdown's grace period ended.
     #[error("{count} requests were still in flight after node.shutdown_grace_ms")]
     Unfinished {
         /// The number of unfinished requests.

@@ -1,7 +1,8 @@
 //! Upgrades this node's data format once every other member is known to support the new one.
 //!
-//! Each member decides locally, so older members never have to read a record of the decision. A member
-//! also upgrades when it receives a record in the new format. After upgrading, it refuses older peers.
+//! Each member decides for itself. The decision is not written to the log, where older members would have to read it.
+//! A member also upgrades when it receives a record in the new format. After upgrading, it refuses peers that do not
+//! support that format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ pub(super) async fn watch(
                 protocols.insert(peer, protocol);
             }
         }
-        // Until it receives the membership, a joining node knows only its configured peers.
+        // Wait for the membership. Until then, a joining node knows only its configured peers, and could overlook
+        // an older member.
         let Some(heard) = member_cache.heard() else {
             continue;
         };

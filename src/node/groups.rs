@@ -19,8 +19,9 @@ use phalanx_net::status::{FollowerView, LogEnd, MembershipChangeOutcome, ShardVi
 use phalanx_net::{NodeId, metrics};
 use phalanx_replication::group::service::RaftCalls;
 
-/// A leader abandons its pending commits after this many quorum timeouts. It waits that long because followers with
-/// stalled disks may be silent for more than a lease, and then acknowledge everything.
+/// A leader that has not heard from a quorum for this many times `quorum_timeout` fails the requests that wait for a
+/// commit. It waits that long because followers with stalled disks may be silent for more than a lease, and then
+/// acknowledge everything.
 const ABANDON_TIMEOUT_FACTOR: u32 = 5;
 const MONITOR_INTERVAL: Duration = GRANULARITY;
 /// The disk counts as stalled once a committed entry stays unsynced for this many `MONITOR_INTERVAL`s. During a stall
@@ -31,7 +32,7 @@ const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
 const SLOW_SYNC_WARNING: &str = "a disk sync is hanging: this node acknowledges no writes meanwhile, so the cluster \
     may not tolerate another node failure; check the device and the kernel log";
 
-/// This node's shards. A shard with unusable storage may have no Raft group.
+/// This node's shards and their Raft groups. A shard with unusable storage may have no Raft group.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeGroups {
     shards: Arc<[ShardHandle]>,
@@ -123,7 +124,7 @@ impl NodeGroups {
                     *disk_stall = DiskStall::default();
                     continue;
                 };
-                // `is_behind` only tracks the catch-up after startup.
+                // `is_behind` is set only at startup, so a replica that falls behind later is not marked again.
                 if self.leaders.is_behind(handle.shard()) && group.has_caught_up() {
                     self.leaders.set_behind(handle.shard(), false);
                 }
@@ -174,8 +175,9 @@ impl DiskStall {
     }
 }
 
-/// Counts the monitoring rounds in which a replica's log did not grow and was not known to be up to date. Being able
-/// to reach the leader is not enough, because the link back from it or the local disk may have failed.
+/// Counts the monitoring rounds in which a replica's log did not grow and was not known to be up to date. Checking
+/// that the leader is reachable would not detect every stall: the link from the leader, or the local disk, may have
+/// failed.
 #[derive(Debug, Clone, Default)]
 struct ReplicaStall {
     synced: Option<u64>,
@@ -197,8 +199,8 @@ impl ReplicaStall {
     }
 }
 
-/// Each peer's largest replica lag, in entries. A peer that no longer follows this node stays listed with 0, or its
-/// gauge would keep its last value.
+/// For each peer, the largest lag of its replicas, in log entries. A peer that no longer follows this node stays in
+/// the map with 0, because its gauge would otherwise keep its last value.
 #[derive(Debug, Default)]
 struct Lags(BTreeMap<NodeId, u64>);
 

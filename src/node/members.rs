@@ -63,7 +63,7 @@ impl Members {
     }
 }
 
-/// Whether the node bootstraps with no known or configured peers.
+/// Whether the node is a single-node cluster: `cluster.bootstrap` is set, and it has no known or configured peers.
 pub(crate) fn is_alone(settings: &Settings, member_cache: &MembershipCache) -> bool {
     let cluster = &settings.cluster;
     cluster.bootstrap && cluster.peers.is_empty() && member_cache.members().len() <= 1
@@ -81,7 +81,7 @@ pub(crate) fn timeline(settings: &Settings, journal: &Journal) -> Result<Timelin
     })
 }
 
-/// Opens the membership cache. A new data directory records the initial members.
+/// Opens the membership cache. If the data directory is new, this records the initial members in it.
 pub(crate) fn member_cache(
     settings: &Settings,
     journal: &Journal,
@@ -156,7 +156,7 @@ pub(crate) fn connect(
     })
 }
 
-/// The members of the config file and their addresses, this node included.
+/// The addresses of this node and of the peers in `[[cluster.peers]]`, by node id.
 pub(super) fn addresses(settings: &Settings) -> BTreeMap<NodeId, String> {
     let cluster = &settings.cluster;
     let mut all: BTreeMap<NodeId, String> = cluster

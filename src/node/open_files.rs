@@ -1,7 +1,7 @@
 //! Determines the process's open-file limit and the share available to client connections.
 //!
-//! Invariant: connections never take the descriptors that the journal needs for its next table;
-//! without one the journal would fail and stop the node.
+//! Invariant: connections never take the file descriptors that the journal needs. If the journal could not open a new
+//! RocksDB table file, it would fail and stop the node.
 
 use phalanx_base::settings::Settings;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -16,8 +16,8 @@ const OTHER_FILES: u64 = 128;
 /// Clients always get at least this many file descriptors, or the node would be useless.
 const MIN_CLIENT_FILES: usize = 16;
 
-/// Raises the soft limit, and returns the client connection limit: `http.max_connections`, or fewer if descriptors
-/// are short.
+/// Raises the soft limit of open files, and returns how many client connections to allow: `http.max_connections`, or
+/// fewer if there are not enough file descriptors.
 pub(crate) fn connections(settings: &Settings) -> usize {
     let wanted = settings.http.max_connections;
     let Some(limit) = raise_limit() else {
@@ -36,7 +36,7 @@ pub(crate) fn connections(settings: &Settings) -> usize {
     room
 }
 
-/// Raises the soft limit to the hard limit, and returns the one in effect; `None` if unlimited.
+/// Raises the soft limit of open files to the hard limit. Returns the limit that then applies, or `None` if unlimited.
 fn raise_limit() -> Option<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {

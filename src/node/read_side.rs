@@ -45,7 +45,7 @@ pub(crate) struct ReadSideDeps {
     pub(crate) projections: ProjectionDeps,
 }
 
-/// Deletes the read models of a data directory that no node is serving from.
+/// Deletes the SQLite files of all view stores. No node may be running on the data directory.
 pub(super) fn remove_files(data_dir: &std::path::Path) -> std::io::Result<()> {
     files::remove_sqlite(data_dir, &BTreeSet::new())
 }
@@ -60,7 +60,7 @@ pub(crate) fn feed(core: &Core, journal: &Journal) -> Arc<dyn Feed> {
     Held::new(&core.model, feed)
 }
 
-/// The records of any aggregate.
+/// Returns a reader for the records of any aggregate in the cluster.
 pub(crate) fn streams(core: &Core) -> Arc<dyn Streams> {
     let streams: Arc<dyn Streams> = Arc::new(core.streams.clone());
     Held::new(&core.model, streams)
@@ -88,7 +88,8 @@ pub(crate) fn describes_views(settings: &Settings) -> bool {
     settings.projections.enabled || !settings.node.has(Role::Query)
 }
 
-/// In a copied data directory, discards read models that are ahead of the journal. Call it before any shard runs.
+/// If the data directory is a copy, discards the read models that are ahead of the journal. Call this before any
+/// shard starts.
 pub(crate) async fn check_copy(settings: &Settings, journal: &Journal) -> Result<(), NodeError> {
     if !journal.is_copy() {
         return Ok(());

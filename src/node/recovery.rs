@@ -1,7 +1,7 @@
-//! Turns a survivor's data directory into a cluster of one, after the quorum is gone for good.
+//! Turns a surviving node's data directory into a single-node cluster, after the quorum is permanently lost.
 //!
-//! Each shard takes the longest log among the surviving directories. All other members are given up, and a new
-//! timeline starts, because the lost nodes may have acknowledged later positions.
+//! Each shard takes the longest log among the surviving directories. All other members are removed. A new timeline
+//! starts, so that positions which only the lost nodes acknowledged are never reused.
 //!
 //! Invariants: planning changes no replica, and other survivors' directories are only read. The former members
 //! are locked out before any log is rewritten. An interrupted recovery can be repeated.
@@ -32,7 +32,7 @@ use super::{members, read_side};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Receives the current step and its completed fraction.
+/// A progress callback. It gets a description of the current step, and the fraction of that step that is done.
 pub(crate) type Progress<'a> = &'a mut dyn FnMut(&str, f64);
 
 /// Why a recovery was refused or failed.
@@ -93,7 +93,7 @@ pub(crate) struct Choice {
     source: Option<usize>,
 }
 
-/// A planned recovery. It holds the locks of all directories.
+/// A planned recovery. It keeps the data directories of this node and of the other survivors locked.
 #[derive(Debug)]
 pub(crate) struct Recovery {
     pub(crate) node: NodeId,
@@ -163,9 +163,9 @@ impl Recovery {
         }
     }
 
-    /// Rejects sealed replicas and standby replicas, because seals and standby registrations are tied to the old
-    /// timeline. A promoted standby is accepted: it holds all the data copied before its promotion, so its
-    /// predecessor timelines stay valid.
+    /// Fails if a chosen replica is sealed or belongs to a standby, because seals and standby registrations refer to
+    /// the timeline that the recovery ends. The replica of a promoted standby is accepted: it holds all the data
+    /// that was copied before the promotion, so the timelines that the standby succeeded stay valid.
     fn require_serving(&self) -> Result<(), RecoveryError> {
         let may_be_standby = self.timeline()? >= Some(STANDBY_GAP);
         for (shard, Choice { replica, .. }) in (0..).zip(&self.choices) {
@@ -201,8 +201,8 @@ impl Recovery {
         }
     }
 
-    /// A shard's readable replicas, the local one last. If there are several, each is read in full, so a damaged
-    /// replica cannot displace an intact one.
+    /// Returns a shard's readable replicas, with the local one last. If there are several, each is read in full to
+    /// find damage, so that a damaged replica is not chosen over an intact one.
     fn candidates(&self, shard: ShardId, progress: &mut dyn FnMut(f64)) -> Vec<Choice> {
         let mut inspect = |node: NodeId, journal: &Journal, reads_all: bool| {
             let found = recovery::inspect(journal, shard, reads_all, progress);
@@ -230,8 +230,8 @@ impl Recovery {
         all
     }
 
-    /// The replicas' timeline. `None` if an interrupted recovery already started a new one, or after
-    /// `restore --drill`, which writes no backup.
+    /// The timeline that the surviving replicas are on. `None` if an interrupted recovery has already started a new
+    /// one, or if the directory comes from `restore --drill` and so writes no backup.
     pub(crate) fn timeline(&self) -> Result<Option<u64>, RecoveryError> {
         if MembershipCache::is_isolated(&self.data_dir) {
             return Ok(None);
@@ -292,8 +292,9 @@ impl Recovery {
     }
 }
 
-/// Picks the replica to continue from. A log that is shorter than every voter's counts as stale. Prefers logs
-/// that are not stale, then intact ones, then the longest. Ties go to the last candidate.
+/// Picks the replica that the shard continues from. Prefers replicas that are not stale, then intact ones, then the
+/// longest log. Ties go to the last candidate. If any candidate was a voter, a replica counts as stale only if its log
+/// is shorter than that of every such voter.
 fn best(mut candidates: Vec<Choice>) -> Option<Choice> {
     let voters = candidates.iter().filter(|choice| !choice.is_stale);
     if let Some(shortest) = voters.map(|choice| choice.replica.end).min() {

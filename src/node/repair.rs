@@ -1,12 +1,13 @@
 //! Replaces this node's corrupt replicas, provided that other members have healthy ones.
 //!
-//! A corrupt replica must not be repaired in place, or emptied while its group still counts it:
-//! entries that it acknowledged could be lost. So it is treated like a replica that moves. The
-//! rebalancer removes it from its group, which ends the group here; then it is discarded, and a new, blank group starts
-//! and catches up like a new member. Discarding waits until the shard's leader shows that it no
-//! longer counts this node ([`ClusterManager::discardable`]). Repeated repairs back off, because a
-//! disk that corrupts everything should not hold replicas. `moved` discards intact replicas in
-//! the same way once they have moved to other nodes.
+//! A corrupt replica must not be repaired in place, or emptied while it is still a member of its Raft group, because
+//! entries that it acknowledged could be lost. So it is treated like a replica that moves to another node. The
+//! rebalancer removes it from the group, which stops the group on this node. Once the shard's leader confirms the
+//! removal ([`ClusterManager::discardable`]), the replica is discarded. A new, blank group then starts and catches up
+//! like a new member.
+//!
+//! Repeated repairs back off, because a disk that corrupts everything should not hold replicas. The module `moved`
+//! discards intact replicas in the same way once they have moved to other nodes.
 //!
 //! Invariant: a replica is discarded only after its group has stopped, and written again only after
 //! it is completely deleted.
@@ -46,7 +47,7 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(3600);
 /// The progress of a replica's repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Waiting to be removed from the Raft group, and for the backoff.
+    /// The replica waits until it is removed from its Raft group and the backoff delay has passed.
     Waiting,
     /// The replica was discarded, and no new Raft group has started yet.
     Empty,
@@ -245,7 +246,7 @@ impl Repair {
         }
     }
 
-    /// Starts a group for each discarded replica. It learns its membership from the leader.
+    /// Starts a blank Raft group for each discarded replica. The group learns its membership from the leader.
     async fn start_new_groups(&mut self) {
         for shard in self.shards_at(Stage::Empty) {
             if self.start_group(shard).await {
@@ -299,8 +300,8 @@ impl Repair {
         let group = self.groups.get(shard)?;
         let view = group.view(handle_of(&self.shards, shard)?);
         if !group.has_replica() {
-            // This node may already be a learner: while catching up, it first replays old memberships that
-            // may not include it.
+            // If the log has entries, this node is a learner even though the group's membership omits it: while
+            // catching up, it first replays old memberships that may not include it.
             return view.last_log_index.map(|_| Stage::Learning);
         }
         let counts = view.voters.contains(&self.manager.me());

@@ -53,8 +53,8 @@ impl Routing {
             .into_iter()
             .map(|group| tasks.spawn("leader-report", group.report(Arc::clone(&leaders))))
             .collect();
-        // Followers answer every heartbeat, so the leader can use their election timeout to detect
-        // a lost quorum.
+        // Followers answer every heartbeat, so a leader that hears from no quorum for a whole election timeout
+        // has lost its quorum.
         let quorum_timeout = Duration::from_millis(settings.raft.election_timeout_max_ms);
         let router = if members::is_alone(settings, &member_cache) {
             // Idempotency keys expire by the slowest member's clock. Without peers, that is this node's own
@@ -100,7 +100,8 @@ impl Routing {
 fn first_voters(settings: &Settings, member_cache: &MembershipCache) -> Vec<Vec<NodeId>> {
     let mut placed = members::founding_placement(settings, member_cache);
     if member_cache.heard().is_some() {
-        // Replicas may have moved since bootstrap.
+        // This node has learnt the membership before, so it is past bootstrap and replicas may have moved.
+        // Assume no voters.
         placed.fill(Vec::new());
     }
     placed

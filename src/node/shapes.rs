@@ -1,7 +1,7 @@
 //! Prevents a node from decoding events with a different shape (fields and types) than they were stored with.
 //!
-//! The shape catalog is replicated (`log`) and cached on each node (`file`). A node serves at once if its binary's
-//! shapes are cached. Otherwise it first checks them against the replicated catalog.
+//! The catalog of shapes is replicated (module `log`) and cached on each node (module `file`). A node serves at once
+//! if the cached catalog has all of its binary's shapes. Otherwise it first checks them against the replicated catalog.
 //!
 //! Invariant: once a catalog exists, a binary's shapes are recorded in it before that binary stores an event.
 
@@ -69,11 +69,12 @@ pub(super) struct ShapeCheck {
 }
 
 impl ShapeCheck {
-    /// Checks this binary's event shapes against the cached catalog. If that is inconclusive, blocks the
-    /// compiled-in aggregate types.
+    /// Checks this binary's event shapes against the cached catalog. If the cache lacks some of them and the
+    /// replicated catalog must decide, the compiled-in aggregate types are blocked until `run` has checked that.
     ///
-    /// A node with no peers and no backup keeps the catalog only in the cache file, unless its events need
-    /// translation. Writing the catalog to the log would change the node's positions and data format.
+    /// A node with no peers and no backup keeps the catalog only in the cache file, unless its stored events need
+    /// translation to the current shapes. Writing the catalog to the log would shift the positions of later events,
+    /// and raise the data format.
     pub(super) fn begin(
         settings: &Settings,
         shapes: &Shapes,
@@ -120,7 +121,8 @@ impl ShapeCheck {
             return Ok(());
         }
         loop {
-            // Read the cluster's role before the catalog, so that the catalog is never the older of the two.
+            // Read the cluster's role before `attempt` reads the catalog. If the role says that a standby has
+            // caught up, the catalog then includes what the standby copied.
             let role = timeline.role();
             match self.attempt(&router, &journal, &*peers, &role).await {
                 Ok(Ok(())) => return Ok(()),
@@ -210,7 +212,7 @@ impl ShapeCheck {
     }
 }
 
-/// Reads a stopped node's catalog, merging its log's version, if any, with its cache file.
+/// Reads a stopped node's catalog of event shapes. It merges the catalog in the log, if any, with the cache file.
 pub(crate) fn in_directory(
     data_dir: &Path,
     journal: &Journal,

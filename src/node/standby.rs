@@ -23,18 +23,19 @@ use super::{NodeFailure, members};
 const MAX_VIEW_LAG_EVENTS: u64 = 10_000;
 const PURGE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a node knows of its cluster before it connects.
+/// What a node knows of its cluster's timeline and standby role before it connects to its peers.
 #[derive(Debug)]
 pub(super) struct Prepared {
     pub(super) timeline: Timeline,
-    /// The store in `standby.from`.
+    /// The source cluster's backup store, if `standby.from` names one.
     pub(super) source_store: Option<Store>,
-    /// False if `[standby]` was added to an ordinary cluster, which must go on serving.
+    /// Whether the cluster may be a standby. It is `false` without `[standby]`, and also if `[standby]` was added to
+    /// an existing ordinary cluster, which must go on serving.
     pub(super) may_be_standby: bool,
 }
 
-/// Opens the timeline and loads the cluster's role. A node that bootstraps a standby first registers it in
-/// the source's backup.
+/// Opens the timeline and loads the cluster's role. If this node is bootstrapping a standby cluster, it first
+/// registers that standby in the source cluster's backup.
 pub(super) async fn prepare(
     settings: &Settings,
     standby: &StandbySettings,

@@ -1,8 +1,7 @@
-//! Starts Raft groups, at node startup and later to replace a stopped group. Corrupt storage is
-//! rejected.
+//! Starts Raft groups, at node startup and later to replace a stopped group. No group is started on corrupt storage.
 //!
-//! Invariant: only an initial member with an empty log bootstraps a group, and only once the
-//! initial members agree. A node given no initial replicas waits for the shard's leader.
+//! Invariant: only an initial member with an empty log bootstraps a group, and only once the initial members have
+//! agreed to bootstrap. A group that is started without initial voters waits for the shard's leader to contact it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

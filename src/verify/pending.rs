@@ -1,4 +1,5 @@
-//! Checks that the commands which an aggregate has yet to send still parse: they are stored data too.
+//! Checks that this binary can still parse the commands that an aggregate has yet to send. Like events, they are
+//! stored, and may have been written by an older binary.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use phalanx_journal::{EffectRange, Journal};
 /// The maximum number of failures to list per aggregate. The rest are only counted.
 const MAX_NAMED: usize = 10;
 
-/// Names the aggregate's pending commands that do not parse; `None` if all do.
+/// Returns a description of the aggregate's pending commands that do not parse, or `None` if all of them parse.
 pub(super) fn check(
     journal: &Journal,
     types: &TypeRegistry,

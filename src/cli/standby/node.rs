@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::cli::client::{self, RequestError};
 
-/// More than twice a node's default request timeout, because a request has two steps: making a change and reading the
-/// status.
+/// More than twice a node's default request timeout, because the node handles a request in two steps:
+/// it makes the change, and then reads its status.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Kept short, because both clusters may be unavailable while a step of the switchover is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -20,15 +20,15 @@ pub(super) struct Node<'a> {
     url: &'a str,
     /// Overrides the process-wide token for all requests except [`Self::forget`].
     authorization: Option<HeaderValue>,
-    /// How long each request is repeated after a transient failure.
+    /// For how long a request is retried while its failures are transient.
     retry_for: Duration,
-    /// Whether the node has ever responded. Until it has, a failed connection suggests a wrong
+    /// Whether a request to the node has ever succeeded. Until then, a failed connection suggests a wrong
     /// address rather than a restart.
     has_answered: Cell<bool>,
 }
 
 impl<'a> Node<'a> {
-    /// Sends each request once.
+    /// Creates a client that does not retry.
     pub(super) fn new(url: &'a str) -> Self {
         Self::with_retries(url, None, Duration::ZERO)
     }

@@ -1,7 +1,7 @@
-//! `phalanx standby promote`: the steps of a planned switch, and the promotion after a lost source.
+//! `phalanx standby promote`: makes a standby serve clients, either in a planned switch or after its source is lost.
 //!
-//! All state is in the clusters, so a rerun resumes the switch. Invariant: the source is sealed only after a dry run
-//! has passed on both clusters, and this command never unseals it.
+//! The command keeps no state outside the two clusters, so running it again resumes the switch. Invariant: the source
+//! is sealed only after a dry run has passed on both clusters, and this command never unseals it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -167,7 +167,7 @@ impl Promotion {
         self.target.refused(url, error)
     }
 
-    /// Reports a failure during or after sealing, and how to finish or cancel.
+    /// Reports a failure during or after sealing the source, and tells the user how to finish or cancel the switch.
     fn interrupted(&self, source: &Node<'_>, asked: &Node<'_>, error: &RequestError) -> ExitCode {
         let code = self.refused(asked, error);
         let problem = refusal::problem(error).unwrap_or_default();

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Error, ViewQuery, row_decode_error};
 
-/// A span of local time.
+/// The unit of local time by which `Grouping::by_time` groups rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bucket {
@@ -37,7 +37,8 @@ pub struct Grouping(Vec<(&'static str, String)>);
 impl Grouping {
     /// Groups by a column, or by a list column's items. Up to three columns can be combined.
     ///
-    /// A column of a link is written as `customer.country`, here as well as in measures and filters.
+    /// To use a column of a linked row, write `link.column`, as in `customer.country`. This also works in filters
+    /// and in computed values such as `sum`.
     pub fn by(self, column: &str) -> Self {
         self.with("group[by]", column.to_owned())
     }
@@ -94,7 +95,7 @@ impl Grouping {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[non_exhaustive]
 pub struct Groups<B> {
-    /// The groups, each computed over all its rows.
+    /// The groups. The values of each cover all of its rows, even if the list of groups is truncated.
     pub groups: Vec<Group<B>>,
     /// Whether groups were omitted because of the limit.
     pub truncated: bool,
@@ -102,11 +103,12 @@ pub struct Groups<B> {
     pub lag: ViewLag,
 }
 
-/// One group. Its maps are keyed by column. Where no row has a value, `distinct` holds 0 and the others hold null.
+/// One group of rows. The maps are keyed by column name. If a column is null in all of the group's rows, its entry is
+/// 0 in `distinct` and null in the other maps.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[non_exhaustive]
 pub struct Group<B> {
-    /// The values that its rows share.
+    /// The values of the group-by columns, which all rows of the group share.
     pub by: B,
     /// The number of its rows.
     pub count: u64,
@@ -162,7 +164,8 @@ pub struct ViewLag {
     pub seconds: f64,
     /// The number of aggregates whose newest events are missing from the view because a handler failed.
     pub dead_letters: u64,
-    /// Whether a rebuild will replace the rows, usually because earlier code made them.
+    /// Whether the rows are due to be replaced by a rebuild, usually because an older version of the projection
+    /// wrote them.
     #[serde(default)]
     pub outdated: bool,
 }
@@ -181,8 +184,9 @@ impl ViewQuery<'_> {
         serde_json::from_slice(&query.fetch(None).await?).map_err(row_decode_error)
     }
 
-    /// Traverses matching rows as edges from column `edge[0]` to `edge[1]`, for 1 to 32 hops. `edge[0]` must be the
-    /// key or an index's first column.
+    /// Traverses a graph from the node `from`, for up to `depth` hops (1 to 32). Each matching row is an edge from
+    /// the value in column `edge[0]` to the value in column `edge[1]`. `edge[0]` must be the view's key or the first
+    /// column of an index.
     ///
     /// # Errors
     /// As [`page`](Self::page).

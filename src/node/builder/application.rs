@@ -23,7 +23,7 @@ use crate::client::Client;
 
 pub(super) type AnyError = Box<dyn Error + Send + Sync>;
 type Factory = Box<dyn FnOnce(Client) -> Result<axum::Router, AnyError> + Send>;
-/// Passes the `[app]` settings to a call handler.
+/// Deserializes the `[app]` settings for one `call_with` handler, and stores them for the handler to use.
 type Configure = Box<dyn Fn(&AppSettings) -> Result<(), ApplicationError> + Send + Sync>;
 
 /// What the factory of [`NodeBuilder::routes`] may return: an [`axum::Router`], or a `Result` with one.
@@ -49,8 +49,8 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> IntoRoutes for Result<axum::Router, 
 
 impl NodeBuilder {
     /// Serves a router of the application under `prefix`, such as `/shop`, with the node's TLS, CORS, limits,
-    /// traces and shutdown. Under `[auth]`, a request needs a token with the permission `route:/shop`; the
-    /// extractor [`Caller`](crate::Caller) says whose it is.
+    /// traces and shutdown. If `[auth]` is configured, a request needs a token with the permission `route:/shop`, and
+    /// the extractor [`Caller`](crate::Caller) identifies the token's holder.
     ///
     /// `build` runs once, at startup. The router's paths are relative to the prefix. Startup fails if the prefix is
     /// malformed, duplicated or reserved, like `/v1`.
@@ -67,10 +67,11 @@ impl NodeBuilder {
         )
     }
 
-    /// Like [`Self::routes`], but needs no token. The node leaves authentication and the `Authorization` header to
-    /// the application.
+    /// Like [`Self::routes`], but requests need no token. The node leaves authentication and the `Authorization`
+    /// header to the application.
     ///
-    /// Without `[auth]`, the node then starts only on loopback: `/v1` would be as public as these routes.
+    /// A node with public routes refuses to start unless it has `[auth]` or listens on loopback. Otherwise anyone
+    /// who can reach these routes could also use `/v1`.
     #[must_use]
     pub fn public_routes<R: IntoRoutes>(
         self,
@@ -80,12 +81,12 @@ impl NodeBuilder {
         self.mount(prefix, true, Box::new(|client| build(client).into_routes()))
     }
 
-    /// Runs a task on every node, from when the node is first ready. After an error or a panic it is started
-    /// again, with a pause that doubles from a second to a minute; `Ok(())` ends it.
+    /// Runs a task on every node, starting when the node first becomes ready. After an error or a panic, the task is
+    /// restarted, with a pause that doubles from a second to a minute. After `Ok(())`, it is not restarted.
     ///
     /// When [`Stop`] is requested, the task has half of `node.shutdown_grace_ms` to return. It may still send
-    /// commands during shutdown. If sealing the cluster stopped the task, unsealing restarts it, whatever it
-    /// returned.
+    /// commands during shutdown. A task that was stopped because the cluster was sealed is restarted when the
+    /// cluster is unsealed, even if it returned `Ok(())`.
     #[must_use]
     pub fn task<F>(
         mut self,
@@ -180,7 +181,7 @@ pub(crate) enum ApplicationError {
 struct Declared {
     prefix: String,
     is_public: bool,
-    /// The lock keeps [`NodeBuilder`] `Sync`.
+    /// The `Mutex` is only here to make [`NodeBuilder`] `Sync`, which a `Factory` is not.
     build: Mutex<Factory>,
 }
 
@@ -256,7 +257,8 @@ impl Application {
         self.calls.iter().try_for_each(|configure| configure(app))
     }
 
-    /// Refuses public routes on a non-loopback address that would also expose `/v1` without authentication.
+    /// Refuses public routes if the node listens on a non-loopback address without `[auth]`, because anyone who can
+    /// reach them could also use `/v1`.
     pub(crate) fn check_exposure(&self, settings: &Settings) -> Result<(), ApplicationError> {
         let address = settings.http.listen;
         let is_open = !settings.auth.is_on() && !address.ip().to_canonical().is_loopback();

@@ -62,7 +62,7 @@ impl NodeBuilder {
         Ok(Tasks::default().scope(self.launch(settings)).await?)
     }
 
-    /// Starts the node under the current supervisor.
+    /// Starts the node. Its background tasks are supervised by `Tasks::current()`.
     pub(super) async fn launch(self, settings: Settings) -> Result<Node, NodeFailure> {
         let tasks = Tasks::current();
         let Self {
@@ -273,7 +273,7 @@ impl<'a> Launch<'a> {
         Ok((members, probe, launch))
     }
 
-    /// The node aborts these tasks when it stops.
+    /// Registers background tasks, which the node aborts when it stops.
     fn add_tasks(&mut self, tasks: impl IntoIterator<Item = JoinHandle<()>>) {
         self.core.background.extend(tasks);
     }
@@ -474,7 +474,7 @@ impl<'a> Launch<'a> {
         app.feed = streams.then_some(feed);
         app.roles = settings.node.roles.iter().copied().collect();
         app.callers = Callers::from(&settings.http);
-        // Loading the settings has validated the URL.
+        // Parsing cannot fail: the URL was validated when the settings were loaded.
         app.public_url = PublicUrl::parse(&settings.http.public_url).unwrap_or_default();
         app.max_wait = Duration::from_millis(settings.projections.max_wait_ms);
         app
@@ -518,12 +518,12 @@ fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
 
 /// Returns when the HTTP server should stop.
 async fn stopped(mut stopping: watch::Receiver<bool>) {
-    // An error means that the node was dropped: stop then too.
+    // An error means that the `Node`, which holds the sender, was dropped. The server should stop in that case too.
     let _stopped = stopping.wait_for(|stop| *stop).await;
 }
 
-/// Large, because a full accept queue drops SYNs, delaying clients by a second. The kernel caps it at
-/// `net.core.somaxconn`.
+/// The length of the accept queue. It is large because a full queue drops SYNs, which delays clients by a second. The
+/// kernel caps it at `net.core.somaxconn`.
 const LISTEN_BACKLOG: u32 = 4096;
 
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {

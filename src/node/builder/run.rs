@@ -17,13 +17,14 @@ use crate::node::{NodeError, NodeFailure};
 
 /// The exit code after a background task panics, matching Rust's for a main-thread panic.
 const EXIT_PANICKED: u8 = 101;
-/// Extra shutdown time after a panic, beyond the grace period. Shutdown may hang on the dead task.
+/// Extra shutdown time after a panic, beyond the grace period. It is limited because the shutdown may otherwise wait
+/// forever for the task that panicked.
 const PANIC_STOP_MARGIN: Duration = Duration::from_secs(5);
 
 /// How a node stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stopped {
-    /// Everything is answered and on disk.
+    /// All requests were answered, and all writes are on disk.
     Gracefully,
     /// The node stopped without finishing its shutdown, after a second signal or a timeout that followed a
     /// panic.
@@ -36,8 +37,9 @@ impl NodeBuilder {
     /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
     /// returns the exit code. To rebuild a damaged index, it re-executes the program with the same arguments.
     ///
-    /// Startup waits until the listen addresses exist and the data directory's `/etc/fstab` volume is mounted.
-    /// SIGHUP does not stop the node. systemd's `Type=notify` is supported.
+    /// Startup waits until a network interface has each listen address. If `/etc/fstab` lists a volume for the data
+    /// directory, it also waits until that is mounted. SIGHUP does not stop the node. systemd's `Type=notify` is
+    /// supported.
     #[must_use]
     pub fn run(self, settings: Settings) -> ExitCode {
         restart::allow();
@@ -48,7 +50,8 @@ impl NodeBuilder {
             .map_err(|error| NodeError::Runtime(error).into())
             .and_then(|runtime| {
                 let stopped = runtime.block_on(self.run_supervised(settings));
-                // Dropping the runtime would wait for blocking tasks, such as a slow DNS lookup.
+                // Shut the runtime down explicitly. Dropping it would wait for blocking tasks, such as a slow
+                // DNS lookup.
                 if matches!(stopped, Ok(Stopped::Immediately)) {
                     runtime.shutdown_background();
                 } else {
@@ -101,7 +104,8 @@ impl NodeBuilder {
     }
 
     async fn run_until_stopped(mut self, settings: Settings) -> Result<Stopped, NodeFailure> {
-        // Install the handlers first: a partly started node may already be serving.
+        // Install the signal handlers first, because a partly started node may already be serving and must stop
+        // gracefully.
         let mut signals = Signals::listen(self.settings_file.take()).map_err(NodeError::Runtime)?;
         let notifier = Notifier::from_environment();
         let stop_limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;

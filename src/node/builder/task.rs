@@ -26,8 +26,8 @@ const CANCELLED: &str =
 #[derive(Debug, Clone)]
 pub struct Stop {
     shutdown: watch::Receiver<bool>,
-    /// The task started in `Mode::Serving`, so any change means that the cluster was sealed, even if it has
-    /// been unsealed since.
+    /// The cluster's mode. The task started in `Mode::Serving`, so any change means that the cluster was sealed,
+    /// even if it has been unsealed since.
     mode: watch::Receiver<Mode>,
 }
 
@@ -51,7 +51,7 @@ impl Stop {
     }
 
     async fn shutting_down(&self) {
-        // An error means that the node is gone.
+        // `wait_for` fails if the node was dropped, which also counts as a shutdown.
         let mut shutdown = self.shutdown.clone();
         drop(shutdown.wait_for(|is_requested| *is_requested).await);
     }

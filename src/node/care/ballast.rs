@@ -1,10 +1,10 @@
-//! Holds disk space in the file `ballast`, so that a node can start after something else has filled the disk.
+//! Reserves disk space in the file `ballast`, so that a node can start after something else has filled the disk.
 //!
 //! Startup needs space to write a RocksDB manifest and flush the write-ahead log, so the ballast grows with
-//! that log, up to `journal.reserve_free_bytes`. The file has allocated blocks but zero length, so copies of
-//! the data directory omit them.
+//! that log, up to `journal.reserve_free_bytes`. The file has allocated blocks but zero length, so it takes no
+//! space in a copy of the data directory.
 //!
-//! Invariant: growing the ballast never takes the free space below the reserve.
+//! Invariant: growing the ballast never takes the free space below `journal.reserve_free_bytes`.
 
 use std::fs::{self, File};
 use std::io;
@@ -72,8 +72,8 @@ fn grow(data_dir: &Path, reserve_bytes: u64) -> io::Result<()> {
     // Allow for twice the write-ahead log's size, because the log keeps growing until the next check.
     let wanted = (BASE_BYTES + 2 * log_bytes).min(reserve_bytes);
     let missing = wanted.saturating_sub(held_bytes(data_dir));
-    // Leave a margin. After the disk has filled up, commands resume only once the free space is somewhat
-    // above the reserve.
+    // Grow only if 1.5 times the reserve stays free. After the disk has filled up, commands resume only once the
+    // free space is somewhat above the reserve, and the ballast must not take that space.
     if missing == 0 || free_bytes(data_dir)? < missing + reserve_bytes + reserve_bytes / 2 {
         return Ok(());
     }

@@ -1,4 +1,5 @@
-//! Carries the cluster's time across a restart, in the file `clock`: the time and the wall clock's skew, in seconds.
+//! Saves the cluster's time across restarts. The file `clock` holds that time, and how far this node's wall clock is
+//! ahead of it (the skew), both in seconds.
 //!
 //! The file is only a hint for [`ClusterClock::resume`], so it is not synced and may be missing.
 

@@ -1,4 +1,4 @@
-//! Brings the replicas of a copied data directory back into their quorums.
+//! Restores full voting to the replicas of a copied data directory, which may be out of date, once they have caught up.
 //!
 //! Invariant: the directory stays marked as copied, across restarts, until every replica has caught up.
 
@@ -16,7 +16,8 @@ use tokio::time::Instant;
 /// How often to log the shards that are still catching up.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Waits for a copied data directory to catch up, then records the directory's fingerprint.
+/// If the data directory is a copy, waits for its replicas to catch up. Then records the directory's fingerprint, by
+/// which a later startup detects whether it runs on a copy.
 pub(crate) async fn catch_up(
     journal: Journal,
     groups: Arc<RaftCalls>,

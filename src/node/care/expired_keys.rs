@@ -10,13 +10,14 @@ use tokio::time::{Instant, sleep};
 /// Counts expired idempotency keys removed by the sweep, but not by other compactions.
 const SWEPT: &str = "phalanx_expired_keys_swept_total";
 
-/// After each step and each full sweep, pause for this multiple of its duration.
+/// After each step of a sweep, and after each full sweep, the task pauses for this many times as long as that step
+/// or sweep took.
 const PAUSE_FACTOR: u32 = 9;
 /// The delay before the first sweep. It is shorter than the usual interval, so that nodes that
 /// restart often still get a sweep.
 const FIRST_PASS_AFTER: Duration = Duration::from_mins(15);
 
-/// Runs until cancelled.
+/// Sweeps the index for expired idempotency keys about twice per `retention`, until cancelled.
 pub(crate) async fn run(journal: Journal, retention: Duration) {
     describe_counter!(SWEPT, "Expired idempotency keys that the sweep has removed");
     counter!(SWEPT).increment(0);

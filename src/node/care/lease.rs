@@ -1,7 +1,8 @@
-//! Honours the previous process's leases, even if `raft.election_timeout_max_ms` has been lowered.
+//! Honours the leases that this node granted before it restarted, even if `raft.election_timeout_max_ms` has been
+//! lowered since.
 //!
-//! After a restart, a Raft group refuses to vote for one lease duration. The file `lease` holds the
-//! previous process's duration in milliseconds; if that was longer, startup waits out the difference.
+//! After a restart, a Raft group refuses to vote for one lease duration. The file `lease` holds the duration that
+//! applied before the restart, in milliseconds. If that was longer, startup also waits for the difference.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub(crate) async fn await_earlier_grants(settings: &Settings) {
         );
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
     }
-    // A node must start on a full disk too.
+    // Only warn if the write fails, because a node must be able to start on a full disk.
     if let Err(error) = replace_synced(&path, format!("{lease_ms}\n").as_bytes()) {
         tracing::warn!(%error, "failed to record the lease duration; restart the node once more with the current \
             settings before you lower raft.election_timeout_max_ms");

@@ -1,4 +1,4 @@
-//! Runs the purge of the local replicas in the background, at a bounded rate while the node has other work.
+//! Purges erased data from the local replicas in the background. The rate is limited while the node has other work.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use phalanx_journal::{Journal, PurgeStep};
 use phalanx_projection::{Views, ViewsHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Bytes per step. Each step's write delays the journal's writer.
+/// The bytes to purge per step. Kept small, because the journal's other writes wait for each step's write.
 const CHUNK_BYTES: usize = 256 << 10;
 /// How long to wait before scanning the log, so that purges requested in quick succession share one scan.
 const GATHER_DELAY: Duration = Duration::from_millis(500);
@@ -22,9 +22,10 @@ const ERROR_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 /// Warn if the purge has been waiting for this long. Shorter waits are normal.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// A node counts as busy for this long after a commit, so the purge stays throttled between delayed commands.
+/// A node counts as busy for this long after a commit, so that the purge stays throttled during short gaps between
+/// commands.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// How often a pause checks whether the node has become idle.
+/// How often the purge, while paused by its rate limit, checks whether the node has become idle.
 const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A sample of the node's other work.
@@ -64,7 +65,7 @@ impl Pacer {
     /// Enforces the rate limit after a step that started at `began` and processed `bytes`.
     async fn pause(&mut self, began: Instant, bytes: u64, load: impl Fn() -> Load + Send) {
         let until = began + pace(bytes, self.bytes_per_second);
-        // Yield explicitly, because I/O on the simulated disk never does.
+        // Yield explicitly, because I/O on the simulated disk never yields to other tasks.
         tokio::task::yield_now().await;
         while Instant::now() < until && self.is_busy(&load()) {
             sleep_until(until.min(Instant::now() + LOAD_POLL_INTERVAL)).await;
@@ -72,7 +73,7 @@ impl Pacer {
     }
 }
 
-/// Runs until cancelled. A rate of 0 is unlimited.
+/// Purges erased data from the journal until cancelled. If `bytes_per_second` is 0, the rate is unlimited.
 pub(crate) async fn run(
     journal: Journal,
     model: CommandModel,

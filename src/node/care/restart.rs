@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 static ALLOWED_FROM: OnceLock<Instant> = OnceLock::new();
 
-/// Allows this process to replace itself.
+/// Allows this process to restart itself with `exec`: at once, or after `MIN_UPTIME` if it has just done so.
 pub(crate) fn allow() {
     let wait = env::var_os(RESTARTED).map_or(Duration::ZERO, |_| MIN_UPTIME);
     ALLOWED_FROM.get_or_init(|| Instant::now() + wait);
@@ -44,7 +44,8 @@ pub(crate) async fn needed(data_dir: &Path) {
     }
 }
 
-/// Restarts instead of exiting when RocksDB refuses writes because a compaction met damage in a derived table.
+/// Returns the journal's hook for fatal errors. If RocksDB refuses writes because a compaction found damage in a table
+/// that can be rebuilt from the log, the hook restarts the process. Otherwise it exits.
 pub(crate) fn fatal_hook(data_dir: PathBuf) -> FatalHook {
     let exit = FatalHook::default();
     FatalHook::new(move |failure| {
@@ -62,7 +63,8 @@ pub(crate) fn fatal_hook(data_dir: PathBuf) -> FatalHook {
 /// Runs this program again with the same arguments. Returns only if that fails.
 pub(crate) fn replace_process() -> io::Error {
     tracing::warn!("restarting to rebuild a damaged table from the log");
-    // An upgrade may have replaced the executable since startup.
+    // If an upgrade has replaced the executable since startup, `current_exe` names a deleted file. In that case,
+    // run the old executable through `/proc/self/exe`.
     let program = env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut arguments = env::args_os();

@@ -35,7 +35,8 @@ pub(crate) struct Scrubber {
     shards: u32,
     bytes_per_second: u64,
     interval: Duration,
-    /// Damaged replicas that cannot be replaced yet and stay in service, with the log index where reads fail.
+    /// The shards whose replica is damaged but cannot be replaced yet, and so stays in service. Each maps to the
+    /// log index at which reading fails.
     deferred: BTreeMap<ShardId, u64>,
 }
 

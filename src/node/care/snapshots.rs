@@ -1,9 +1,9 @@
-//! Keeps the snapshots of long streams fresh on every local replica, so that new leaders and reads of past states
-//! replay little.
+//! Keeps the snapshots of long streams fresh on every local replica, so that a new leader, or a read of a past state,
+//! has few events to replay.
 //!
-//! The indexer queues streams as they cross a multiple of the snapshot interval. At startup, and when that queue
-//! overflows, an index sweep finds other streams without current snapshots, as after an upgrade, a restore, a state
-//! version change or a crash.
+//! The indexer queues a stream whenever its length crosses a multiple of the snapshot interval. At startup, and when
+//! that queue overflows, a sweep of the index finds the other streams that lack current snapshots. Those result from
+//! an upgrade, a restore, a change of the state version or a crash.
 //!
 //! After a code change, each long stream is replayed once to replace its snapshots. Streams in use come first; a
 //! sweep after each startup and deployment finds the others.
@@ -21,7 +21,7 @@ use phalanx_base::util::aligned_interval::GRANULARITY;
 use phalanx_journal::Journal;
 use tokio::time::{Instant, sleep};
 
-/// The pause after work, as a multiple of the time that it took: at most a quarter of one thread is used.
+/// After each step, the task pauses for this many times the step's duration, so it uses at most a quarter of a thread.
 const PAUSE_FACTOR: u32 = 3;
 /// Pauses shorter than this are accumulated and taken together, because timers are coarse.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
@@ -107,7 +107,8 @@ impl Snapshotter {
         }
     }
 
-    /// Warns if this binary replays sampled streams to different states without a new state version.
+    /// Replays a sample of streams, and warns if a state differs from the one that an earlier binary recorded under
+    /// the same state version.
     async fn compare_sample(&mut self) {
         let types = self.model.revisions().program_types();
         let Some(types) = types else { return };
@@ -143,7 +144,7 @@ impl Snapshotter {
                 return None;
             }
             let search = move |journal: &Journal| journal.find_long_stream(shard, &key, interval);
-            // On damage, skip to the next shard. The scrub reports it.
+            // If the index is damaged, skip to the next shard, and leave it to the scrub to report the damage.
             let step = self.paced(search).await.unwrap_or_default();
             if let Some((stream, sequence)) = step.found {
                 self.refresh(shard, stream, sequence).await;
@@ -213,14 +214,14 @@ impl Snapshotter {
         &mut self,
         step: impl FnOnce(&Journal) -> T + Send + 'static,
     ) -> T {
-        // The journal drops snapshot writes while the disk is full.
+        // Wait while the disk is full, because the journal would drop the snapshot writes.
         while self.journal.is_full() {
             sleep(ROUND_INTERVAL).await;
         }
         let began = Instant::now();
         let outcome = self.journal.read_blocking(step).await;
-        // Snapshots written by older code may hold wrong states, so replaying those streams is urgent. Until that
-        // is done, pause only if requests are in flight.
+        // The `unverified` streams have states from snapshots that older code wrote, which may be wrong, so
+        // replaying them is urgent. While any remain, pause only if requests are in flight.
         if self.model.in_flight() > 0 || self.model.unverified().is_empty() {
             self.owed_pause += began.elapsed() * PAUSE_FACTOR;
         }

@@ -1,4 +1,5 @@
-//! Keeps an empty node from bootstrapping a cluster when it should continue an existing history.
+//! Keeps a node with an empty data directory from bootstrapping a new cluster when it should join or restore an
+//! existing one.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,11 +1,12 @@
-//! Handles configured peers that are not members of the data directory's cluster.
+//! Handles configured peers that are not members of the cluster that this node's data directory belongs to.
 //!
 //! Such peers appear when a cluster grows, or when machines were first started without their peer list. A single-node
 //! cluster without data is discarded, and the node starts again with its peers. Otherwise the node probes whether the
 //! peers form a separate cluster. If they do, and this node is the only member of its own cluster, it stops serving.
 //!
-//! Invariant: a node probes before it listens and again afterwards. So if two start at once, one detects the other,
-//! and a starting single-node cluster never stops a running one.
+//! Invariant: a node probes before it listens for peers, and again afterwards. The first probe stops a starting
+//! single-node cluster before a running one can detect it, so the running one keeps serving. The later probes ensure
+//! that if two nodes start at once, at least one detects the other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

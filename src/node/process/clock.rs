@@ -1,5 +1,5 @@
-//! The machine's clocks. The monotonic one includes suspended time, so that waking a laptop is not taken for a
-//! step of its wall clock.
+//! The machine's wall clock and monotonic clock. The monotonic clock keeps counting while the machine is suspended, so
+//! that waking a laptop does not look like a jump of the wall clock.
 
 use std::time::Duration;
 

@@ -22,12 +22,12 @@ use crate::node::Node;
 /// A new node reports `READY=1` while it still waits for its peers, but only after this many polls. The delay gives
 /// the peers time to reveal that it is really an existing member that has lost its data.
 const PEER_ANSWER_ROUNDS: u32 = 10;
-/// How often the status is renewed once the node has started.
+/// How often the status line is updated after `READY=1` has been sent.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// systemd drops a message of more than 4 KiB, and a character takes up to four bytes.
 const MAX_STATUS_CHARS: usize = 900;
 
-/// The kind of a new node, meaning one without a cached membership.
+/// How a new node will become a cluster member. A node is new if its data directory has no cached membership.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Newcomer {
     /// An initial member, waiting for the others to start.
@@ -60,7 +60,7 @@ impl Newcomer {
     }
 }
 
-/// The supervisor's socket, if there is one.
+/// Sends notifications to systemd. It does nothing unless `NOTIFY_SOCKET` names a socket.
 #[derive(Debug)]
 pub(crate) struct Notifier(Option<(UnixDatagram, SocketAddr)>);
 
@@ -141,7 +141,8 @@ fn status_line(text: &str) -> String {
     format!("STATUS={}\n", text.replace('\n', " "))
 }
 
-/// Why `/readyz` fails. Membership problems take priority, since they also cause shard failures.
+/// Returns why `/readyz` fails, or `None` if the node is ready. A membership problem is reported first, since it also
+/// makes the shards' checks fail.
 fn failed_check(node: &Node) -> Option<String> {
     let checks = readiness_checks(&node.router, &node.manager).into_iter();
     let mut failed = checks.filter_map(|(name, result)| Some(format!("{name}: {}", result.err()?)));

@@ -1,6 +1,6 @@
-//! Waits for what a booting machine may provide late: the data directory's volume and the listen addresses.
+//! Waits for the data directory's volume and the listen addresses, which may not exist yet while the machine boots.
 //!
-//! Nothing is opened or written meanwhile, so the wait can be dropped at any point.
+//! Nothing is opened or written during the wait, so it can be cancelled at any point.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Reads the settings again on SIGHUP.
+//! Reloads the settings on SIGHUP.
 //!
-//! Only `log.level` changes in a running node. Certificates, the policy and key files are watched and need no
-//! signal.
+//! Only `log.level` takes effect without a restart. Certificate, policy and key files need no signal, because they
+//! are watched for changes.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,7 +20,8 @@ pub(crate) struct SettingsFile {
 }
 
 impl SettingsFile {
-    /// Applies what can change, and logs what needs a restart. A bad file changes nothing.
+    /// Rereads the settings, applies `log.level`, and logs the other changed keys, which need a restart. If the
+    /// settings are invalid, nothing changes.
     pub(crate) fn reload(&self) {
         let new = match LoadedSettings::load(self.path.as_deref()) {
             Ok(new) => new,

@@ -31,7 +31,8 @@ impl Signals {
         })
     }
 
-    /// Waits for the next request to stop, and reloads at each SIGHUP meanwhile. Safe to cancel.
+    /// Waits for SIGTERM or SIGINT, and returns its name. Meanwhile, reloads the settings on each SIGHUP. Safe to
+    /// cancel.
     pub(crate) async fn next(&mut self) -> &'static str {
         loop {
             tokio::select! {

@@ -18,7 +18,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum time to wait for a shard's leader before asking its replicas instead.
 const MIN_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
-/// If the process is paused for longer than this, as in a suspended VM, it is treated like a network partition.
+/// A pause of the process that lasts longer than this, as in a suspended VM, is treated like a network partition.
 const MAX_PROCESS_PAUSE: Duration = Duration::from_secs(10);
 
 /// Makes views unavailable until they catch up, and returns the task that tracks their progress.
@@ -47,9 +47,10 @@ pub(crate) fn begin(
 
 /// Fetches a shard's last position from its leader.
 ///
-/// One leaderless shard must not block all views, so this eventually asks the replicas instead. It first allows
-/// time for an election, because restarted replicas do not know the commit position. It never falls back while this
-/// node is cut off from the majority, because the result could be arbitrarily stale.
+/// One leaderless shard must not block all views, so after a timeout this asks the shard's replicas instead. The
+/// timeout allows for an election, because restarted replicas do not know the commit position until there is a
+/// leader. The replicas are never asked while this node is cut off from the majority, because their answer could be
+/// arbitrarily stale.
 async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
     let logged = feed.logged_position(shard);
     let (mut applied, mut since) = (0, Instant::now());
@@ -81,7 +82,7 @@ async fn end_of(router: &Router, feed: &dyn Feed, shard: ShardId) -> u64 {
     }
 }
 
-/// Returns when this node has recovered from a partition or a process pause.
+/// Returns when this node has recovered from a network partition or a process pause.
 async fn reconnected(router: &Router) {
     if !router.has_peers() {
         return std::future::pending().await;

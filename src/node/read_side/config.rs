@@ -45,21 +45,21 @@ impl StoreConfig {
         projections.enabled && node.has(Role::Query) && self.named.get(store).is_none_or(is_listed)
     }
 
-    /// The stores in PostgreSQL.
+    /// The names of the stores that use PostgreSQL.
     pub(super) fn databases(&self) -> impl Iterator<Item = &str> {
         let all = self.named.keys().map(String::as_str).chain([DEFAULT_STORE]);
         all.filter(|store| !self.is_file(store))
     }
 
-    /// For a PostgreSQL store, returns the name of the file that records that its database may hold rows to
-    /// purge.
+    /// Returns the name of a PostgreSQL store's marker file, or `None` for other stores. The file records that the
+    /// store's database may hold rows to purge.
     pub(super) fn marker(&self, store: &str) -> Option<String> {
         let address = StoreAddress::parse(self.url(store)).ok()?;
         Some(files::marker(store, address.database()?))
     }
 
-    /// Writes a marker file for a PostgreSQL store, so purges cover it even after the settings change. Returns
-    /// `false` on failure.
+    /// Writes a PostgreSQL store's marker file, so that purges still know of its database after the store is removed
+    /// from the settings. Returns `false` on failure.
     pub(super) async fn mark(&self, store: &str) -> bool {
         let Some(marker) = self.marker(store) else {
             return true;
@@ -87,8 +87,8 @@ impl StoreConfig {
             // The URL can be invalid only in settings that were built in code, because loading settings
             // validates it.
             address: address.map_err(|reason| StartError::Address { reason })?,
-            // The database records this name as its owner. That keeps two stores from sharing one database, even
-            // through different URLs.
+            // The database records this name as its owner. Including the store's name keeps two stores from
+            // sharing one database, even through different URLs.
             cluster: match store {
                 DEFAULT_STORE => cluster.name.clone(),
                 store => format!("{}/stores.{store}", cluster.name),

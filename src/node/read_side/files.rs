@@ -1,9 +1,9 @@
-//! The files of the stores in the data directory.
+//! The files that view stores keep in the data directory.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `views.sqlite`, `views-STORE.sqlite` | rows |
-//! | `views-STORE.DATABASE.postgres` | the URL, without its password, of a database that has been given rows |
+//! | `views.sqlite`, `views-STORE.sqlite` | the rows of an SQLite store |
+//! | `views-STORE.DATABASE.postgres` | a marker: the URL, without password, of a database that may hold rows |
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,7 +21,7 @@ pub(super) fn sqlite_path(data_dir: &Path, store: &str) -> PathBuf {
     })
 }
 
-/// The view stores that have an SQLite file, including auxiliary files.
+/// The view stores that have any SQLite file in the data directory, even if only an auxiliary one such as `-wal`.
 pub(super) fn sqlite_stores(data_dir: &Path) -> io::Result<BTreeSet<String>> {
     let store_of = |name: &String| {
         let store = match name.split_once(".sqlite")?.0 {
@@ -41,7 +41,8 @@ pub(super) fn remove_sqlite(data_dir: &Path, kept: &BTreeSet<String>) -> io::Res
     Ok(())
 }
 
-/// The name of a database's marker file. It omits the host, which can change with a failover or pooler.
+/// The name of a database's marker file. It omits the host, which can change after a failover or when a connection
+/// pooler is added.
 pub(super) fn marker(store: &str, database: &str) -> String {
     let database = database.replace('/', "%2F");
     format!("{PREFIX}{store}.{database}{MARKER_SUFFIX}")

@@ -1,8 +1,8 @@
-//! Which store answers for each view.
+//! Tracks which store serves each view.
 //!
 //! A view's *home* is the store that serves its queries. If the view declares a different store, it is *moving*:
-//! both stores are updated until the new one catches up. Homes are persisted, because changing a Rust view's store
-//! takes a restart.
+//! both stores are updated until the new one catches up. Homes are saved in a file, because changing a Rust view's
+//! store requires a restart, after which the node must still know the old store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -73,7 +73,8 @@ impl Placement {
     ) {
         let can_switch = |view: &ProjectionDefinition| {
             if config.hosts(self.home(view)) {
-                // Wait for the other members too: they may still query this node's old store.
+                // Wait until the other members are ready to switch too, because until then they may forward
+                // queries to the old store on this node.
                 members
                     .is_some_and(|members| is_ready_in_new_store(view, members.iter().chain([own])))
             } else {
@@ -106,7 +107,7 @@ impl Placement {
         }
     }
 
-    /// Only logs errors: a full disk must not block a deployment.
+    /// Writes `homes` to its file. Errors are only logged, because a full disk must not block a deployment.
     async fn save(&self) {
         let (path, homes) = (self.path.clone(), self.homes.clone());
         let saved = blocking::run(move || replace_synced(&path, &serde_json::to_vec(&homes)?));
@@ -116,8 +117,8 @@ impl Placement {
     }
 }
 
-/// Whether the view can switch to the store that it declares. The members must agree on that store, at
-/// least one must host it, and the view must have caught up on each that does.
+/// Whether the view can switch to the store that it declares. All reporting members must declare the same store, at
+/// least one of them must host it, and the view must have caught up on every member that hosts it.
 fn is_ready_in_new_store<'r>(
     view: &ProjectionDefinition,
     reports: impl IntoIterator<Item = &'r StoreReport>,

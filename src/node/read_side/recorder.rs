@@ -9,7 +9,7 @@ use phalanx_cluster::routing::Router;
 use phalanx_cluster::routing::calls::internal;
 use phalanx_projection::RetryRecorder;
 
-/// Timeout for recording a retry, which blocks the projector.
+/// Timeout for recording the retry of a dead letter. The projector is blocked until the recording ends.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]

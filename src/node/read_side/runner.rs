@@ -37,7 +37,7 @@ struct State {
     is_current: bool,
     stores: Stores,
     tasks: Vec<JoinHandle<()>>,
-    /// The task that tracks remote shards' positions, and whether it tracks all shards.
+    /// The task that tracks the positions of remote shards. The flag says whether it tracks all shards.
     following: Option<(bool, JoinHandle<()>)>,
     is_closed: bool,
 }
@@ -188,7 +188,8 @@ impl ReadSide {
         answers.into_iter().flatten().collect()
     }
 
-    /// Deletes the SQLite files that no store uses. Returns the stores, or `None` if one is not open.
+    /// Deletes the SQLite files that no store uses. Returns the views of each store, or `None` if any store is not
+    /// open or the read side is closed.
     async fn remove_abandoned_files(&self) -> io::Result<Option<Vec<Views>>> {
         // Hold the lock throughout, so that a deployment cannot open a file that is being deleted.
         let state = self.state.lock().await;

@@ -1,6 +1,6 @@
-//! Opens one store and changes its views.
+//! Opens one view store, and changes the set of views that it serves.
 //!
-//! Each change runs as a task, one at a time, so that the caller can stop waiting for a store that hangs.
+//! Changes run one at a time. Each runs in its own task, so that the caller can stop waiting if the store hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{ReadSideDeps, catch_up};
 
-/// How long startup or a deployment waits before a change continues in the background.
+/// How long startup or a deployment waits for a store to change its views. A slower change continues in the background.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Store {
     name: String,
     deps: Arc<ReadSideDeps>,
-    /// For a PostgreSQL store, the name of the file that records that its database may hold rows to purge.
+    /// For a PostgreSQL store, the name of its marker file, which records that the database may hold rows to purge.
     pub(super) marker: Option<String>,
     is_marked: bool,
     projections: Option<Projections>,
@@ -108,7 +108,8 @@ impl Store {
         }
     }
 
-    /// Switches the store to these views. Call it repeatedly: the store may be slow, or fail.
+    /// Switches the store to the views in `next`. The switch may be slow or fail even if this returns `Ok`, so call
+    /// this periodically: each call completes or retries the switch.
     pub(super) async fn serve(&mut self, next: ProjectionRegistry) -> Result<(), StartError> {
         self.finish().await?;
         let is_same = (self.served.iter().map(Arc::as_ptr)).eq(next.iter().map(Arc::as_ptr));
@@ -143,8 +144,8 @@ impl Store {
         });
     }
 
-    /// Waits for the pending change. If the change has a deadline, this stops waiting then, and only logs
-    /// errors. Otherwise it waits until the change ends, and returns any error.
+    /// Waits for the pending change, if any. If the change has a deadline, this waits no longer than that, and only
+    /// logs errors. Otherwise it waits until the change ends, and returns any error.
     async fn finish(&mut self) -> Result<(), StartError> {
         let Some(change) = &mut self.change else {
             return Ok(());
@@ -192,7 +193,7 @@ impl Store {
         }
     }
 
-    /// Ends the background task. The views still answer.
+    /// Aborts the catch-up task. The views can still be queried.
     pub(super) fn close(&self) {
         self.catch_up.iter().for_each(JoinHandle::abort);
     }

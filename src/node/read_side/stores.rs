@@ -19,7 +19,7 @@ pub(super) struct Stores {
     /// All views, including those hosted by other members.
     pub(super) registry: ProjectionRegistry,
     placement: Placement,
-    /// A store that has lost its last view stays open, so that purges reach its old rows.
+    /// The stores that this node hosts. One that has lost its last view stays open, so that purges reach its old rows.
     pub(super) by_name: BTreeMap<String, Store>,
     /// Other members' stores for which this node has written a marker file.
     marked: BTreeSet<String>,
@@ -78,8 +78,8 @@ impl Stores {
         (directory, served)
     }
 
-    /// Adds this node's stores, including PostgreSQL stores without views, which may hold old rows. Returns
-    /// the stores hosted elsewhere, with their `nodes`.
+    /// Adds the stores that this node should host to `by_name`. That includes PostgreSQL stores without views, which
+    /// may hold old rows. Returns the stores that are hosted elsewhere, each with the node ids of its `nodes` setting.
     fn add_stores(&mut self) -> BTreeMap<String, Vec<u64>> {
         let config = &self.deps.config;
         let of_views = self

@@ -19,8 +19,8 @@ use super::Repair;
 #[derive(Debug)]
 pub(super) struct MovedReplicas {
     keep_for: Duration,
-    /// Each unused replica's last log index, and when it last changed. A learner that is replaying old memberships
-    /// also looks unused, but can be told apart because its log keeps growing.
+    /// For each unused replica, its last log index and when that last changed. A learner that is replaying old
+    /// memberships also looks unused, but can be told apart because its log keeps growing.
     unused: BTreeMap<ShardId, (u64, Instant)>,
     /// Shards whose group was stopped and must start again.
     stopped: BTreeSet<ShardId>,
@@ -35,8 +35,8 @@ impl MovedReplicas {
         }
     }
 
-    /// Records an unused replica's last index. Returns `true` once it has been unchanged for `keep_for`, and then
-    /// restarts the wait.
+    /// Records a replica's last log index, which is `None` if the replica must not be discarded. Returns `true` once
+    /// the index has been unchanged for `keep_for`, and then restarts the wait.
     fn is_due(&mut self, shard: ShardId, last_index: Option<u64>) -> bool {
         let (before, now) = (self.unused.remove(&shard), Instant::now());
         let Some(last_index) = last_index else {
@@ -53,7 +53,7 @@ impl MovedReplicas {
 }
 
 impl Repair {
-    /// Discards the moved replicas that are due.
+    /// Discards the moved replicas that have been unused for `keep_for`, and starts blank Raft groups in their place.
     pub(super) async fn discard_moved(&mut self) {
         let mut due = Vec::new();
         for handle in &self.shards {

@@ -8,7 +8,8 @@ use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_base::util::files::{read_or_backup, replace_with_backup};
 
 const FILE: &str = "shapes";
-/// Distinguishes this file from the format file, which has the same envelope type.
+/// The schema number in the file's envelope. It tells this file apart from the data directory's format file, which is
+/// also stored as `ValueType::Format`.
 const SCHEMA: u16 = 0x100;
 
 /// Reads the cached catalog without writing anything. Empty if the file is missing.

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// How long a read waits for the event shape check. Bounded, since callers may have deadlines.
 const MAX_WAIT: Duration = Duration::from_secs(1);
-/// How long a read waits for a module revision.
+/// How long a read waits for this node to install the module revision that a record needs.
 const REVISION_WAIT: Duration = Duration::from_millis(100);
 
 /// A record source that withholds what this node cannot decode yet.
@@ -57,7 +57,8 @@ impl Held<dyn Feed> {
         true
     }
 
-    /// Fetches all types if `types` is `None`.
+    /// Fetches the next committed records that this node can decode. `types` limits them to those aggregate types,
+    /// and `None` means all types.
     async fn fetch(
         &self,
         cursor: &mut FeedCursor,

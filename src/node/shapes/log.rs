@@ -1,7 +1,7 @@
-//! The cluster's catalog of event shapes: a hidden aggregate whose every event holds the whole catalog.
+//! The cluster's catalog of event shapes, stored as a hidden aggregate. Each of its events holds the whole catalog.
 //!
-//! Each node checks and extends the catalog locally, and writes it back with compare-and-set. So the leader
-//! need not know that node's types.
+//! Each node checks and extends the catalog locally, and writes it back with compare-and-set. The leader therefore
+//! does not need to know that node's aggregate types.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl Aggregate for ShapeLog {
     }
 }
 
-/// Why the catalog was not read or written this time.
+/// Why an attempt to read or write the catalog failed. The attempt can be retried.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LogError {
     #[error(transparent)]
@@ -116,7 +116,7 @@ pub(super) async fn read(router: &Router) -> Result<(u64, Catalog), LogError> {
     Ok((view.sequence_number, serde_json::from_str(&state.catalog)?))
 }
 
-/// Replaces the catalog that was read at `sequence`.
+/// Replaces the catalog. Fails with `LogError::Outdated` if its stream is no longer at the sequence number `sequence`.
 pub(super) async fn write(
     router: &Router,
     sequence: u64,
