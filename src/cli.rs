@@ -10,7 +10,8 @@
 //! - `claims`: not all claims were released.
 //! - `doctor`: there are findings.
 //! - `standby`: failing or incomplete.
-//! - `export` and `restore`: events were left out.
+//! - `export`: events were left out.
+//! - `restore`: events were left out, or erasures or effects need attention.
 //!
 //! Invariant: results go to standard output and messages to standard error; a broken pipe is not an error.
 

@@ -304,8 +304,8 @@ impl Window {
         runs
     }
 
-    /// Takes a message that is first in its stream, but cannot be sent because it failed to map. The stream
-    /// then counts as in flight.
+    /// Takes a message that is first in its stream, but cannot be sent because it is unmappable or too large.
+    /// The stream then counts as in flight.
     pub(super) fn take_defective(&mut self) -> Option<Arc<Message>> {
         self.defective.pop()
     }

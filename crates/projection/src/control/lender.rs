@@ -5,10 +5,10 @@
 //! standby --offer--> writer --loan--> standby, now a holder --rows, offsets and a report--> database --report--> writer
 //! ```
 //!
-//! A *standby* here is any non-writer node. A *loan* delegates shards of a view build to standbys, which become its
-//! holders. They only project events. The supervisor takes the shards back before any other operation on the
-//! build, so swaps, purges, retries and deployments work as they do with one node. This module then delegates the
-//! shards again.
+//! A *standby* here is any non-writer node. A *loan* delegates shards of a view build to standbys, which are then
+//! called *holders*. Holders only project events. Before any other operation on the build, the writer's supervisor
+//! takes the shards back, so swaps, purges, retries and deployments work as they do with one node. Afterwards this
+//! module delegates the shards again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
