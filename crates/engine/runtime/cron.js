@@ -8,7 +8,8 @@ const WEEKDAYS = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
 const MONTH_DAYS = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 /**
- * Returns the values that each field of the expression matches. `days` is null for `L`, the last day of the month.
+ * Returns the values that each field of the expression matches, in ascending order, except that weekday 7 becomes 0.
+ * `days` is null for `L`, the last day of the month.
  * @param {string} expression
  */
 export function parseCron(expression) {

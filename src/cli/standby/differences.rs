@@ -6,8 +6,8 @@ use phalanx_backup::switch::NodeFacts;
 
 const MAX_CLOCK_SKEW_S: f64 = 5.0;
 
-/// Returns one line of advice per difference. `source` was fetched at most `elapsed` after `standby`, which the
-/// comparison of their clocks allows for.
+/// Returns one line of advice per difference. `source` was fetched at most `elapsed` after `standby`, so a standby
+/// clock that seems behind by that much is not reported as skew.
 pub(super) fn find(standby: &NodeFacts, source: &NodeFacts, elapsed: Duration) -> Vec<String> {
     let mut found = Vec::new();
     let ahead_s = standby.time.duration_since(source.time).as_secs_f64();

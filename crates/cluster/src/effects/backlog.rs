@@ -2,12 +2,11 @@
 //!
 //! The backlog keeps a small entry for each effect, and does no I/O. An effect passes through three queues:
 //!
-//! ```text
-//! queue        shared by effects with the same             rule
-//! lane         source and target (schedules: same target)  deliver one at a time, in order
-//! target       target aggregate                            cap its slots, so a slow aggregate cannot take them all
-//! destination  target shard and type, which fail together  round-robin over correlation ids
-//! ```
+//! 1. Its *lane*: effects with the same source and target are delivered one at a time, in order. All scheduled commands
+//!    for one target share a lane.
+//! 2. Its *target*: concurrent deliveries to one aggregate are limited, so that a slow one cannot block the others.
+//! 3. Its *destination*: effects for the same shard and aggregate type share a queue, because they tend to fail
+//!    together. Correlation ids take turns in it.
 //!
 //! Each destination is guaranteed a minimum number of entries. If it has no room for an effect, it remembers the
 //! first key that it skipped in the journal's index of pending effects, and later rereads the index from there.

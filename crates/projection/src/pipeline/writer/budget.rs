@@ -1,7 +1,8 @@
 //! Divides the memory budget among bulk loads.
 //!
 //! Bulk loads that do not fit in memory together run one after another. If they ran concurrently, each would be
-//! flushed many times, and each flush would have to end its transactions early to serve the other loads' reads.
+//! flushed many times. A flush also commits whenever another view needs to read a row, so it would be split into many
+//! small transactions.
 
 use super::bulk_load::{BulkLoad, Phase};
 
