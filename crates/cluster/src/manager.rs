@@ -384,10 +384,10 @@ impl ClusterManager {
         self.drain.drain_to_stop().await
     }
 
-    /// While this node is draining, lets it campaign after all for any shard that has had no leader for `patience`.
+    /// While this node is draining, lets it campaign after all for any shard that has had no leader for `max_wait`.
     /// Runs until dropped.
-    pub async fn stand_by(self: Arc<Self>, patience: Duration) {
-        self.drain.stand_by(patience).await;
+    pub async fn stand_by(self: Arc<Self>, max_wait: Duration) {
+        self.drain.stand_by(max_wait).await;
     }
 
     /// Checks every `interval` whether this node leads too many shards. Runs until dropped.

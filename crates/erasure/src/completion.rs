@@ -13,7 +13,7 @@ use phalanx_actors::request::Failure;
 use phalanx_net::NodeId;
 
 use super::Obstacle;
-use super::protocol::{MemberState, Question};
+use super::protocol::{MemberState, MemberStateCall};
 use super::service::Service;
 
 /// The timeout for querying a member or the backup.
@@ -32,13 +32,13 @@ pub(super) async fn obstacles(
     };
     let position = position.min(last.position);
     let members = Box::pin(members(service)).await?;
-    let question = |reply| Question {
+    let state_call = |reply| MemberStateCall {
         position,
         backup_url: backup_url(service).map(str::to_owned),
         reply,
     };
     let ask = |node| {
-        let state = service.router.ask_member(node, shard, question, timeout);
+        let state = service.router.ask_member(node, shard, state_call, timeout);
         async move { (node, state.await.unwrap_or(MemberState::Unpurged)) }
     };
     let deadline = tokio::time::Instant::now() + timeout;
@@ -119,19 +119,19 @@ async fn backup_obstacles(
         .collect()
 }
 
-/// Answers a leader's `Question`: whether this member has purged the shard's erased data.
+/// Answers a leader's `MemberStateCall`: whether this member has purged the shard's erased data.
 pub(super) async fn own_state(
     service: &Service,
     shard: ShardId,
-    question: &Question,
+    state_call: &MemberStateCall,
 ) -> MemberState {
     // This member may have backed up the shard to its own `backup.url` while it was the leader. The current leader's
     // purge does not reach a backup at another URL.
     let own_url = backup_url(service);
-    if own_url.is_some() && own_url != question.backup_url.as_deref() {
+    if own_url.is_some() && own_url != state_call.backup_url.as_deref() {
         return MemberState::OtherBackup;
     }
-    let position = question.position;
+    let position = state_call.position;
     // Read `has_log` first: a log created during this check must not count as purged.
     let has_log = !matches!(service.journal.log_bounds(shard), Ok(None));
     let is_purged = service.journal.has_purged(shard, position)

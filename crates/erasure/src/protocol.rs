@@ -73,7 +73,7 @@ pub struct ShardProgress {
 
 /// A leader's query for a member's purge state.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Question {
+pub(super) struct MemberStateCall {
     /// The query concerns all purge records up to this position.
     pub(super) position: u64,
     /// The leader's `backup.url`, which is the only backup that its purge reaches.
@@ -81,12 +81,12 @@ pub(super) struct Question {
     pub(super) reply: Reply<MemberState>,
 }
 
-impl ServiceCall for Question {
+impl ServiceCall for MemberStateCall {
     const SERVICE: &str = Call::SERVICE;
     type Codec = Bincode;
 }
 
-/// A member's answer to a [`Question`].
+/// A member's answer to a [`MemberStateCall`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MemberState {
     /// The member may still hold the erased data.
@@ -151,12 +151,12 @@ mod tests {
         pinned(&Call::StillHeld(Vec::new(), Reply::default()), b"\x08\0");
         pinned(&Call::Orphaned(Vec::new(), Reply::default()), b"\x09\0");
         pinned(&RebuildsCall::List(Reply::default()), b"\x00");
-        let question = Question {
+        let state_call = MemberStateCall {
             position: 7,
             backup_url: Some("u".to_owned()),
             reply: Reply::default(),
         };
-        pinned(&question, b"\x07\x01\x01u");
+        pinned(&state_call, b"\x07\x01\x01u");
     }
 
     #[test]

@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
 use super::leftovers::pages::Pages;
-use super::protocol::{Call, Located, Question, RebuildsCall, ShardProgress};
+use super::protocol::{Call, Located, MemberStateCall, RebuildsCall, ShardProgress};
 use super::rebuilds::Rebuilds;
 use super::request::{self, RequestCommand};
 use super::schedules::{self, SCAN_LIFETIME, Scan};
@@ -266,9 +266,9 @@ impl LeaderService for Service {
 
     fn call_member(&self, shard: ShardId, request: Bytes) -> Replying<'_> {
         Box::pin(async move {
-            let question = Question::decode(&request)?;
-            let state = completion::own_state(self, shard, &question).await;
-            question.reply.with(state)
+            let state_call = MemberStateCall::decode(&request)?;
+            let state = completion::own_state(self, shard, &state_call).await;
+            state_call.reply.with(state)
         })
     }
 }

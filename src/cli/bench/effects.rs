@@ -114,9 +114,11 @@ impl Bench<'_> {
         let open = r#"{"owner":"bench","currency":"EUR"}"#;
         self.drive(accounts, |n| (self.path(n, "OpenAccount"), open.to_owned()))
             .await?;
-        let plenty = r#"{"amount_cents":1000000000}"#;
-        self.drive(accounts, |n| (self.path(n, "Deposit"), plenty.to_owned()))
-            .await?;
+        let large_deposit = r#"{"amount_cents":1000000000}"#;
+        self.drive(accounts, |n| {
+            (self.path(n, "Deposit"), large_deposit.to_owned())
+        })
+        .await?;
         Ok(())
     }
 

@@ -124,8 +124,8 @@ impl Process {
     }
 
     /// Waits until the process and its process group have exited. Returns false on timeout.
-    fn wait_for_exit(&mut self, patience: Duration) -> bool {
-        let give_up = Instant::now() + patience;
+    fn wait_for_exit(&mut self, max_wait: Duration) -> bool {
+        let give_up = Instant::now() + max_wait;
         loop {
             // `try_wait` reaps the process.
             let runs = matches!(self.child.try_wait(), Ok(None));

@@ -41,9 +41,9 @@ impl Leaderless {
         }
     }
 
-    fn has_lasted(&self, shard: ShardId, patience: Duration, now: Instant) -> bool {
+    fn has_lasted(&self, shard: ShardId, max_wait: Duration, now: Instant) -> bool {
         let since = self.0.get(&shard);
-        since.is_some_and(|since| now - *since >= patience)
+        since.is_some_and(|since| now - *since >= max_wait)
     }
 }
 
@@ -226,7 +226,7 @@ impl Drain {
     }
 
     /// See [`super::ClusterManager::stand_by`].
-    pub(super) async fn stand_by(&self, patience: Duration) {
+    pub(super) async fn stand_by(&self, max_wait: Duration) {
         let mut rounds = AlignedInterval::every(POLL_INTERVAL);
         let mut leaderless = Leaderless::default();
         let mut tried: Option<Instant> = None;
@@ -236,7 +236,7 @@ impl Drain {
                 leaderless = Leaderless::default();
                 continue;
             }
-            self.campaign_if_leaderless(&mut leaderless, patience).await;
+            self.campaign_if_leaderless(&mut leaderless, max_wait).await;
             if tried.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
                 self.hand_over_again().await;
                 tried = Some(Instant::now());
@@ -244,12 +244,12 @@ impl Drain {
         }
     }
 
-    /// While this node is draining, lets it campaign only for shards that have been leaderless for `patience`. Their
+    /// While this node is draining, lets it campaign only for shards that have been leaderless for `max_wait`. Their
     /// other replicas may be unable to elect a leader, because they are too few or their logs are behind.
     pub(super) async fn campaign_if_leaderless(
         &self,
         leaderless: &mut Leaderless,
-        patience: Duration,
+        max_wait: Duration,
     ) {
         let asked = Instant::now();
         let views = self.node.views().await;
@@ -268,9 +268,9 @@ impl Drain {
             {
                 continue;
             }
-            let waited = leaderless.has_lasted(shard, patience, now);
+            let waited = leaderless.has_lasted(shard, max_wait, now);
             leaderless.observe(shard, leader_view(&views, shard).is_some(), asked);
-            let needed = leaderless.has_lasted(shard, patience, now);
+            let needed = leaderless.has_lasted(shard, max_wait, now);
             self.node.groups.stand_aside(shard, !needed);
             if needed && !waited {
                 phalanx_base::warn!(

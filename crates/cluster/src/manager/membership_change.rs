@@ -313,10 +313,10 @@ async fn with_timeout(
     kind: FailureKind,
 ) -> Result<Answer, Failure> {
     // Wait slightly longer than the router does, so that its own timeout fires first.
-    let patience = COMMAND_TIMEOUT + COMMAND_TIMEOUT / 10;
-    let answered = tokio::time::timeout(patience, answer).await;
+    let max_wait = COMMAND_TIMEOUT + COMMAND_TIMEOUT / 10;
+    let answered = tokio::time::timeout(max_wait, answer).await;
     let answer = answered.map_err(|_| {
-        let seconds = patience.as_secs();
+        let seconds = max_wait.as_secs();
         let detail =
             format!("the leader of the membership shard did not answer within {seconds} s");
         Failure::new(kind, detail)

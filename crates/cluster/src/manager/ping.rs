@@ -114,7 +114,7 @@ impl Pinger {
         let mut rounds = AlignedInterval::every(silence / MAX_MISSED_PINGS);
         loop {
             rounds.next().await;
-            let askers = std::mem::take(&mut *self.pinged_by.lock());
+            let pingers = std::mem::take(&mut *self.pinged_by.lock());
             let mut silent = BTreeSet::new();
             histories.retain(|peer, _| pings.contains_key(peer));
             pings.retain(|peer, ping| {
@@ -124,7 +124,7 @@ impl Pinger {
                 if history.record_round(ended.as_ref().map(Result::is_ok), ping.rounds) {
                     silent.insert(*peer);
                 }
-                if askers.contains(peer) {
+                if pingers.contains(peer) {
                     history.rounds_without_ping = 0;
                 }
                 let Some(ended) = ended else { return true };

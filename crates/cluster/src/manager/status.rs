@@ -101,7 +101,7 @@ impl StatusReporter {
             }
             let announced = noted
                 .map(|noted| &noted.incarnation)
-                .filter(|said| !said.is_empty());
+                .filter(|text| !text.is_empty());
             MemberView {
                 id: *id,
                 address: address.clone(),

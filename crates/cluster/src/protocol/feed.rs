@@ -121,16 +121,16 @@ mod tests {
     #[test]
     fn streams_of_version_5() {
         let mut golden = Golden::version(5);
-        let question = StreamRequest {
+        let request = StreamRequest {
             shard: 6,
             stream: "account\0a-1".to_owned(),
             from_sequence: 7,
             until: 70_000,
         };
-        let stored = golden.check("stream.ask", &housekeeping(&question).unwrap());
+        let stored = golden.check("stream.ask", &housekeeping(&request).unwrap());
         assert_eq!(
             read_housekeeping::<StreamRequest>(&stored).unwrap(),
-            question
+            request
         );
         golden.end();
     }

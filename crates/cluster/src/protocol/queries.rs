@@ -93,7 +93,7 @@ mod tests {
     fn queries_of_version_5() {
         let mut golden = Golden::version(5);
         for posts in [false, true] {
-            let question = QueryRequest {
+            let request = QueryRequest {
                 posts,
                 target: "/v1/views/accounts/a-1?after=6:2&wait=2s".to_owned(),
                 headers: vec![("prefer".to_owned(), b"wait=2".to_vec())],
@@ -101,11 +101,8 @@ mod tests {
                 time_left_ms: 9_700,
             };
             let name = if posts { "query.ask.post" } else { "query.ask" };
-            let stored = golden.check(name, &housekeeping(&question).unwrap());
-            assert_eq!(
-                read_housekeeping::<QueryRequest>(&stored).unwrap(),
-                question
-            );
+            let stored = golden.check(name, &housekeeping(&request).unwrap());
+            assert_eq!(read_housekeeping::<QueryRequest>(&stored).unwrap(), request);
         }
         for body in [&b"{\"id\":\"a-1\"}"[..], b""] {
             let answer = QueryResponse {
@@ -128,8 +125,8 @@ mod tests {
     #[test]
     fn a_false_length_of_a_text_is_an_error() {
         let length = 1_u64 << 55;
-        let question = housekeeping(&(false, length)).unwrap();
-        assert!(read_housekeeping::<QueryRequest>(&question).is_err());
+        let request = housekeeping(&(false, length)).unwrap();
+        assert!(read_housekeeping::<QueryRequest>(&request).is_err());
         let one_header = (200_u16, 1_u64, length);
         let payload = codec::to_bytes(&one_header).unwrap();
         assert!(codec::take_borrowed::<Head>(&payload).is_err());

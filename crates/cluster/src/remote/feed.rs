@@ -209,22 +209,22 @@ impl ClusterFeed {
     pub(crate) fn receive(
         &self,
         kind: CallKind,
-        request: &[u8],
+        payload: &[u8],
     ) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
         let inner = Arc::clone(&self.0);
         let answered = match kind {
-            CallKind::Copies => match protocol::read_housekeeping::<ReplicasRequest>(request) {
-                Ok(question) => {
+            CallKind::Copies => match protocol::read_housekeeping::<ReplicasRequest>(payload) {
+                Ok(request) => {
                     return Box::pin(async move {
-                        let answer = following::serve_replicas(inner, question).await;
+                        let answer = following::serve_replicas(inner, request).await;
                         Ok(protocol::housekeeping(&answer)?)
                     });
                 }
                 Err(error) => Err(error.into()),
             },
-            _ => match protocol::read_housekeeping::<RecordsRequest>(request) {
-                Ok(question) => {
-                    return Box::pin(async move { inner.serve_records(question).await });
+            _ => match protocol::read_housekeeping::<RecordsRequest>(payload) {
+                Ok(request) => {
+                    return Box::pin(async move { inner.serve_records(request).await });
                 }
                 Err(error) => Err(error.into()),
             },
@@ -248,12 +248,12 @@ impl Inner {
         state
     }
 
-    async fn serve_records(&self, question: RecordsRequest) -> Result<Bytes, RemoteError> {
+    async fn serve_records(&self, request: RecordsRequest) -> Result<Bytes, RemoteError> {
         let RecordsRequest {
             shard,
             after,
             max_bytes,
-        } = question;
+        } = request;
         if !self.copies.copy(shard).serves_others() {
             return Err(RemoteError::NoReplica(shard));
         }

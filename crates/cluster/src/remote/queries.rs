@@ -40,7 +40,7 @@ const UNAVAILABLE: u16 = 503;
 /// Answers other members' requests from this node's read models.
 pub trait QueryHandler: Debug + Send + Sync + 'static {
     /// Answers one request. An error means that this node cannot serve it.
-    fn answer(&self, question: QueryRequest) -> BoxFuture<'static, Result<QueryResponse, String>>;
+    fn answer(&self, request: QueryRequest) -> BoxFuture<'static, Result<QueryResponse, String>>;
 }
 
 /// Limits on forwarded queries.
@@ -259,14 +259,14 @@ impl Queries {
     }
 
     /// Answers another member's request from this node's read models.
-    pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
+    pub(crate) fn receive(&self, payload: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
         let handler = self.0.handler.get().and_then(Weak::upgrade);
-        let question = protocol::read_housekeeping::<QueryRequest>(request);
+        let request = protocol::read_housekeeping::<QueryRequest>(payload);
         let most = self.0.answer_bytes;
         Box::pin(async move {
-            let question = question?;
+            let request = request?;
             let handler = handler.ok_or(RemoteError::NotServing)?;
-            let answer = handler.answer(question).await.map_err(RemoteError::Query)?;
+            let answer = handler.answer(request).await.map_err(RemoteError::Query)?;
             let message = protocol::query_answer(&answer)?;
             if message.len() <= most {
                 return Ok(message);
@@ -314,15 +314,15 @@ impl Inner {
 
     async fn send_to(&self, member: NodeId, query: &Query, left: Duration) -> Step {
         let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-        let question = QueryRequest {
+        let request = QueryRequest {
             posts: query.posts,
             target: query.target.clone(),
             headers: query.headers.clone(),
             waited_ms: millis(query.since.elapsed()),
             time_left_ms: millis(left),
         };
-        let request = match protocol::housekeeping(&question) {
-            Ok(request) => request,
+        let payload = match protocol::housekeeping(&request) {
+            Ok(payload) => payload,
             Err(error) => return Step::NotApplied(error.to_string()),
         };
         let lane = if query.is_large {
@@ -333,7 +333,7 @@ impl Inner {
         let began = std::time::Instant::now();
         let call = self
             .peers
-            .call(member, lane, CallKind::Query, request, left)
+            .call(member, lane, CallKind::Query, payload, left)
             .await;
         self.metrics.seconds.record(began.elapsed().as_secs_f64());
         match call {

@@ -55,13 +55,13 @@ impl ClusterStreams {
     }
 
     /// Serves a peer's request, from the local replica only.
-    pub(crate) fn receive(&self, request: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
+    pub(crate) fn receive(&self, payload: &[u8]) -> BoxFuture<'static, Result<Bytes, RemoteError>> {
         let inner = Arc::clone(&self.0);
-        let question = protocol::read_housekeeping::<StreamRequest>(request);
+        let request = protocol::read_housekeeping::<StreamRequest>(payload);
         Box::pin(async move {
-            let question = question?;
-            let records = inner.read_here(&question).await?;
-            let committed = inner.journal.indexed_position(question.shard);
+            let request = request?;
+            let records = inner.read_here(&request).await?;
+            let committed = inner.journal.indexed_position(request.shard);
             let answer = RecordsResponse { committed, records };
             Ok(protocol::records(&answer)?)
         })
@@ -76,37 +76,37 @@ impl Streams for ClusterStreams {
         from_sequence: u64,
         until: u64,
     ) -> BoxFuture<'_, Result<Vec<Record>, String>> {
-        let question = StreamRequest {
+        let request = StreamRequest {
             shard,
             stream: stream.as_str().to_owned(),
             from_sequence,
             until,
         };
-        Box::pin(async move { self.0.read(&question).await })
+        Box::pin(async move { self.0.read(&request).await })
     }
 }
 
 impl Inner {
-    async fn read(&self, question: &StreamRequest) -> Result<Vec<Record>, String> {
+    async fn read(&self, request: &StreamRequest) -> Result<Vec<Record>, String> {
         let mut why = Vec::new();
-        if self.copies.copy(question.shard).is_voter() {
-            match self.read_here(question).await {
+        if self.copies.copy(request.shard).is_voter() {
+            match self.read_here(request).await {
                 Ok(records) => return Ok(records),
                 Err(reason) => why.push(reason.to_string()),
             }
         }
-        let (mut members, voters) = (self.peers.peers(), self.copies.voters(question.shard));
+        let (mut members, voters) = (self.peers.peers(), self.copies.voters(request.shard));
         members.sort_by_key(|member| !voters.contains(member));
         for member in members {
             if !self.peers.is_connected(member) {
                 continue;
             }
-            match self.read_from(member, question).await {
+            match self.read_from(member, request).await {
                 Ok(records) => return Ok(records),
                 Err(reason) => why.push(format!("node {member}: {reason}")),
             }
         }
-        let shard = question.shard;
+        let shard = request.shard;
         Err(if why.is_empty() {
             format!("no member with a replica of shard {shard} is reachable")
         } else {
@@ -117,14 +117,14 @@ impl Inner {
         })
     }
 
-    async fn read_here(&self, question: &StreamRequest) -> Result<Vec<Record>, RemoteError> {
+    async fn read_here(&self, request: &StreamRequest) -> Result<Vec<Record>, RemoteError> {
         let StreamRequest {
             shard,
             from_sequence,
             until,
             ..
-        } = *question;
-        let stream = stream_of(question)?;
+        } = *request;
+        let stream = stream_of(request)?;
         if !self.copies.copy(shard).serves_others() {
             return Err(RemoteError::NoReplica(shard));
         }
@@ -147,20 +147,20 @@ impl Inner {
     async fn read_from(
         &self,
         member: NodeId,
-        question: &StreamRequest,
+        request: &StreamRequest,
     ) -> Result<Vec<Record>, RemoteError> {
-        let request = protocol::housekeeping(question)?;
+        let payload = protocol::housekeeping(request)?;
         let (lane, kind) = (Lane::Bulk, CallKind::Stream);
-        let called = self.peers.call(member, lane, kind, request, CALL_TIMEOUT);
+        let called = self.peers.call(member, lane, kind, payload, CALL_TIMEOUT);
         let answer = called.await?;
         let answer = protocol::read_records(&answer)?;
-        let stream = stream_of(question)?;
-        if answer.committed < question.until {
+        let stream = stream_of(request)?;
+        if answer.committed < request.until {
             return Err(RemoteError::PeerBehind {
                 committed: answer.committed,
             });
         }
-        if is_contiguous(&stream, question.from_sequence, &answer.records) {
+        if is_contiguous(&stream, request.from_sequence, &answer.records) {
             Ok(answer.records)
         } else {
             Err(RemoteError::UnexpectedRecords)
@@ -168,8 +168,8 @@ impl Inner {
     }
 }
 
-fn stream_of(question: &StreamRequest) -> Result<StreamName, RemoteError> {
-    StreamName::from_stored(&question.stream).ok_or(RemoteError::InvalidStream)
+fn stream_of(request: &StreamRequest) -> Result<StreamName, RemoteError> {
+    StreamName::from_stored(&request.stream).ok_or(RemoteError::InvalidStream)
 }
 
 /// Whether the records belong to `stream` and are contiguous from `from_sequence`.

@@ -498,11 +498,11 @@ impl<'a> ForwardingAttempts<'a> {
         }
         let limits = &self.cluster.limits;
         let lasts = |since: Option<Instant>, bound| since.is_some_and(|since| now - since >= bound);
-        let hopeless = !self.unresolved.any()
+        let cannot_succeed = !self.unresolved.any()
             && (lasts(self.isolated_since, limits.isolated_wait)
                 || lasts(self.leaderless_since, limits.leader_wait));
         let is_over = self.is_too_late() || self.cluster.peers.is_cast_out();
-        (hopeless || is_over).then(|| self.final_failure())
+        (cannot_succeed || is_over).then(|| self.final_failure())
     }
 
     /// Whether an attempt that begins now could not be answered in time.

@@ -56,12 +56,12 @@ impl Router {
 
     async fn head_at(&self, node: NodeId, shard: ShardId, within: Duration) -> Option<u64> {
         let peers = &self.0.cluster.as_ref()?.peers;
-        let question = ReplicasRequest {
+        let request = ReplicasRequest {
             wanted: vec![(shard, None)],
             wait_ms: 0,
         };
-        let request = protocol::housekeeping(&question).ok()?;
-        let call = peers.call(node, Lane::Bulk, CallKind::Copies, request, within);
+        let payload = protocol::housekeeping(&request).ok()?;
+        let call = peers.call(node, Lane::Bulk, CallKind::Copies, payload, within);
         let answer: ReplicasResponse = protocol::read_housekeeping(&call.await.ok()?).ok()?;
         answer.copies.first().map(|(_, head)| *head)
     }

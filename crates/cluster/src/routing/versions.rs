@@ -114,14 +114,14 @@ pub(crate) fn too_old(
     stream: &StreamName,
     operation: OperationRef<'_>,
 ) -> Option<String> {
-    let spoken = cluster.peers.protocol(to);
+    let peer_protocol = cluster.peers.protocol(to);
     let needed = match stream.partition() {
         Some(_) => operation.known_since().max(PROTOCOL_WITH_FORMAT_3),
         None => operation.known_since(),
     };
-    (spoken < needed).then(|| {
+    (peer_protocol < needed).then(|| {
         format!(
-            "node {to} must serve this request but speaks version {spoken} of the protocol \
+            "node {to} must serve this request but speaks version {peer_protocol} of the protocol \
              between nodes; the request needs version {needed}. Upgrade that node"
         )
     })

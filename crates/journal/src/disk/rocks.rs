@@ -572,7 +572,7 @@ mod tests {
     #[test]
     fn what_the_disk_does_not_give_is_not_called_damaged() {
         let error =
-            |said| format!("IO error: While pread offset 0 len 53: /d/db/000009.sst: {said}");
+            |cause| format!("IO error: While pread offset 0 len 53: /d/db/000009.sst: {cause}");
         assert!(!is_damage(ErrorKind::IOError, &error("Input/output error")));
         assert!(is_damage(
             ErrorKind::IOError,

@@ -98,8 +98,8 @@ pub(crate) fn for_writing(options: &JournalOptions) -> Options {
     if !is_nearly_full(options) {
         return db;
     }
-    let frugal = db.get_options_from_string("allow_fallocate=false");
-    frugal.unwrap_or(db)
+    let low_disk_options = db.get_options_from_string("allow_fallocate=false");
+    low_disk_options.unwrap_or(db)
 }
 
 fn is_nearly_full(options: &JournalOptions) -> bool {

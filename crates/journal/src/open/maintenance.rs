@@ -62,10 +62,10 @@ pub fn forget_fingerprint(data_dir: &Path) -> io::Result<()> {
 fn fingerprint(data_dir: &Path) -> io::Result<String> {
     let metadata = fs::metadata(data_dir.join(mark::FILE_NAME))?;
     // Not every file system records a birth time.
-    let born = metadata.created().ok();
-    let born = born.and_then(|born| born.duration_since(UNIX_EPOCH).ok());
-    let born_ns = born.unwrap_or_default().as_nanos();
-    Ok(format!("{} {born_ns}\n", metadata.ino()))
+    let created = metadata.created().ok();
+    let created = created.and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+    let created_ns = created.unwrap_or_default().as_nanos();
+    Ok(format!("{} {created_ns}\n", metadata.ino()))
 }
 
 impl Journal {

@@ -44,8 +44,8 @@ fn problem(manifest: &Manifest, view: &ViewManifest, revision: &Revision) -> Opt
     if manifest.api == 1 || view.is_scoped || view.keeps_erased {
         return None;
     }
-    let mut unheeded = view.reader.sources.iter().filter(|it| !it.handles_erasure);
-    let kind = &unheeded
+    let mut without_handler = view.reader.sources.iter().filter(|it| !it.handles_erasure);
+    let kind = &without_handler
         .find(|it| revision.types.is_erasable(&it.name))?
         .name;
     Some(format!(

@@ -91,15 +91,15 @@ impl DuplicateDetector {
         *self.reported.borrow() > 0
     }
 
-    /// Returns once peers have continuously reported, for `patience`, that another process is using this node's id.
+    /// Returns once peers have continuously reported, for `max_wait`, that another process is using this node's id.
     /// Safe to cancel.
-    pub(crate) async fn displaced(&self, patience: Duration) {
+    pub(crate) async fn displaced(&self, max_wait: Duration) {
         let mut reported = self.reported.subscribe();
         loop {
             // Waiting cannot fail: `self` owns the sender.
             drop(reported.wait_for(|lanes| *lanes > 0).await);
             let taken_back = reported.wait_for(|lanes| *lanes == 0);
-            if tokio::time::timeout(patience, taken_back).await.is_err() {
+            if tokio::time::timeout(max_wait, taken_back).await.is_err() {
                 return;
             }
         }

@@ -77,12 +77,12 @@ impl MtuProbe {
     }
 
     /// Ends a connection attempt, and chooses the segment size for the next one. An unanswered echo counts as a stall
-    /// only if it was sent at least `patience` ago. If the connection ended sooner, the peer may simply have died.
-    pub(crate) fn end(&self, patience: Duration) {
+    /// only if it was sent at least `max_wait` ago. If the connection ended sooner, the peer may simply have died.
+    pub(crate) fn end(&self, max_wait: Duration) {
         let mut attempt = self.0.lock();
         let is_lost = attempt
             .echo_since
-            .is_some_and(|at| at.elapsed() >= patience);
+            .is_some_and(|at| at.elapsed() >= max_wait);
         *attempt = Attempt {
             is_small: (is_lost || attempt.has_stalled) && !attempt.is_small,
             ..Attempt::default()

@@ -426,22 +426,22 @@ impl Server {
         let begun = poll_fn(|context| {
             let begun = generation.if_newest(|| {
                 let mut answer = service.handle(from, kind, payload.take().unwrap_or_default());
-                let said = answer.as_mut().poll(context);
-                (answer, said)
+                let result = answer.as_mut().poll(context);
+                (answer, result)
             });
             Poll::Ready(begun)
         });
-        let Some((answer, said)) = begun.await else {
+        let Some((answer, result)) = begun.await else {
             return Call::Superseded;
         };
-        if let Poll::Ready(said) = said {
-            return Call::Answered(answered(id, said));
+        if let Poll::Ready(result) = result {
+            return Call::Answered(answered(id, result));
         }
         let timeout = Duration::from_millis(u64::from(frame.timeout_ms));
         let answer = async move {
             let answer = tokio::time::timeout(timeout, answer).await;
             // Send no response after the timeout, because the caller has given up.
-            answer.ok().map(|said| answered(id, said))
+            answer.ok().map(|result| answered(id, result))
         };
         Call::Running(if kind.is_brief() {
             Box::pin(answer)
@@ -481,8 +481,8 @@ async fn drain_and_close(
     let _gone = send_control(Tag::Refusal, refusal.code()).await;
 }
 
-fn answered(id: u64, said: Result<Bytes, String>) -> Frame {
-    match said {
+fn answered(id: u64, result: Result<Bytes, String>) -> Frame {
+    match result {
         Ok(payload) => Frame::plain(Tag::Answer, id, payload),
         Err(reason) => Frame::plain(Tag::Failure, id, reason),
     }
@@ -494,8 +494,8 @@ mod tests {
 
     #[test]
     fn what_strangers_say_is_logged_shortly_in_one_line() {
-        let said = truncate_for_log(&"a\nb\u{1b}".repeat(MAX_LOGGED_CHARS));
-        assert_eq!(said.chars().count(), MAX_LOGGED_CHARS);
-        assert!(!said.chars().any(char::is_control));
+        let result = truncate_for_log(&"a\nb\u{1b}".repeat(MAX_LOGGED_CHARS));
+        assert_eq!(result.chars().count(), MAX_LOGGED_CHARS);
+        assert!(!result.chars().any(char::is_control));
     }
 }

@@ -425,8 +425,8 @@ impl Transport {
         let options = &self.0.options;
         // Within this time, the connections of a crashed earlier process of this node will have timed out. A
         // duplicate that is still reported after that must be running.
-        let patience = 4 * (options.keepalive_interval + options.keepalive_timeout);
-        self.0.identity.duplicates.displaced(patience).await;
+        let max_wait = 4 * (options.keepalive_interval + options.keepalive_timeout);
+        self.0.identity.duplicates.displaced(max_wait).await;
     }
 
     /// The protocol version negotiated with a peer; `None` before the first contact.

@@ -41,8 +41,10 @@ pub(crate) fn refusal(error: &io::Error) -> Option<String> {
             "does not support the required TLS 1.3 features: {why:?}"
         )),
         Error::AlertReceived(alert) => {
-            let said = alert_of_peer(*alert)?;
-            Some(format!("refuses the certificate of this node: {said}"))
+            let description = alert_of_peer(*alert)?;
+            Some(format!(
+                "refuses the certificate of this node: {description}"
+            ))
         }
         _ => None,
     }

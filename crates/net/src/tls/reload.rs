@@ -66,17 +66,17 @@ impl Tls {
 
     fn poll_files(&self, watched: &mut Watched) {
         let read = self.files.read();
-        let sight = read
+        let observed = read
             .as_ref()
             .map(Contents::content_hash)
             .map_err(TlsError::to_string);
-        let before = std::mem::replace(&mut watched.seen, sight.clone());
-        if sight == watched.in_use {
+        let before = std::mem::replace(&mut watched.seen, observed.clone());
+        if observed == watched.in_use {
             watched.load_error = None;
-        } else if sight == before {
+        } else if observed == before {
             let load_error = self.take(read).err().map(|error| error.to_string());
             if load_error.is_none() {
-                watched.in_use = sight;
+                watched.in_use = observed;
             }
             if let Some(error) = load_error
                 .as_ref()

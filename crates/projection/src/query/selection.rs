@@ -297,8 +297,8 @@ impl Selection {
         let bytes: usize = self.sort.iter().map(text).sum();
         // JSON escaping and hex encoding turn each text byte into 2 to 12 bytes.
         let cannot = bytes * 2 > MAX_CURSOR_BYTES;
-        let surely = bytes * 12 + self.sort.len() * 48 + 32 <= MAX_CURSOR_BYTES;
-        surely || !cannot && self.cursor_after(row).len() <= MAX_CURSOR_BYTES
+        let fits_if_escaped = bytes * 12 + self.sort.len() * 48 + 32 <= MAX_CURSOR_BYTES;
+        fits_if_escaped || !cannot && self.cursor_after(row).len() <= MAX_CURSOR_BYTES
     }
 
     /// The error for a page in which every row's sort values are too long for a cursor.

@@ -50,10 +50,11 @@ impl TieBreak {
             .await;
     }
 
-    /// Waits until a pre-vote may be granted to `asker`. Returns `true` if it had to wait: the caller must then check
-    /// again whether `asker` still qualifies.
-    pub(crate) async fn grant(&self, asker: NodeId) -> bool {
-        self.support(asker, |supported| supported < asker).await
+    /// Waits until a pre-vote may be granted to `candidate`. Returns `true` if it had to wait: the caller must then
+    /// check again whether `candidate` still qualifies.
+    pub(crate) async fn grant(&self, candidate: NodeId) -> bool {
+        self.support(candidate, |supported| supported < candidate)
+            .await
     }
 
     async fn support(&self, node: NodeId, yields_to: impl Fn(NodeId) -> bool) -> bool {

@@ -116,8 +116,8 @@ impl Group {
     /// Asks the other voters for their vote and the end of their log.
     async fn survey(&self, voters: &[NodeId], peers: &dyn Peers) -> Stage {
         let me = self.options.node_id;
-        let question = VoteRequest::new(RaftVote::new(0, me), None);
-        let Ok(question) = wire::vote_ask_to_bytes(self.shard, &question) else {
+        let request = VoteRequest::new(RaftVote::new(0, me), None);
+        let Ok(request) = wire::vote_ask_to_bytes(self.shard, &request) else {
             return Stage::Unknown;
         };
         let timeout = Duration::from_millis(self.options.election_timeout_max_ms);
@@ -127,7 +127,7 @@ impl Group {
                 *voter,
                 Lane::Raft,
                 CallKind::PreVote,
-                question.clone(),
+                request.clone(),
                 timeout,
             )
         });

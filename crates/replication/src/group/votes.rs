@@ -48,7 +48,7 @@ impl Group {
         let request = wire::vote_ask_from_bytes(request)?;
         self.check_candidate_knows_removal(request.last_log_id)?;
         self.check_restart_lease()?;
-        let asker = request.vote.leader_id.voted_for;
+        let candidate = request.vote.leader_id.voted_for;
         let mut answer = self
             .raft
             .pre_vote(request.clone())
@@ -57,7 +57,7 @@ impl Group {
         // Deny the vote in a normal response rather than with an error. A node that starts from a copied data
         // directory sends pre-votes to learn where the other logs end, and an error would not tell it.
         answer.vote_granted &= self.vote_floor.admit_candidate(request.last_log_id).is_ok();
-        if answer.vote_granted && self.tie_break.grant(asker).await {
+        if answer.vote_granted && self.tie_break.grant(candidate).await {
             answer = self
                 .raft
                 .pre_vote(request)

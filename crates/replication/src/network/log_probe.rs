@@ -64,16 +64,19 @@ impl LogProbe {
     async fn ask(&self, link: &PeerLink, vote: RaftVote) -> Result<Option<RaftLogId>, RpcError> {
         let entries = DISTANCES.map(|distance| self.log.id_before_last(distance));
         let entries = join_all(entries).await.into_iter().flatten();
-        let questions = entries.filter(|entry| is_older(entry, vote));
-        let answers = try_join_all(questions.map(|entry| async move {
-            let question = AppendEntriesRequest {
+        let older = entries.filter(|entry| is_older(entry, vote));
+        let answers = try_join_all(older.map(|entry| async move {
+            let probe_request = AppendEntriesRequest {
                 vote,
                 prev_log_id: Some(entry),
                 entries: Vec::new(),
                 // Send no commit index: `entry` comes from the local log, which a later leader may have overwritten.
                 leader_commit: None,
             };
-            let has = matches!(link.append(question).await?, AppendEntriesResponse::Success);
+            let has = matches!(
+                link.append(probe_request).await?,
+                AppendEntriesResponse::Success
+            );
             Ok::<_, RpcError>(has.then_some(entry))
         }));
         Ok(answers.await?.into_iter().flatten().max())

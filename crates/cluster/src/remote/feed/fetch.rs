@@ -116,14 +116,14 @@ impl Inner {
         shard: ShardId,
         after: u64,
     ) -> Result<RecordsResponse, RemoteError> {
-        let question = RecordsRequest {
+        let request = RecordsRequest {
             shard,
             after,
             max_bytes: u32::try_from(self.page_bytes).unwrap_or(u32::MAX),
         };
-        let request = protocol::housekeeping(&question)?;
+        let payload = protocol::housekeeping(&request)?;
         let (lane, kind) = (Lane::Bulk, CallKind::Records);
-        let called = self.peers.call(member, lane, kind, request, FETCH_TIMEOUT);
+        let called = self.peers.call(member, lane, kind, payload, FETCH_TIMEOUT);
         let answer = called.await?;
         let answer = protocol::read_records(&answer)?;
         // Check the commit position again: a member that has crashed since it reported its position may now be

@@ -94,11 +94,11 @@ impl Inner {
             let remote = self.remote(*shard)?;
             remote.state.lock().heads.get(&member).copied()
         };
-        let question = ReplicasRequest {
+        let request = ReplicasRequest {
             wanted: shards.iter().map(|s| (*s, known(s))).collect(),
             wait_ms: u32::try_from(LONG_POLL_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
         };
-        self.ask(member, &question, LONG_POLL_TIMEOUT + RESPONSE_MARGIN)
+        self.ask(member, &request, LONG_POLL_TIMEOUT + RESPONSE_MARGIN)
             .await
     }
 
@@ -139,11 +139,11 @@ impl Inner {
         let mut calls = Vec::new();
         for member in self.peers.peers() {
             if let Some(shards) = asked.get(&member) {
-                let question = ReplicasRequest {
+                let request = ReplicasRequest {
                     wanted: shards.iter().map(|shard| (*shard, None)).collect(),
                     wait_ms: 0,
                 };
-                calls.push(self.ask_with_retries(member, question, deadline));
+                calls.push(self.ask_with_retries(member, request, deadline));
             }
         }
         let answers = join_all(calls).await.into_iter().flatten();
@@ -163,11 +163,11 @@ impl Inner {
     async fn ask_with_retries(
         &self,
         member: NodeId,
-        question: ReplicasRequest,
+        request: ReplicasRequest,
         deadline: Instant,
     ) -> Option<ReplicasResponse> {
         while self.peers.is_connected(member) {
-            let answer = self.ask(member, &question, REFRESH_TIMEOUT).await;
+            let answer = self.ask(member, &request, REFRESH_TIMEOUT).await;
             if answer.is_some() || Instant::now() + RETRY_BACKOFF >= deadline {
                 return answer;
             }
@@ -179,15 +179,15 @@ impl Inner {
     async fn ask(
         &self,
         member: NodeId,
-        question: &ReplicasRequest,
+        request: &ReplicasRequest,
         within: Duration,
     ) -> Option<ReplicasResponse> {
         if !self.peers.is_connected(member) {
             return None;
         }
-        let request = protocol::housekeeping(question).ok()?;
+        let payload = protocol::housekeeping(request).ok()?;
         let (lane, kind) = (Lane::Bulk, CallKind::Copies);
-        let called = self.peers.call(member, lane, kind, request, within);
+        let called = self.peers.call(member, lane, kind, payload, within);
         let answer = called.await.ok()?;
         let answer = protocol::read_housekeeping(&answer);
         answer
@@ -227,11 +227,11 @@ impl Inner {
 /// Answers a peer's long poll once the local replicas differ from what it knows, or at the timeout.
 pub(crate) async fn serve_replicas(
     inner: Arc<Inner>,
-    question: ReplicasRequest,
+    request: ReplicasRequest,
 ) -> ReplicasResponse {
-    let wait = Duration::from_millis(u64::from(question.wait_ms)).min(LONG_POLL_TIMEOUT);
+    let wait = Duration::from_millis(u64::from(request.wait_ms)).min(LONG_POLL_TIMEOUT);
     let deadline = Instant::now() + wait;
-    let known: Vec<(ShardId, u64)> = question
+    let known: Vec<(ShardId, u64)> = request
         .wanted
         .iter()
         .filter_map(|(shard, head)| Some((*shard, (*head)?)))
@@ -248,7 +248,7 @@ pub(crate) async fn serve_replicas(
             .max(released.unwrap_or(0))
     };
     loop {
-        let kept = question.wanted.iter().map(|(shard, _)| *shard);
+        let kept = request.wanted.iter().map(|(shard, _)| *shard);
         let kept = kept.filter(|shard| inner.copies.copy(*shard).serves_others());
         let copies: Vec<(ShardId, u64)> = kept.map(|shard| (shard, head(shard))).collect();
         let left = deadline.saturating_duration_since(Instant::now());

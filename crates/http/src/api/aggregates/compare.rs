@@ -45,8 +45,8 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     insert["maxItems"] = 1000.into();
     insert["description"] =
         "Events with the same `after_sequence` are inserted in the order given.".into();
-    let mut question = object(&["insert"], json!({"insert": insert}));
-    question["additionalProperties"] = false.into();
+    let mut body_schema = object(&["insert"], json!({"insert": insert}));
+    body_schema["additionalProperties"] = false.into();
     let states = object(
         &["actual", "hypothetical", "difference"],
         json!({"actual": slot("state"), "hypothetical": slot("state"), "difference": reference("JsonPatch")}),
@@ -80,7 +80,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 header("If-Match", "Fails with 412 unless the aggregate is at this sequence number.", entity_tags()),
                 header("If-None-Match", "Fails with 412 if the aggregate is at this sequence number.", entity_tags()),
             ])
-            .body_schema(question)
+            .body_schema(body_schema)
             .response(versioned(200, "The actual and the hypothetical state.").content(JSON, states))
             .problems(&[404, 410, 412, 422, 500, 503]),
     ]
