@@ -30,6 +30,8 @@ const IDLE_VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Partition {
     pub(super) end: u64,
+    /// The offset after the last written message. Messages from `end` to here wait for an open Kafka transaction.
+    high_watermark: u64,
     /// A fetch has found that the broker dropped the messages before this offset.
     dropped_before: u64,
     pub(super) blocker: Option<Blocker>,
@@ -40,6 +42,18 @@ pub(super) struct Partition {
     rejected_at: BTreeMap<u64, Instant>,
     /// When the partition's `last_read` message was last checked against the broker's copy.
     verified_at: Option<Instant>,
+}
+
+impl Partition {
+    /// Returns a blocker if an open transaction keeps the source from reading beyond `offset`.
+    fn open_transaction(&self, partition: u32, offset: u64) -> Option<Blocker> {
+        (self.end <= offset && offset < self.high_watermark).then(|| {
+            let reason = format!(
+                "a producer's open transaction holds back partition {partition} from offset {offset}"
+            );
+            (SourceState::Waiting, reason)
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -102,7 +116,10 @@ impl Progress {
     /// Why no partition may be read now.
     pub(super) fn blocker(&self) -> Option<Blocker> {
         let paused = self.stored.header.paused.clone();
-        let paused = paused.map(|reason| (SourceState::Paused, reason));
+        let paused = paused.map(|reason| match self.gap() {
+            Some(gap) => (SourceState::Paused, format!("{reason}; also, {gap}")),
+            None => (SourceState::Paused, reason),
+        });
         let stopped = self.replaced().map(|reason| (SourceState::Stopped, reason));
         let silent = || {
             (
@@ -152,7 +169,13 @@ impl Progress {
         // stream may come back with a different id, and must not be mistaken for a recreated stream.
         self.stored.header.identity.clone_from(&topic.identity);
         for bounds in &topic.partitions {
-            self.partitions.entry(bounds.partition).or_default().end = bounds.end;
+            let state = self.partitions.entry(bounds.partition).or_default();
+            (state.end, state.high_watermark) = (bounds.end, bounds.high_watermark);
+            // A paused source does not fetch, so it would otherwise notice dropped messages only after it is resumed.
+            let (partition, first) = (bounds.partition, bounds.first);
+            if self.stored.header.paused.is_some() && self.stored.offset(partition) < first {
+                self.record_read_error(partition, ReadError::Dropped { first });
+            }
         }
     }
 
@@ -382,8 +405,10 @@ impl Progress {
         let knows_ends = self.is_described() && self.replaced().is_none();
         for (&partition, progress) in &self.partitions {
             let offset = self.stored.offset(partition);
-            let end = knows_ends.then_some(progress.end.max(offset));
-            let (state, reason) = common.clone().max(progress.blocker.clone()).unzip();
+            let end = knows_ends.then_some(progress.end.max(progress.high_watermark).max(offset));
+            let own = progress.blocker.clone();
+            let own = own.or_else(|| progress.open_transaction(partition, offset));
+            let (state, reason) = common.clone().max(own).unzip();
             let state = state.unwrap_or(SourceState::Running);
             status.report(state, reason.clone().unwrap_or_default());
             let is_missing = self.replaced().is_some() || offset < progress.dropped_before;

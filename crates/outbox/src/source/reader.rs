@@ -55,6 +55,8 @@ pub(crate) struct Bounds {
     pub(crate) first: u64,
     /// The offset after the last message that can be read.
     pub(crate) end: u64,
+    /// The offset after the last message that was written. It exceeds `end` while a Kafka transaction is open.
+    pub(crate) high_watermark: u64,
 }
 
 impl Bounds {

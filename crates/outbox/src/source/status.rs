@@ -18,9 +18,10 @@ const FAILING: &str = "phalanx_source_failing";
 /// 1 while the source is paused. Labels: `source`.
 const PAUSED: &str = "phalanx_source_paused";
 
-/// The state of a source. `waiting`: a message got a retryable rejection and will be tried again. `failing`: an error
-/// occurred, and the source retries by itself. `stopped`: an operator must act. `held`: the cluster is a standby or is
-/// sealed. If several states apply, the last one in the list of values is shown.
+/// The state of a source. `waiting`: a message will be tried again after a retryable rejection, or an open Kafka
+/// transaction holds back messages. `failing`: an error occurred, and the source retries by itself. `stopped`: an
+/// operator must act. `held`: the cluster is a standby or is sealed. If several states apply, the last one in the list
+/// of values is shown.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]

@@ -38,7 +38,12 @@ fn only_committed_transactions_are_applied(bus: &mut Bus) {
     send(bus, "x", 3);
     bus.send([plain("a", 4)]);
     let sites = [site, reading(&bus.source("plain"))];
-    sites.iter().for_each(|it| it.wait_deposits("a", [1, 2]));
+    for site in &sites {
+        site.wait_deposits("a", [1, 2]);
+        // Operators wait for a lag of 0 before an export, so it must include the messages that are held back.
+        site.wait_source(|it| it["partitions"][0]["offset"] == 10 && it["lag"] == 2);
+        site.wait_state("waiting", "open transaction");
+    }
     bus.request("commit", json!({"transaction": "x"}));
     for site in &sites {
         site.wait_deposits("a", 1..=4);

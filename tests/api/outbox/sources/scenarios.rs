@@ -120,8 +120,9 @@ pub(super) fn dropped_offsets_stop_the_source(bus: &mut Bus) {
 
     // The restart discards anything that the node has fetched in advance.
     let site = site.serving();
-    site.act("resume");
     let gap = format!("offsets {} to {}", first + 2, first + 3);
+    site.wait_state("paused", &gap);
+    site.act("resume");
     let status = site.wait_state("stopped", &gap);
     assert_eq!(status["partitions"][0]["has_gap"], true);
     site.wait_finding("source-stopped");

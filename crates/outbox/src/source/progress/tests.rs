@@ -11,6 +11,7 @@ fn topic(identity: &str, partitions: u32, first: u64, end: u64) -> Topic {
         partition,
         first,
         end,
+        high_watermark: end,
     };
     Topic {
         identity: Some(identity.to_owned()),

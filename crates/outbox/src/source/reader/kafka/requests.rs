@@ -176,14 +176,21 @@ pub(super) async fn bounds(
     topic: &str,
     partitions: &[u32],
 ) -> Result<Vec<Bounds>, BrokerError> {
-    let firsts = list_offsets(broker, topic, partitions, EARLIEST).await?;
-    let ends = list_offsets(broker, topic, partitions, LATEST).await?;
-    let all = partitions.iter().zip(firsts).zip(ends);
-    let all = all.map(|((&partition, first), end)| Bounds {
-        partition,
-        first,
-        end,
-    });
+    let list = |timestamp, isolation| list_offsets(broker, topic, partitions, timestamp, isolation);
+    let firsts = list(EARLIEST, IsolationLevel::ReadCommitted).await?;
+    // Ask for the high watermarks before the ends. Otherwise, a message that arrives between the two requests would
+    // look as if a transaction held it back.
+    let high_watermarks = list(LATEST, IsolationLevel::ReadUncommitted).await?;
+    let ends = list(LATEST, IsolationLevel::ReadCommitted).await?;
+    let all = partitions
+        .iter()
+        .enumerate()
+        .map(|(at, &partition)| Bounds {
+            partition,
+            first: firsts[at],
+            end: ends[at],
+            high_watermark: high_watermarks[at],
+        });
     Ok(all.collect())
 }
 
@@ -193,6 +200,7 @@ async fn list_offsets(
     topic: &str,
     partitions: &[u32],
     timestamp: i64,
+    isolation: IsolationLevel,
 ) -> Result<Vec<u64>, BrokerError> {
     let mut wanted = Vec::new();
     for &partition in partitions {
@@ -204,7 +212,7 @@ async fn list_offsets(
     }
     let request = ListOffsetsRequest {
         replica_id: NORMAL_CONSUMER,
-        isolation_level: Some(IsolationLevel::ReadCommitted),
+        isolation_level: Some(isolation),
         topics: vec![ListOffsetsRequestTopic {
             name: String_(topic.to_owned()),
             partitions: wanted,

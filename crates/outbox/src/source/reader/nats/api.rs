@@ -156,6 +156,7 @@ impl StreamInfo {
             partition: 0,
             first,
             end,
+            high_watermark: end,
         })
     }
 }
