@@ -7,6 +7,7 @@
 mod findings;
 mod pending;
 mod unique;
+mod views;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -150,6 +151,7 @@ impl Modules {
                     trial.time.saturating_sub(began.elapsed()) / left,
                 )?;
             }
+            sampler.check_views(began + trial.time)?;
             let Sampler {
                 mut found, survey, ..
             } = sampler;

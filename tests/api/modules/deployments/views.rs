@@ -35,6 +35,39 @@ fn a_changed_handler_rebuilds_its_view() {
 }
 
 #[test]
+fn a_deployment_warns_of_a_view_that_fails_on_stored_events() {
+    let site = serving(&["tally"]);
+    site.add("tally/a", 5);
+    let states = |more: &str| {
+        let view = format!(
+            "{{from: 'tally', key: 'id', columns: {{id: 'text', total: 'integer'}}, {more}}}"
+        );
+        format!("export default {{api: 2, views: {{states: {view}}}}};")
+    };
+    assert_eq!(site.deploy("reader", &states(""))["warnings"], json!([]));
+
+    let wrong_type = states("row: (state, {id}) => ({id, total: 'many'})");
+    let typo =
+        "view.on.tally.Added = (data, {id}, rows) => rows.put({id, total: data.amout.cents});";
+    let new_view = READER.replace("data.amount", "data.amout.cents");
+    for (target, source, view) in [
+        ("reader?dry_run=true", wrong_type, "`states`"),
+        ("reader?dry_run=true", new_view, "`sums`"),
+        ("tally", tally("tally", typo), "`tally_totals`"),
+    ] {
+        let reply = site.deploy(target, &source);
+        let warning = reply["warnings"][0].as_str().unwrap_or_default();
+        assert!(
+            warning.contains(view) && warning.contains("fails on event 1 of tally/a"),
+            "{reply}"
+        );
+    }
+    // The active version fails as well now, so the next deployment is not to blame.
+    let still_failing = tally("tally", &typo.replace("cents", "euros"));
+    assert_eq!(site.deploy("tally", &still_failing)["warnings"], json!([]));
+}
+
+#[test]
 fn an_upcaster_that_corrects_one_event_reaches_the_state_and_every_modules_views() {
     let upcasting = |body: &str, more: &str| {
         let event = format!("{{version: 2, upcast: {{1: (data, meta) => {body}}}}}");

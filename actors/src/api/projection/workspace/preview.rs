@@ -28,6 +28,8 @@ pub struct Preview {
     workspace: Workspace,
     /// The sequence number of each aggregate's dead letter.
     letters: HashMap<StreamName, u64>,
+    /// The sequence number and the error of the event that was refused last.
+    last_refusal: Option<(u64, String)>,
     /// The sum of the hashes of all rows and dead letters.
     digest: Wrapping<u64>,
     row_bytes: usize,
@@ -41,6 +43,7 @@ impl Preview {
             workspace: Workspace::new(definition.tables.clone(), usize::MAX),
             definition,
             letters: HashMap::new(),
+            last_refusal: None,
             digest: Wrapping(0),
             row_bytes: 0,
         }
@@ -70,7 +73,8 @@ impl Preview {
             match slice.halt {
                 None => {}
                 Some(Halt::Wants(keys)) => self.load(keys),
-                Some(Halt::Refused(_)) => {
+                Some(Halt::Refused(reason)) => {
+                    self.last_refusal = Some((rest[0].sequence_number, reason));
                     self.add_dead_letter(&rest[0]);
                     rest = &rest[1..];
                 }
@@ -81,6 +85,13 @@ impl Preview {
         }
         self.commit();
         Ok(())
+    }
+
+    /// If the preview has any dead letter, returns the sequence number and the error of the event that was refused
+    /// last. The error may quote the event.
+    #[must_use]
+    pub fn into_failure(self) -> Option<(u64, String)> {
+        self.last_refusal.filter(|_| !self.letters.is_empty())
     }
 
     /// The digest of all rows and dead letters, excluding a state view's private states. Constant time.
