@@ -37,9 +37,15 @@ impl Field {
             Some((at + 1, &join.table, column))
         });
         let (alias, table, column) = linked.unwrap_or((0, table, name));
-        let found = table
-            .columns
-            .get(filtered_column(table, parameter, column)?);
+        let at = filtered_column(table, parameter, column).map_err(|error| {
+            match (error, name.split_once('.').filter(|_| alias > 0)) {
+                (ViewError::Query { reason, .. }, Some((link, _))) => {
+                    refused(parameter, format!("in the link `{link}`, {reason}"))
+                }
+                (error, _) => error,
+            }
+        })?;
+        let found = table.columns.get(at);
         Ok(Self {
             name: name.to_owned(),
             alias,

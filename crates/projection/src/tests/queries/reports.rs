@@ -383,6 +383,7 @@ async fn bad_reports_are_refused_with_the_cause(world: World) {
             "no column `secret`",
         ),
         ("group[by]=id&source.limit=1", "no column `limit`"),
+        ("group[by]=source.colour", "in the link `source`"),
         ("group[by]=id&source.cents=a", "in the link `source`"),
         ("group[by]=id&unknown.id=1", "no column `unknown.id`"),
         ("group[by]=parent.source.id", "no column `source.id`"),
