@@ -31,9 +31,9 @@ pub(super) enum IdError {
     #[error("the id names shard {0} twice; ids can be joined only if they have no shard in common")]
     Repeated(ShardId),
     #[error(
-        "the id has no position in the shards {0:?}, because its stream did not include them. Remove them from \
-         `shards`, or append a comma and the last id of the consumer that read them. To read a shard from its \
-         start, append `,SHARD:0`"
+        "this event id has no position for the shards {0:?}, because it comes from a request that did not select them. \
+         Remove them from `shards`, or append a comma and the last event id that you received for them. To read a \
+         shard from its start, append `,SHARD:0`"
     )]
     Uncovered(Vec<ShardId>),
 }
