@@ -17,12 +17,13 @@ use std::time::Duration;
 use phalanx_actors::replay::ports::{Feed, Streams};
 use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
+use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_cluster::remote::feed::ClusterFeed;
 use phalanx_cluster::remote::queries::Queries;
 use phalanx_cluster::routing::Router;
 use phalanx_journal::{Journal, OpenError};
 use phalanx_net::rpc::peers::Peers;
-use phalanx_projection::{NodeOptions, ProjectionDeps, discard_if_ahead};
+use phalanx_projection::{Membership, NodeOptions, ProjectionDeps, discard_if_ahead};
 
 use self::config::StoreConfig;
 use super::NodeError;
@@ -43,6 +44,21 @@ pub(crate) struct ReadSideDeps {
     pub(crate) queries: Queries,
     pub(crate) missing_shards: Arc<AtomicUsize>,
     pub(crate) projections: ProjectionDeps,
+}
+
+/// A node belongs to a cluster once it has a log or, if it keeps no replica, once it has learnt the membership.
+#[derive(Debug)]
+pub(super) struct NodeMembership {
+    pub(super) journal: Journal,
+    pub(super) shards: u32,
+    pub(super) members: Arc<MembershipCache>,
+}
+
+impl Membership for NodeMembership {
+    fn has_cluster(&self) -> bool {
+        let is_blank = self.journal.blank_check(self.shards);
+        self.members.heard().is_some() || !is_blank()
+    }
 }
 
 /// Deletes the SQLite files of all view stores. No node may be running on the data directory.

@@ -51,6 +51,7 @@ use tokio::task::JoinHandle;
 pub use self::control::bulk_retry::RetryCursor;
 pub use self::control::letters::DeadLetter;
 pub use self::control::status::{Activity, ProjectionStatus, RebuildStatus, ShardStatus};
+pub use self::control::writer_election::Membership;
 pub use self::pipeline::retry::{Retried, RetryRecorder};
 pub use self::query::claims::{ClaimValues, MAX_CLAIM_ROWS};
 pub use self::query::handle::{
@@ -177,6 +178,8 @@ pub struct NodeOptions {
     pub recorder: Option<Arc<dyn RetryRecorder>>,
     /// `cluster.boundaries`: the groups of aggregate types that must share a shard.
     pub boundaries: Boundaries,
+    /// Keeps the node away from a PostgreSQL store until it belongs to a cluster. If `None`, it always belongs to one.
+    pub membership: Option<Arc<dyn Membership>>,
 }
 
 impl Default for NodeOptions {
@@ -192,6 +195,7 @@ impl Default for NodeOptions {
             engines: usize::MAX,
             recorder: None,
             boundaries: Boundaries::new(),
+            membership: None,
         }
     }
 }
@@ -368,7 +372,7 @@ impl Projections {
         if let Some(server) = server {
             store_task = Some(tasks.spawn(
                 "view-writer-election",
-                writer_election(shared, server, &options, owner, deps.journal).run(),
+                writer_election(shared, server, &options, owner, deps.journal).run(node.membership),
             ));
         }
         // Publish the metrics now, so that the first scrape has each counter at zero. Otherwise an alert would miss a

@@ -22,6 +22,7 @@ use phalanx_base::settings::{ExtraSettings, Settings};
 use phalanx_base::telemetry::metrics;
 use phalanx_base::timeline::Timeline;
 use phalanx_cluster::clock::ClusterClock;
+use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_erasure::ErasureDeps;
 use phalanx_http::{Callers, Doctor, HttpApp, HttpLimits, Inboxes};
 use phalanx_journal::{Identity, Journal, JournalOptions, OpenError, Storage};
@@ -212,6 +213,7 @@ struct Launch<'a> {
     extra: &'a ExtraSettings,
     core: Core,
     peers: Arc<dyn Peers>,
+    member_cache: Arc<MembershipCache>,
     timeline: Timeline,
     source_store: Option<Store>,
     shapes: Arc<ShapeCheck>,
@@ -254,12 +256,13 @@ impl<'a> Launch<'a> {
             journal: journal.clone(),
             clock: Arc::clone(&clock) as _,
             peers: members.peers(),
-            roster: member_cache,
+            roster: Arc::clone(&member_cache),
             key_seed: rand::random(),
         };
         let peers = Arc::clone(&deps.peers);
         let core = Core::start_guarded(settings, extra, deps, &clock, &timeline, guard).await?;
         let launch = Self {
+            member_cache,
             settings,
             extra,
             core,
@@ -322,6 +325,11 @@ impl<'a> Launch<'a> {
                     self.core.router.clone(),
                 ))),
                 boundaries: self.journal.layout().boundaries().clone(),
+                membership: Some(Arc::new(read_side::NodeMembership {
+                    journal: self.journal.clone(),
+                    shards: self.settings.cluster.shards,
+                    members: Arc::clone(&self.member_cache),
+                })),
                 ..NodeOptions::default()
             },
             router: self.core.router.clone(),

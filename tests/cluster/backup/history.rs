@@ -9,7 +9,8 @@ use harness::backup::{Ran, balance, file_url, point, restore, status_when};
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
-use harness::{client, load, ports, temp_dir, views, wait};
+use harness::postgres::Postgres;
+use harness::{client, load, ports, skipped, temp_dir, views, wait};
 
 /// Three running nodes with a balance of 5, also in the backup at the returned URL.
 fn funded(directory: &Path) -> (Cluster, String) {
@@ -67,6 +68,31 @@ fn emptied_nodes_refuse_and_join_the_one_that_is_restored_in_place() {
     restore(&cluster.setups[0], &url, &[]).ok();
     cluster.start(1);
     assert_others_join(&cluster);
+}
+
+#[test]
+fn empty_nodes_leave_the_view_database_to_the_restored_cluster() {
+    let server = match Postgres::shared() {
+        Ok(server) => server,
+        Err(why) => return skipped("empty nodes beside a view database", &why),
+    };
+    let (directory, database) = (temp_dir(), server.database());
+    let (mut cluster, url) = funded(directory.path());
+    lose_volumes(&mut cluster, &[1, 2, 3]);
+    cluster.set_up(|setup| setup.set("PROJECTIONS__STORE", server.url(&database)));
+    (1..=3).for_each(|node| cluster.start(node));
+    (1..=3).for_each(|node| assert_refuses(&cluster, node, "an earlier cluster's data"));
+
+    cluster.kill(1);
+    restore(&cluster.setups[0], &url, &[]).ok();
+    cluster.start(1);
+    assert_others_join(&cluster);
+    for node in 1..=3 {
+        let mut http = Client::new(cluster.address(node));
+        let present = views::present(&mut http);
+        let rows = views::rows(&mut http, "accounts", &present);
+        assert_eq!(rows[0]["balance_cents"], 5);
+    }
 }
 
 #[test]

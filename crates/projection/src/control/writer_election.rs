@@ -15,6 +15,7 @@
 //! The same failure is logged at most once a minute. Invariant: this node runs projectors only while it holds the
 //! writer lock, or for the shards that the writer has [lent](super::lender) to it.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -64,6 +65,15 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
 
 /// How often the same failure is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often a new node checks whether it belongs to a cluster.
+const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Tells whether this node belongs to a cluster yet.
+pub trait Membership: Debug + Send + Sync {
+    /// Whether the node has bootstrapped or joined a cluster.
+    fn has_cluster(&self) -> bool;
+}
 
 /// Competes for the writer lock and switches this node between writer and standby.
 pub(crate) struct WriterElection {
@@ -175,7 +185,12 @@ impl WriterElection {
     }
 
     /// Runs until aborted.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, membership: Option<Arc<dyn Membership>>) {
+        // A new node does not know its timeline yet. If it claimed an empty database now, the restored cluster that it
+        // later joins would refuse that database.
+        while membership.as_ref().is_some_and(|it| !it.has_cluster()) {
+            tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
+        }
         let lender = Lender::run(Arc::clone(&self.shared), self.node.clone(), self.interval);
         tokio::join!(Box::pin(lender), Box::pin(self.compete()));
     }
