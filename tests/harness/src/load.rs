@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,8 @@ pub struct Load {
     stop: Arc<AtomicBool>,
     /// How many deposits have succeeded or failed.
     ended: Arc<AtomicUsize>,
+    /// The error of the newest deposit that failed.
+    last_error: Arc<Mutex<Option<String>>>,
     clients: Vec<JoinHandle<Vec<Deposit>>>,
 }
 
@@ -44,6 +46,7 @@ impl Load {
     /// Starts clients that use these nodes in turn. Odd-numbered clients send idempotency keys.
     pub fn start(count: i64, addresses: &[SocketAddr], accounts: &[String]) -> Self {
         let (stop, ended) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
+        let last_error = Arc::default();
         let clients = (0..count)
             .map(|number| {
                 let client = Depositor {
@@ -55,6 +58,7 @@ impl Load {
                     accounts: accounts.to_vec(),
                     stop: Arc::clone(&stop),
                     ended: Arc::clone(&ended),
+                    last_error: Arc::clone(&last_error),
                 };
                 std::thread::spawn(move || client.run())
             })
@@ -62,16 +66,22 @@ impl Load {
         Self {
             stop,
             ended,
+            last_error,
             clients,
         }
     }
 
     /// Waits for `more` further deposits, so that faults hit a busy cluster even on a slow machine.
     pub fn progress(&self, more: usize) {
-        let goal = self.ended.load(Ordering::Relaxed) + more;
-        wait::until("deposits go on", ENOUGH_WITHIN, || {
-            (self.ended.load(Ordering::Relaxed) >= goal).then_some(())
-        });
+        let before = self.ended.load(Ordering::Relaxed);
+        let count = || self.ended.load(Ordering::Relaxed) - before;
+        let reached = wait::poll(ENOUGH_WITHIN, || (count() >= more).then_some(()));
+        assert!(
+            reached.is_some(),
+            "only {} of {more} deposits ended within {ENOUGH_WITHIN:?}; the last error was {:?}",
+            count(),
+            self.last_error.lock().expect("no client panics")
+        );
     }
 
     /// Waits for enough deposits to satisfy [`assert_went_on`].
@@ -103,6 +113,7 @@ struct Depositor {
     accounts: Vec<String>,
     stop: Arc<AtomicBool>,
     ended: Arc<AtomicUsize>,
+    last_error: Arc<Mutex<Option<String>>>,
 }
 
 impl Depositor {
@@ -113,7 +124,11 @@ impl Depositor {
             turn += 1;
             let amount = self.number * 1_000_000 + i64::try_from(done.len()).expect("fits") + 1;
             let account = self.accounts[turn % self.accounts.len()].clone();
-            done.push(self.pay(turn, account, amount));
+            let deposit = self.pay(turn, account, amount);
+            if let Err(error) = &deposit.outcome {
+                *self.last_error.lock().expect("no client panics") = Some(error.clone());
+            }
+            done.push(deposit);
             self.ended.fetch_add(1, Ordering::Relaxed);
         }
         done
