@@ -4,6 +4,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use harness::backup::{Ran, balance, file_url, point, restore, status_when};
 use harness::cluster::{Cluster, SOON};
@@ -82,6 +83,10 @@ fn empty_nodes_leave_the_view_database_to_the_restored_cluster() {
     cluster.set_up(|setup| setup.set("PROJECTIONS__STORE", server.url(&database)));
     (1..=3).for_each(|node| cluster.start(node));
     (1..=3).for_each(|node| assert_refuses(&cluster, node, "an earlier cluster's data"));
+    // Before it claims a database, a node waits about two seconds for each shard that it cannot read.
+    cluster.node(2).let_run(Duration::from_secs(15));
+    let schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = 'phalanx'";
+    assert_eq!(server.sql(&database, schemas).trim(), "0");
 
     cluster.kill(1);
     restore(&cluster.setups[0], &url, &[]).ok();

@@ -5,7 +5,9 @@ use harness::wait;
 use serde_json::{Value, json};
 
 use super::bus::Bus;
-use super::{Sources as _, message, plain, post, reading, scenarios, unmappable};
+use super::{
+    Sources as _, configured, message, plain, post, prepared, reading, scenarios, unmappable,
+};
 use crate::outbox::support::SOON;
 
 fn with(mut message: Value, field: &str, value: impl Into<Value>) -> Value {
@@ -37,7 +39,7 @@ fn only_committed_transactions_are_applied(bus: &mut Bus) {
     // An open transaction holds back later messages too. A new node reads the whole topic in one fetch.
     send(bus, "x", 3);
     bus.send([plain("a", 4)]);
-    let sites = [site, reading(&bus.source("plain"))];
+    let sites = [site, prepared(configured(1, 2, &bus.source("plain")))];
     for site in &sites {
         site.wait_deposits("a", [1, 2]);
         // Operators wait for a lag of 0 before an export, so it must include the messages that are held back.
