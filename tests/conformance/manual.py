@@ -23,6 +23,8 @@ HERE = Path(__file__).resolve().parent
 PAGE = (HERE.parents[1] / "docs/clients.md").read_text(encoding="utf-8")
 IN_A_PAGE = "// In a page."
 TIMEOUT_S = 180
+# Generating a client is CPU-bound, and takes ten times as long beside other tests.
+PROGRAM_TIMEOUT_S = 600
 
 
 def blocks(language: str, url: str) -> list[str]:
@@ -31,7 +33,7 @@ def blocks(language: str, url: str) -> list[str]:
 
 
 def run(folder: Path, *command: str | Path) -> str:
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=PROGRAM_TIMEOUT_S, check=False)
     if done.returncode != 0:
         sys.exit(f"{command} has failed:\n{done.stdout}{done.stderr}")
     return done.stdout
