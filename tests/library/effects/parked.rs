@@ -1,5 +1,6 @@
 //! Effects that cannot be delivered, loops, invalid effects and reactors, with an aggregate of the test's own.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use harness::wait;
@@ -356,12 +357,31 @@ fn rejecting_an_effect_that_has_an_outcome_delivers_that_outcome() {
     assert_eq!(notes(&node, "other"), json!([7]));
 }
 
+/// The distinct reasons of all parked effects.
+fn parking_reasons(node: &TestNode) -> BTreeSet<String> {
+    let (mut reasons, mut cursor) = (BTreeSet::new(), String::new());
+    loop {
+        let path = format!("/v1/effects?state=parked{cursor}");
+        let page = node.get(&path).send().json();
+        let effects = page["effects"].as_array().unwrap().iter();
+        reasons.extend(effects.map(|it| it["reason"].as_str().unwrap().to_owned()));
+        match page["next_cursor"].as_str() {
+            Some(next) => cursor = format!("&cursor={next}"),
+            None => return reasons,
+        }
+    }
+}
+
+/// Each shard detects a loop by itself. Once some shards park their share, the loop may stop growing in the others
+/// and continue there until `max_depth`. So not every parked effect names the width limit.
 #[test]
 fn a_multiplying_loop_is_parked_and_holds_up_no_other_saga() {
     for (width, spreads) in [(2, true), (2, false), (4, true)] {
         let node = TestNode::start_with(Node::builder().aggregate::<Relay>(), |settings| {
             settings.cluster.shards = 4;
             settings.effects.max_loop_width = 100;
+            // This limit alone would still let the loop grow to two million effects.
+            settings.effects.max_depth = 20;
         });
         let body = json!({"width": width, "spreads": spreads});
         assert_eq!(
@@ -374,8 +394,9 @@ fn a_multiplying_loop_is_parked_and_holds_up_no_other_saga() {
             (totals["commands"] == 0 && totals["parked"] != 0).then_some(totals)
         });
         assert!(totals["parked"].as_u64() < Some(20_000), "{totals}");
-        let first = node.get("/v1/effects?state=parked&limit=1").send().body;
-        assert!(first.contains("effects.max_loop_width"), "{first}");
+        let reasons = parking_reasons(&node);
+        let is_too_wide = |reason: &String| reason.contains("effects.max_loop_width");
+        assert!(reasons.iter().any(is_too_wide), "{reasons:?}");
     }
 }
 
