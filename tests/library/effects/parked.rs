@@ -380,7 +380,7 @@ fn a_multiplying_loop_is_parked_and_holds_up_no_other_saga() {
         let node = TestNode::start_with(Node::builder().aggregate::<Relay>(), |settings| {
             settings.cluster.shards = 4;
             settings.effects.max_loop_width = 100;
-            // This limit alone would still let the loop grow to two million effects.
+            // Ends the remaining loops early. Without the width limit, 20 levels would still be two million effects.
             settings.effects.max_depth = 20;
         });
         let body = json!({"width": width, "spreads": spreads});
