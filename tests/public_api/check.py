@@ -1,7 +1,7 @@
 """Compares the public items of both crates with those that each release has recorded.
 
     python3 tests/public_api/check.py                   fails for a break that accepted.txt does not list
-    python3 tests/public_api/check.py --record 0.5.0    writes releases/0.5.0.txt
+    python3 tests/public_api/check.py --record 0.6.0    writes releases/0.6.0.txt
     python3 tests/public_api/check.py --new             prints what that would add to the newest record
 
 cargo-semver-checks is not used because it compares no types and skips #[doc(hidden)] items.
