@@ -4,6 +4,7 @@
 //! the metric labels and the OpenAPI document are all derived from those lists. A declaration does not compile without
 //! its permission, node role and description.
 
+mod boxed_handler;
 pub(super) mod operation;
 mod rules;
 
@@ -15,6 +16,7 @@ use http::Method;
 use schemars::JsonSchema;
 use serde_json::Value;
 
+use self::boxed_handler::BoxedHandler;
 use self::operation::{JSON, Operation, Response, Schema, Tag};
 pub(crate) use self::rules::{NodeRole, Permission, Rules};
 
@@ -43,7 +45,7 @@ macro_rules! constructors {
     ($($name:ident $method:ident),*) => {$(
         /// Begins a declaration. `template` is the path with its parameters in braces.
         pub(crate) fn $name<T: 'static>(template: &'static str, handler: impl Handler<T, S>) -> NeedsAccess<S> {
-            NeedsAccess { method: Method::$method, template, handler: routing::$name(handler) }
+            NeedsAccess { method: Method::$method, template, handler: routing::$name(BoxedHandler::new(handler)) }
         }
     )*};
 }

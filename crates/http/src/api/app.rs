@@ -3,6 +3,7 @@
 pub(crate) mod unknown_names;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -96,7 +97,6 @@ impl HttpApp {
 }
 
 /// The state shared by all requests of a node.
-#[derive(Debug)]
 pub struct App {
     pub router: Router,
     pub manager: Arc<ClusterManager>,
@@ -153,6 +153,13 @@ pub struct App {
     pub(crate) started: AtomicBool,
     /// Set once the listener is closed; connections then close after their next response.
     pub(crate) closing: AtomicBool,
+}
+
+/// Not derived, which would compile the formatting of nearly every type of the node into this crate.
+impl fmt::Debug for App {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (f.debug_struct("App").field("node_id", &self.node_id)).finish_non_exhaustive()
+    }
 }
 
 impl App {

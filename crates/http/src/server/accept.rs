@@ -101,7 +101,7 @@ pub async fn serve_app(
             Err(_) => {
                 app.metrics.connections_refused.increment(1);
                 make_room(&mut surplus).await;
-                surplus.push_back(tokio::spawn(serve_surplus(socket, peer, site.clone())));
+                surplus.push_back(spawn_surplus(socket, peer, &site));
             }
         }
     }
@@ -200,6 +200,11 @@ async fn make_room(surplus: &mut VecDeque<JoinHandle<()>>) {
         // Wait until the task has released its file descriptor.
         oldest.await.ok();
     }
+}
+
+/// Not part of the generic [`serve_app`], whose callers would each compile the whole server again.
+fn spawn_surplus(socket: TcpStream, peer: SocketAddr, site: &Site) -> JoinHandle<()> {
+    tokio::spawn(serve_surplus(socket, peer, site.clone()))
 }
 
 /// Briefly serves an over-limit connection, for health probes only.
