@@ -99,11 +99,11 @@ fn the_memory_of_a_purge() {
     for count in [aggregates() / 4, aggregates()] {
         let directory = temp_dir();
         let (node, closed) = filled(directory.path(), count);
-        let (before, began) = (node.resident_bytes(), Instant::now());
+        let (before, began) = (node.anonymous_bytes(), Instant::now());
         let mut peak = before;
         start_purge(&node, &closed);
         wait::until("the purge ends", ENDS_WITHIN, || {
-            peak = peak.max(node.resident_bytes());
+            peak = peak.max(node.anonymous_bytes());
             is_purged(&node).then_some(())
         });
         let (before, peak, took) = (before / MIB, peak / MIB, began.elapsed());

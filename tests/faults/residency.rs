@@ -96,7 +96,7 @@ fn peak_while(node: &Node, work: impl FnOnce() + Send) -> Peak {
                     .metric("phalanx_actors_resident")
                     .expect("the metric phalanx_actors_resident");
                 peak.resident = peak.resident.max(resident);
-                peak.bytes = peak.bytes.max(node.resident_bytes());
+                peak.bytes = peak.bytes.max(node.anonymous_bytes());
                 wait::let_pass(Duration::from_millis(50));
             }
             peak

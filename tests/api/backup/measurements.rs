@@ -113,16 +113,12 @@ fn the_speed_and_memory_of_a_restore() {
         let began = Instant::now();
         let mut command = setup.subcommand(&["restore", "--json", "--shards", shards]);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-        let mut peak = String::new();
+        let mut peak = 0;
         while child.try_wait().unwrap().is_none() {
-            let status =
-                fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-            if let Some(line) = status.lines().find_map(|line| line.strip_prefix("VmHWM:")) {
-                peak = line.trim().to_owned();
-            }
+            peak = peak.max(harness::memory::anonymous_bytes(child.id()).unwrap_or(0));
             wait::let_pass(Duration::from_millis(20));
         }
-        let figures = format!("{}, at most {peak}", rate(began));
+        let figures = format!("{}, at most {} MiB", rate(began), peak >> 20);
         let restored: Value =
             serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap();
         assert_eq!(restored["events"], events);

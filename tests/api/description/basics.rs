@@ -138,7 +138,8 @@ fn metrics_name_the_build_and_follow_the_process() {
     let text = fixture.send(&Request::get("/metrics")).text();
     assert!(text.lines().any(|line| line.starts_with(&info)), "{text}");
     let metric = |name| node.metric(name).expect(name);
-    let share = metric("process_resident_memory_bytes") / node.resident_bytes() as f64;
+    let resident = harness::memory::resident_bytes(node.process()).unwrap();
+    let share = metric("process_resident_memory_bytes") / resident as f64;
     assert!((0.5..2.0).contains(&share), "{share}");
     assert!(metric("process_cpu_seconds_total") <= node.processor_time().as_secs_f64());
 

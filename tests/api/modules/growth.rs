@@ -39,7 +39,7 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
         // This aggregate gets no more commands, so its actor never loads newer code.
         site.add(&format!("tally/once-{number}"), 0);
         site.get("/v1/types/tally");
-        site.node.resident_bytes()
+        site.node.anonymous_bytes()
     };
     let log_bytes = || bytes_in(&site.setup.data_dir.join("db"));
     // The allocator returns memory late, so single readings vary by 30 MiB.

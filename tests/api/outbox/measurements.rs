@@ -215,7 +215,7 @@ fn memory_while_a_sink_is_away() {
                 let stored = site.node.metric("phalanx_commands_total");
                 (stored >= Some(events * share)).then_some(())
             });
-            site.node.resident_bytes() >> 20
+            site.node.anonymous_bytes() >> 20
         });
         let figures = format!("{resident:?} MiB after each quarter of {events} events");
         measured(&format!("memory with {what}"), figures);

@@ -63,9 +63,10 @@ fn forty_thousand_accounts_fit_into_a_small_container() {
 
     assert_eq!(node.status(), None, "{}", node.log());
     ran.ok();
-    let resident = node.resident_bytes();
-    measured("MiB for 40,000 accounts within 256", resident >> 20);
-    assert!(resident < LIMIT_BYTES);
+    let used = node.anonymous_bytes();
+    measured("MiB for 40,000 accounts within 256", used >> 20);
+    // On a machine with swap, a node that exceeds the limit survives.
+    assert!(used < LIMIT_BYTES, "{used}");
     // Check directly that huge pages are off: with them, only some runs would exceed the limit.
     let status = fs::read_to_string(format!("/proc/{}/status", node.process())).unwrap();
     assert!(status.contains("THP_enabled:\t0"), "{status}");

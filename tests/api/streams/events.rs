@@ -338,7 +338,7 @@ fn readers_that_do_not_read_cost_no_memory_and_are_cut_where_they_can_go_on() {
         );
         expected.insert(format!("account/{name}/1"));
     }
-    let before = fixture.node.resident_bytes();
+    let before = fixture.node.anonymous_bytes();
     let mut slow: Vec<Stream> = (0..readers)
         .map(|_| Stream::open(fixture.node.address, "/v1/events", None))
         .collect();
@@ -346,7 +346,7 @@ fn readers_that_do_not_read_cost_no_memory_and_are_cut_where_they_can_go_on() {
     // since the first reader may be disconnected before the last connects.
     let mut most = before;
     wait::until("the readers are cut", Duration::from_secs(120), || {
-        most = most.max(fixture.node.resident_bytes());
+        most = most.max(fixture.node.anonymous_bytes());
         // The test's own connections remain.
         let connections = fixture.node.metric("phalanx_http_connections");
         connections.is_some_and(|open| open <= 3.0).then_some(())

@@ -185,7 +185,7 @@ fn read_large_state(what: &str, asking: fn(&str) -> String) {
         .as_u64()
         .expect("a node");
     let (node, other) = (cluster.node(leader), cluster.address(leader % 3 + 1));
-    let before = node.resident_bytes();
+    let before = node.anonymous_bytes();
     let mut readers: Vec<Connection> = (0..READERS)
         .map(|_| Connection::open(other).expect("it listens"))
         .collect();
@@ -196,7 +196,7 @@ fn read_large_state(what: &str, asking: fn(&str) -> String) {
     for mut reader in readers {
         let answer = reader.read_response(false).expect("an answer");
         assert!(matches!(answer.status, 200 | 503), "{}", answer.text());
-        grown = grown.max(node.resident_bytes().saturating_sub(before));
+        grown = grown.max(node.anonymous_bytes().saturating_sub(before));
     }
     measured(
         &format!("memory for {what} of a large state"),

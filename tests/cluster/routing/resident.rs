@@ -223,7 +223,7 @@ fn sum(cluster: &Cluster, nodes: &[u64], name: &str) -> f64 {
 
 fn memory(cluster: &Cluster, nodes: &[u64]) -> String {
     let of = |node: &u64| {
-        let mib = cluster.node(*node).resident_bytes() / (1 << 20);
+        let mib = cluster.node(*node).anonymous_bytes() / (1 << 20);
         format!("node {node} {mib} MiB")
     };
     nodes.iter().map(of).collect::<Vec<_>>().join(", ")

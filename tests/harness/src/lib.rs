@@ -34,6 +34,7 @@ pub mod http;
 pub mod inbox;
 pub mod live;
 pub mod load;
+pub mod memory;
 pub mod node;
 pub mod otlp;
 pub mod ports;

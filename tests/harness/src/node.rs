@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub use crate::build::binary;
 use crate::http::{Client, Request, Response};
-use crate::{admission, ports, wait};
+use crate::{admission, memory, ports, wait};
 
 /// The number of shards, unless a test sets another.
 pub const SHARDS: u64 = 4;
@@ -405,17 +405,9 @@ impl Node {
         String::from_utf8_lossy(&text).into_owned()
     }
 
-    /// Memory that the process occupies now, in bytes.
-    pub fn resident_bytes(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))
-            .expect("the process can be looked at");
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:"))
-            .and_then(|rest| rest.trim().strip_suffix(" kB"))
-            .and_then(|kilobytes| kilobytes.trim().parse::<u64>().ok())
-            .map(|kilobytes| kilobytes * 1024)
-            .expect("the kernel says how much memory a process occupies")
+    /// The process's memory that counts against a limit; see [`memory::anonymous_bytes`].
+    pub fn anonymous_bytes(&self) -> u64 {
+        memory::anonymous_bytes(self.child.id()).expect("the node is running")
     }
 
     /// The process's total CPU time.
