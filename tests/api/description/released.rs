@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 use crate::cases::Fixture;
 
 /// Each release's `/openapi.json` for the sample node, without descriptions.
-const RELEASES: [&str; 3] = [
+const RELEASES: [&str; 4] = [
     include_str!("../../fixtures/openapi-0.2.0.json"),
     include_str!("../../fixtures/openapi-0.3.0.json"),
     include_str!("../../fixtures/openapi-0.4.0.json"),
+    include_str!("../../fixtures/openapi-0.5.0.json"),
 ];
 /// Constraints that were lifted on purpose.
 const LIFTED: [&str; 2] = [

@@ -12,10 +12,10 @@ use rustix::process::Signal;
 use super::{check_config, unit_values};
 
 /// The file that each release shipped, which sets every key to its default.
-fn files() -> [String; 4] {
+fn files() -> [String; 5] {
     let fixtures = repository().join("tests/fixtures");
     let read = |release| fs::read_to_string(fixtures.join(format!("settings-{release}.toml")));
-    ["0.1.0", "0.2.0", "0.3.0", "0.4.0"].map(|release| read(release).unwrap())
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(|release| read(release).unwrap())
 }
 
 #[test]
