@@ -12,6 +12,7 @@ RELEASES = {
         connect_async unknown_outcome
     """,
     "0.4.0": "AsyncLiveQuery Group Groups LiveQuery Snapshot Walk Where",
+    "0.5.0": "",
 }
 
 

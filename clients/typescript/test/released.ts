@@ -23,3 +23,6 @@ export type {
   UseCommandResult, UseLiveGroupsOptions, UseLiveGroupsResult, UseLiveOptions, UseLiveResult, UseQueueOptions,
   UseQueueResult,
 } from "phalanx-client/react";
+
+// 0.5.0
+export type { Having } from "phalanx-client";

@@ -19,6 +19,10 @@ export type {
 } from "phalanx-sdk";
 export type { Answer, EndpointRequest, EndpointResponse, World } from "phalanx-sdk/testing";
 
+// 0.5.0
+export type { Caller, DeclaredEffect, ManyRows, Random, Transact } from "phalanx-sdk";
+export type { FixedRandom, Identity } from "phalanx-sdk/testing";
+
 // The type declarations are not generated, so check the JavaScript exports too.
 export { defineAggregate as defineAggregateCode, defineModule as defineModuleCode } from "../src/index.js";
 export { defineCall as defineCallCode, defineTransaction as defineTransactionCode } from "../src/index.js";
