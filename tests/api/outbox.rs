@@ -1,7 +1,7 @@
 //! Publications, subscriptions and sources, against a webhook receiver, NATS and Kafka.
 
 mod acknowledged;
-mod brokers;
+pub(crate) mod brokers;
 mod erasure;
 mod express;
 mod failover;

@@ -19,11 +19,11 @@ pub(super) const PASSWORD: &str = "correct-horse";
 const KAFKA_PROGRAMS: &str = "tests/clients/kafka";
 
 /// A server process that can be killed and started again on the same files.
-pub(super) struct Server {
+pub(crate) struct Server {
     command: Command,
     child: Option<Child>,
-    pub(super) address: SocketAddr,
-    pub(super) directory: TempDir,
+    pub(crate) address: SocketAddr,
+    pub(crate) directory: TempDir,
 }
 
 impl Server {
@@ -39,7 +39,7 @@ impl Server {
         server
     }
 
-    pub(super) fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         let path = self.directory.path().join("log");
         let log = File::create(&path).unwrap();
         self.command.stdout(log.try_clone().unwrap()).stderr(log);
@@ -48,7 +48,7 @@ impl Server {
         assert!(listens.is_some(), "{}", fs::read_to_string(path).unwrap());
     }
 
-    pub(super) fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             drop(child.kill());
             drop(child.wait());
@@ -75,8 +75,8 @@ fn credentials(directory: &Path) -> (Files, String) {
 }
 
 /// A NATS server whose stream captures `payments` and its child subjects.
-pub(super) struct Nats {
-    pub(super) server: Server,
+pub(crate) struct Nats {
+    pub(crate) server: Server,
     /// The section `[sinks.nats]`.
     pub(super) sink: String,
     /// How the test itself logs in.
@@ -102,7 +102,7 @@ impl Nats {
     }
 
     /// Starts a server without TLS or a login, like `nats-server -js`.
-    pub(super) fn plain(test: &str) -> Option<Self> {
+    pub(crate) fn plain(test: &str) -> Option<Self> {
         Self::configured(test, "", ConnectOptions::new())
     }
 
@@ -136,7 +136,7 @@ impl Nats {
             ),
             login,
         };
-        nats.with(async |_| {});
+        nats.with(async |_, _| {});
         Some(nats)
     }
 
@@ -156,7 +156,7 @@ impl Nats {
         kill_process(process, Signal::HUP).unwrap();
     }
 
-    fn with<T>(&self, work: impl AsyncFnOnce(stream::Stream) -> T) -> T {
+    fn with<T>(&self, work: impl AsyncFnOnce(jetstream::Context, stream::Stream) -> T) -> T {
         let session = async {
             let options = self.login.clone().retry_on_initial_connect();
             let client = Box::pin(options.connect(self.server.address.to_string())).await;
@@ -167,15 +167,24 @@ impl Nats {
             };
             let mut jetstream = jetstream::new(client.unwrap());
             jetstream.set_timeout(SOON);
-            work(jetstream.get_or_create_stream(config).await.unwrap()).await
+            let stream = jetstream.get_or_create_stream(config).await.unwrap();
+            work(jetstream, stream).await
         };
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(Box::pin(session))
     }
 
+    /// Returns once the stream has stored the message.
+    pub(crate) fn publish(&self, body: &Value) {
+        self.with(async |jetstream, _| {
+            let sent = jetstream.publish("payments", body.to_string().into()).await;
+            sent.unwrap().await.unwrap();
+        });
+    }
+
     /// The `subject`, `headers` and `body` of every stored message.
     pub(super) fn messages(&self) -> Vec<Value> {
-        self.with(async |stream| {
+        self.with(async |_, stream| {
             let mut messages = Vec::new();
             for sequence in 1..=stream.cached_info().state.last_sequence {
                 let message = stream.get_raw_message(sequence).await.unwrap();
