@@ -4,6 +4,8 @@
 mod erasure;
 mod format_3;
 mod format_4;
+mod format_5;
+mod recording;
 mod requests;
 mod unfinished;
 
@@ -15,11 +17,13 @@ use harness::backup::{self, Ran};
 use harness::client::{self, expect_success};
 use harness::http::{Request, Response};
 use harness::node::{Node, NodeSetup, binary};
-use harness::{build, repository, temp_dir, wait};
+use harness::{repository, temp_dir, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const FORMATS_WITH_WORK: [&str; 3] = ["2", "3", "4"];
+use self::recording::Recording;
+
+const FORMATS_WITH_WORK: [&str; 4] = ["2", "3", "4", "5"];
 
 const AGGREGATES: [(&str, &str); 5] = [
     ("account", "a-1"),
@@ -88,6 +92,14 @@ fn setup(directory: &Path) -> NodeSetup {
     NodeSetup::new(directory)
         .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 2)
         .set("HTTP__PUBLIC_URL", "https://phalanx.example")
+}
+
+/// The settings that a fixture with these answers was recorded with.
+fn setup_for(directory: &Path, answers: &Value) -> NodeSetup {
+    match answers.get("format_5") {
+        Some(_) => format_5::bounded(setup(directory)),
+        None => setup(directory),
+    }
 }
 
 fn fixture(format: &str) -> PathBuf {
@@ -186,13 +198,21 @@ fn assert_whole(node: &Node, answers: &Value) {
     if let Some(recorded) = format_4 {
         assert_keeps(&format_4::answers(&mut node.client()), recorded, "format_4");
     }
+    let format_5 = answers.get("format_5");
+    if let Some(recorded) = format_5 {
+        assert_keeps(&format_5::answers(&mut node.client()), recorded, "format_5");
+    }
     if let Some(recorded) = answers.get("unfinished") {
         let http = &mut node.client();
         assert_keeps(&unfinished::answers(http), recorded, "unfinished");
-        unfinished::finish(http, usize::from(format_4.is_some()));
+        let cron_timers = usize::from(format_4.is_some()) + usize::from(format_5.is_some());
+        unfinished::finish(http, cron_timers);
     }
     if format_4.is_some() {
         format_4::finish(&mut node.client());
+    }
+    if format_5.is_some() {
+        format_5::finish(&mut node.client());
     }
     let next = expect_success(&mut node.client(), &client::deposit("a-1", 1));
     assert_eq!(next.json()["sequence_number"], 6);
@@ -221,7 +241,7 @@ fn a_later_data_directory_opens_whole_and_continues_its_work_and_its_backup() {
     for format in FORMATS_WITH_WORK {
         let (directory, answers) = unpack(format, &["data", "backup"]);
         let url = backup::file_url(&directory.path().join("backup"));
-        let setup = setup(directory.path()).set("BACKUP__URL", &url);
+        let setup = setup_for(directory.path(), &answers).set("BACKUP__URL", &url);
         let node = setup.start();
 
         assert_whole(&node, &answers);
@@ -241,7 +261,7 @@ fn a_released_backup_restores_whole_and_continues_its_work() {
     for format in FORMATS_WITH_WORK {
         let (directory, answers) = unpack(format, &["backup"]);
         let url = backup::file_url(&directory.path().join("backup"));
-        let setup = setup(directory.path());
+        let setup = setup_for(directory.path(), &answers);
         backup::restore(&setup, &url, &["--point", "recorded"]).ok();
         let node = setup.start();
 
@@ -267,16 +287,13 @@ fn at(setup: &NodeSetup, time: &str) -> NodeSetup {
 #[test]
 #[ignore = "records a fixture: PHALANX_OLDER=<binary> PHALANX_FORMAT=<n>, needs faketime"]
 fn record_a_fixture() {
-    let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("set {name}"));
-    // Outside the checkout, because the node stores the backup's path.
-    let directory = TempDir::new().expect("a directory can be made");
-    let backup = directory.path().join("backup");
+    let recording = Recording::new("");
+    let backup = recording.path().join("backup");
     std::fs::create_dir(&backup).expect("a directory can be made");
-    let setup = setup(directory.path())
-        .built_as(&build::named_by("PHALANX_OLDER").expect("set PHALANX_OLDER"))
-        .set("BACKUP__URL", backup::file_url(&backup))
-        .set("JOURNAL__RESERVE_FREE_BYTES", 0);
+    let setup = recording::released(format_5::bounded(setup(recording.path())))
+        .set("BACKUP__URL", backup::file_url(&backup));
     format_4::begin(&setup);
+    format_5::begin(&setup);
     format_3::begin(&setup);
     unfinished::begin(&setup);
     let (mut node, mut replies) = (at(&setup, "2100-01-01 00:00:00").start(), Vec::new());
@@ -288,6 +305,7 @@ fn record_a_fixture() {
         replies.push(reply(&expect_success(&mut node.client(), request)));
     }
     format_3::end(&mut node.client());
+    format_5::end(&mut node.client());
     backup::point(&mut node.client(), "recorded");
     let answers = json!({
         "replies": replies,
@@ -295,6 +313,7 @@ fn record_a_fixture() {
         "views": views(&node, VIEWS.len()),
         "format_3": format_3::answers(&mut node.client()),
         "format_4": format_4::answers(&mut node.client()),
+        "format_5": format_5::answers(&mut node.client()),
         "unfinished": unfinished::answers(&mut node.client()),
     });
     node.kill();
@@ -305,20 +324,6 @@ fn record_a_fixture() {
             node.process()
         )));
     }
-    let fixture = fixture(&variable("PHALANX_FORMAT"));
-    std::fs::create_dir_all(&fixture).expect("a directory can be made");
-    std::fs::write(fixture.join("answers.json"), format!("{answers:#}\n")).expect("written");
-    // RocksDB's own logs name the directory that they were written in.
-    for file in std::fs::read_dir(setup.data_dir.join("db"))
-        .expect("a database")
-        .flatten()
-    {
-        if file.file_name().to_string_lossy().starts_with("LOG") {
-            std::fs::remove_file(file.path()).expect("removed");
-        }
-    }
-    for name in ["data", "backup"] {
-        let archive = fixture.join(format!("{name}.tar.gz"));
-        tar("-czf", &archive, directory.path(), &[name]);
-    }
+    recording.save_archives(&["data", "backup"]);
+    recording.save_answers(&answers);
 }

@@ -1,0 +1,58 @@
+//! Writes a fixture, with the release that `PHALANX_OLDER` names and under the number in `PHALANX_FORMAT`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use harness::build;
+use harness::node::NodeSetup;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::{fixture, tar};
+
+/// The same node, run by the release.
+pub(super) fn released(setup: NodeSetup) -> NodeSetup {
+    setup
+        .built_as(&build::named_by("PHALANX_OLDER").expect("set PHALANX_OLDER"))
+        .set("JOURNAL__RESERVE_FREE_BYTES", 0)
+}
+
+pub(super) struct Recording {
+    /// Outside the checkout, because a node stores its backup's path.
+    directory: TempDir,
+    fixture: PathBuf,
+}
+
+impl Recording {
+    /// The fixture's name is `format-<n><suffix>`.
+    pub(super) fn new(suffix: &str) -> Self {
+        let format = std::env::var("PHALANX_FORMAT").expect("set PHALANX_FORMAT");
+        let fixture = fixture(&format!("{format}{suffix}"));
+        fs::create_dir_all(&fixture).expect("a directory can be made");
+        let directory = TempDir::new().expect("a directory can be made");
+        Self { directory, fixture }
+    }
+
+    /// Where the nodes keep their files.
+    pub(super) fn path(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Packs these subdirectories of [`Self::path`], one archive each.
+    pub(super) fn save_archives(&self, names: &[&str]) {
+        for name in names {
+            self.save_archive(name, self.path());
+        }
+    }
+
+    /// Packs the subdirectory `name` of `parent`.
+    pub(super) fn save_archive(&self, name: &str, parent: &Path) {
+        let archive = self.fixture.join(format!("{name}.tar.gz"));
+        // RocksDB's own logs name the directory that they were written in.
+        tar("-czf", &archive, parent, &["--exclude=db/LOG*", name]);
+    }
+
+    pub(super) fn save_answers(&self, answers: &Value) {
+        fs::write(self.fixture.join("answers.json"), format!("{answers:#}\n")).expect("written");
+    }
+}
