@@ -18,6 +18,7 @@
 mod backup;
 #[doc(hidden)]
 pub mod bench;
+mod build_info;
 mod check_config;
 mod client;
 mod cluster;
@@ -54,22 +55,12 @@ use crate::node::NodeBuilder;
 /// Exit code for arguments or settings that cannot be used.
 const EXIT_UNUSABLE: u8 = 2;
 
-const LONG_VERSION: &str = match (cfg!(debug_assertions), cfg!(feature = "failpoints")) {
-    (false, false) => concat!(env!("CARGO_PKG_VERSION"), " (release build)"),
-    (false, true) => concat!(
-        env!("CARGO_PKG_VERSION"),
-        " (release build with failpoints)"
-    ),
-    (true, false) => concat!(env!("CARGO_PKG_VERSION"), " (debug build)"),
-    (true, true) => concat!(env!("CARGO_PKG_VERSION"), " (debug build with failpoints)"),
-};
-
 /// A replicated event store that runs your business rules, with an HTTP API.
 #[derive(Debug, Parser)]
 #[command(
     name = "phalanx",
     version,
-    long_version = LONG_VERSION,
+    long_version = build_info::long_version(),
     arg_required_else_help = true,
     after_help = "Environment variables override settings: \
                   PHALANX__HTTP__LISTEN sets http.listen."

@@ -33,13 +33,19 @@ mod workload;
 mod tests;
 
 use std::process::ExitCode;
+use std::time::Duration;
+
+use phalanx_cluster::membership::advice::ClusterStatus;
 
 pub use self::args::{Args, Distribution, KeyMode, Mode, Route};
 use self::choice::Pairs;
 use self::plan::Plan;
 pub use self::report::Report;
 pub use self::run::{BenchError, measure};
-use super::client::NodeUrl;
+use super::client::{NodeUrl, get};
+use super::{build_info, settings};
+
+const BUILD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Measure a node (or any server with the same URLs) under load.
 ///
@@ -84,6 +90,7 @@ impl Arguments {
         if self.args.urls.is_empty() {
             self.args.urls.push(self.node.url);
         }
+        warn_of_unoptimised_builds(&self.args.urls);
         if let Some(pairs) = self.transfers {
             return run_plan(Plan::transfers(self.args, pairs));
         }
@@ -97,6 +104,20 @@ impl Arguments {
             }
             Err(error) => super::output::failed(&error),
         }
+    }
+}
+
+/// Warns if this program or a node would distort the figures. A server that does not tell is assumed to be optimised.
+fn warn_of_unoptimised_builds(urls: &[String]) {
+    if let Some(slowness) = build_info::slowness() {
+        settings::warn(&slowness);
+    }
+    let is_unoptimised = |url: &&String| {
+        let body = get(url, "/v1/cluster", BUILD_LOOKUP_TIMEOUT).unwrap_or_default();
+        serde_json::from_slice::<ClusterStatus>(&body).is_ok_and(|status| status.unoptimised)
+    };
+    if let Some(url) = urls.iter().find(is_unoptimised) {
+        settings::warn(&build_info::slowness_of(&format!("the node at {url}")));
     }
 }
 

@@ -132,6 +132,7 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
         view,
         advice,
         boundaries,
+        ..
     } = serde_json::from_slice(cluster)?;
     let Shards { shards } = serde_json::from_slice(shards)?;
     let zones = zones(&serde_json::from_slice(cluster)?);

@@ -9,7 +9,7 @@ use phalanx_base::settings::LoopbackMember;
 use phalanx_base::telemetry;
 use phalanx_base::util::{cgroup, failpoints};
 
-use super::{output, settings};
+use super::{build_info, output, settings};
 use crate::node::SettingsFile;
 
 #[derive(Debug, Args)]
@@ -47,6 +47,9 @@ impl Arguments {
             } else {
                 settings::warn(warning);
             }
+        }
+        if let Some(slowness) = build_info::slowness() {
+            tracing::warn!("{slowness}");
         }
         if let Some(note) = loaded.memory_note() {
             tracing::info!("{note}");

@@ -1,6 +1,7 @@
 //! The `phalanx` program: its subcommands, settings, log and data directory.
 
 mod bench;
+mod build;
 mod directory;
 mod entity;
 mod erasure;

@@ -12,3 +12,6 @@ pub mod settings;
 pub mod telemetry;
 pub mod timeline;
 pub mod util;
+
+/// Whether the compiler has optimised this build. It has not for `make run`, or for a plain `cargo run`.
+pub const IS_OPTIMISED: bool = !cfg!(unoptimised);

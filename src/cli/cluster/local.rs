@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::REQUEST_TIMEOUT;
 use crate::cli::client::{RequestError, get};
+use crate::cli::{build_info, settings};
 
 /// How long the nodes may take to be ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -116,6 +117,10 @@ impl LocalCluster {
         name: &str,
         work: impl FnOnce(&Self) -> Result<(), E> + Send + 'static,
     ) -> Result<(), E> {
+        // The nodes say so too, but only in their log files.
+        if let Some(slowness) = build_info::slowness() {
+            settings::warn(&slowness);
+        }
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()

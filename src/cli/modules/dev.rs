@@ -25,7 +25,7 @@ use self::reload::Reloader;
 use super::ModuleFile;
 use super::bundle::{self, BundleError};
 use crate::cli::client::ClientOptions;
-use crate::cli::{output, settings, token};
+use crate::cli::{build_info, output, settings, token};
 use crate::node::{NodeBuilder, NodeError};
 
 /// Prefixes of the settings that environment variables may override. Any other setting could point the node at a real
@@ -122,6 +122,9 @@ impl Arguments {
         };
         if let Err(error) = telemetry::init(&loaded.settings.log) {
             return output::failed(&error);
+        }
+        if let Some(slowness) = build_info::slowness() {
+            settings::warn(&slowness);
         }
         let token = match token::generate() {
             Ok(token) => token,

@@ -55,6 +55,10 @@ pub fn version() -> &'static str {
     long_version().split_whitespace().nth(1).expect("a version")
 }
 
+pub fn is_optimised() -> bool {
+    long_version().contains("release build")
+}
+
 pub fn has_failpoints() -> bool {
     long_version().contains("with failpoints")
 }

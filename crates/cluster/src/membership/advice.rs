@@ -22,6 +22,9 @@ pub struct ClusterStatus {
     /// The aggregate types of each boundary, as in `cluster.boundaries`.
     #[serde(default, skip_serializing_if = "Boundaries::is_empty")]
     pub boundaries: Boundaries,
+    /// True if the answering node's build is not optimised, as that of `make run`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unoptimised: bool,
 }
 
 impl ClusterStatus {
@@ -31,6 +34,7 @@ impl ClusterStatus {
             view,
             advice,
             boundaries: Boundaries::new(),
+            unoptimised: !phalanx_base::IS_OPTIMISED,
         }
     }
 
