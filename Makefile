@@ -1,14 +1,17 @@
 # Everything that a newcomer needs: `make run`, `make test`. `make help` lists the rest.
 #
-# One cargo profile (release) serves them all, so they share the compiled dependencies. RocksDB comes prebuilt
-# where config/setup-rocksdb can get it. CARGO_TARGET_DIR is respected.
+# Those two share one build, which is quick to compile and not optimised. `make build` is optimised. RocksDB comes
+# prebuilt where config/setup-rocksdb can get it. CARGO_TARGET_DIR is respected.
 
 CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
-# PROFILE=dist makes build, run, cluster, bench and compare use a faster node that takes longer to compile.
-# PROFILE=profiling keeps line tables and an incremental cache.
+# The cargo profile of the node, as in `make run PROFILE=release`. `dist` is the fastest, and takes longest to compile.
+# `profiling` keeps line tables and an incremental cache.
 PROFILE := release
+run demo cluster teams: PROFILE := quick
 PHALANX = $(TARGET)/$(PROFILE)/phalanx
+# The quick node has failpoints, unarmed, because the tests would otherwise compile it again.
+BUILD = $(CARGO) build --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--features phalanx/failpoints)
 CONFIG ?= config/node.toml
 COMPARE_ARGS ?=
 BENCH_ARGS ?= http://127.0.0.1:8080
@@ -29,8 +32,8 @@ setup: ## Check for (and on Debian as root install) the build's tools; get a pre
 	@.ci/setup
 
 .PHONY: build
-build: setup ## Compile the node; for production: make dist
-	$(CARGO) build --profile $(PROFILE)
+build: setup ## Compile the optimised node, target/release/phalanx; for production: make dist
+	$(BUILD)
 
 # `make dist` compiles twice, with a training run in between. PGO=no compiles once and gives a slower binary.
 PGO ?= yes
@@ -65,15 +68,18 @@ reference: $(if $(BINARY),,build) ## Write docs/reference from the code, with th
 	python3 docs/site/reference.py $(or $(BINARY),$(PHALANX))
 
 .PHONY: run
-run: build ## Start one node from config/node.toml
+run: setup ## Start one node from config/node.toml, from the quick build
+	$(BUILD)
 	$(PHALANX) serve --config $(CONFIG)
 
 .PHONY: demo
-demo: build ## Try the console on three temporary nodes with sample traffic
+demo: setup ## Try the console on three temporary nodes with sample traffic
+	$(BUILD)
 	$(PHALANX) demo
 
 .PHONY: teams
-teams: build ## Run examples/teams: a product in TypeScript and React, beside a stand-in for its payment provider
+teams: setup ## Run examples/teams: a product in TypeScript and React, beside a stand-in for its payment provider
+	$(BUILD)
 	rm -rf $(TARGET)/teams
 	.ci/npm $(TARGET)/teams
 	.ci/clients pack $(TARGET)/teams
@@ -81,9 +87,13 @@ teams: build ## Run examples/teams: a product in TypeScript and React, beside a 
 		PATH="$(dir $(abspath $(PHALANX))):$$PATH" npm start
 
 .PHONY: test
-test: ## Run every kind of test, at small counts
+test: setup ## Run the short tests of every layer, on the build of make run
+	TEST_BUILD=$(or $(TEST_BUILD),quick) .ci/test --short
+
+.PHONY: test-more
+test-more: ## Run the other tests at small counts, with faults, browsers and brokers, on an optimised build
 	@.ci/setup tests
-	.ci/test --fast
+	.ci/test --rest
 
 .PHONY: test-full
 test-full: ## Run every test at full counts, and lint the build without Kafka and NATS
@@ -153,7 +163,8 @@ example: build ## Write a project with `phalanx new` and run its domain and HTTP
 	CARGO_TARGET_DIR=$(abspath $(TARGET))/example $(CARGO) build --manifest-path examples/conduit/Cargo.toml
 
 .PHONY: cluster
-cluster: build ## Start three nodes, use them, kill a leader, go on, stop them again
+cluster: setup ## Start three nodes, use them, kill a leader, go on, stop them again
+	$(BUILD)
 	$(PHALANX) cluster tour
 
 .PHONY: bench
@@ -173,7 +184,7 @@ compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis an
 	@.ci/setup peers
 	@.ci/pekko
 	@.ci/fastify
-	$(CARGO) build --profile $(PROFILE)
+	$(BUILD)
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
 	$(TARGET)/$(PROFILE)/phalanx-peers compare \
 		--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate --fastify $(TARGET)/fastify \

@@ -5,6 +5,7 @@ mod dist;
 pub(crate) mod npm;
 mod rocksdb;
 mod skips;
+mod tiers;
 
 use std::fs;
 use std::path::{Path, PathBuf};

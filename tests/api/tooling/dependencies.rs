@@ -1,4 +1,4 @@
-//! The tests reuse the dependencies that `make run` has compiled.
+//! The tests reuse what `make run` and `make build` have compiled.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -6,16 +6,13 @@ use std::process::Command;
 use harness::repository;
 use serde_json::Value;
 
-/// Each dependency that the cargo command would compile, with its optimisation level and features.
+const REMEDY: &str = "turn these features on in benches/Cargo.toml";
+
+/// Each library that the cargo command would compile, with its optimisation level and features.
 fn plan(arguments: &str) -> BTreeSet<(String, String)> {
     let output = Command::new(env!("CARGO"))
         .args(arguments.split(' '))
-        .args([
-            "--release",
-            "--locked",
-            "-Zunstable-options",
-            "--unit-graph",
-        ])
+        .args(["--locked", "-Zunstable-options", "--unit-graph"])
         .env("RUSTC_BOOTSTRAP", "1")
         .current_dir(repository())
         .output()
@@ -23,24 +20,35 @@ fn plan(arguments: &str) -> BTreeSet<(String, String)> {
     assert!(output.status.success(), "{output:?}");
     let graph: Value = serde_json::from_slice(&output.stdout).unwrap();
     let units = graph["units"].as_array().unwrap().iter();
-    let dependencies = units.filter_map(|unit| {
-        let id = unit["pkg_id"].as_str()?.strip_prefix("registry+")?;
+    let libraries = units.filter(|unit| unit["mode"] == "build").map(|unit| {
         let how = format!("{} {}", unit["profile"]["opt_level"], unit["features"]);
-        Some((id.split_once('#')?.1.to_owned(), how))
+        (unit["pkg_id"].as_str().unwrap().to_owned(), how)
     });
-    dependencies.collect()
+    libraries.collect()
+}
+
+/// The libraries of the node that the tests would compile in another way.
+fn compiled_again(build: &str, test: &str) -> BTreeSet<(String, String)> {
+    let built = plan(&format!("build {build}"));
+    assert!(built.iter().any(|(name, _)| name.contains("#tokio@")));
+    let mut again = BTreeSet::new();
+    for part in ["", " --lib -p phalanx-benches -p phalanx-projection"] {
+        again.extend(&plan(&format!("test {test}{part}")) - &built);
+    }
+    again.retain(|(name, _)| built.iter().any(|(other, _)| other == name));
+    again
 }
 
 #[test]
 fn no_dependency_of_the_node_is_compiled_again_for_a_test() {
-    let built = plan("build");
-    assert!(built.iter().any(|(name, _)| name.starts_with("tokio@")));
-    for part in ["", " --lib -p phalanx-benches -p phalanx-projection"] {
-        let mut again = &plan(&format!("test --features phalanx/failpoints{part}")) - &built;
-        again.retain(|(name, _)| built.iter().any(|(other, _)| other == name));
-        assert!(
-            again.is_empty(),
-            "turn these features on in benches/Cargo.toml: {again:#?}"
-        );
-    }
+    let mut again = compiled_again("--release", "--release --features phalanx/failpoints");
+    again.retain(|(name, _)| name.starts_with("registry+"));
+    assert!(again.is_empty(), "{REMEDY}: {again:#?}");
+}
+
+#[test]
+fn nothing_of_the_quick_node_is_compiled_again_for_a_test() {
+    let quick = "--profile quick --features phalanx/failpoints";
+    let again = compiled_again(quick, quick);
+    assert!(again.is_empty(), "{REMEDY}: {again:#?}");
 }

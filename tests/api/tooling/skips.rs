@@ -15,7 +15,7 @@ fn ci(script: &str, tests: &str, check: &str) -> Ran {
     write(&root.join(".cargo/rocksdb.toml"), "");
     write(
         &root.join("Makefile"),
-        &format!("test:\n\t@.ci/test\ncheck:\n\t@{check}\n"),
+        &format!("test:\n\t@.ci/test\ntest-more:\ncheck:\n\t@{check}\n"),
     );
     write_script(&root.join(".ci/setup"), "");
     let cargo = format!("case $* in test*--no-fail-fast) ;; *) exit 0 ;; esac\n{tests}");
@@ -72,8 +72,17 @@ fn a_run_fails_when_a_step_fails() {
 
 #[test]
 fn the_tests_alone_pass_and_count_their_skips() {
-    let tests = "echo 'SKIPPED: a: no nginx' >&2; echo 'test b ... SKIPPED: b: no root'";
-    let summary = "tests skipped on this machine: 2\nSKIPPED: a: no nginx\nSKIPPED: b: no root\n";
+    let tests = "echo 'SKIPPED: a: no nginx' >&2; echo 'test b ... SKIPPED: b: no root'
+        echo 'test result: ok. 4 passed; 0 failed'; echo 'test result: ok. 3 passed; 0 failed'";
+    let summary = "SKIPPED: a: no nginx\nSKIPPED: b: no root\n5 passed, 0 failed, 2 skipped\n";
     let printed = ci("test", tests, "true").ok();
     assert!(printed.ends_with(summary), "{printed}");
+}
+
+#[test]
+fn a_suite_that_reports_no_counts_is_counted_as_failed() {
+    let ran = ci("test", "exit 101", "true");
+    ran.fails(101, "");
+    let counts = "0 passed, 1 failed, 0 skipped\n";
+    assert!(ran.out.ends_with(counts), "{ran:?}");
 }
