@@ -3,6 +3,7 @@
 mod export_page;
 pub(crate) mod history_page;
 mod modules_page;
+mod readme;
 mod reference;
 mod shell_page;
 mod sql_page;

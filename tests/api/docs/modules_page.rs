@@ -23,7 +23,6 @@ const PAGES: [&str; 7] = [
     include_str!("../../../docs/modules/deploying.md"),
     include_str!("../../../docs/erasure.md"),
 ];
-const README: &str = include_str!("../../../README.md");
 const TEST: &str = "the page about modules";
 
 /// A shell whose directory and variables persist between code blocks.
@@ -165,14 +164,6 @@ fn the_steps_of_the_page_give_what_it_shows() {
         }
     }
     assert_eq!(compared, 9);
-
-    // The README's module.
-    let blocks = README.split("\n```").skip(1).step_by(2);
-    let mut blocks = blocks.filter(|block| block.contains("counter.js"));
-    let mut next = || blocks.next().unwrap().split_once('\n').unwrap().1;
-    fs::write(terminal.directory.join("counter.js"), next()).unwrap();
-    let (_, printed) = terminal.run(&next().replace("target/release/", ""));
-    assert!(shows(&printed, "is active\n\"Added\""), "{printed}");
 
     // The project's own module, with the commands of its README.
     let readme = fs::read_to_string(terminal.directory.join("README.md")).unwrap();
