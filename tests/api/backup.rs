@@ -19,6 +19,7 @@ mod shipping;
 mod store;
 mod timelines;
 mod transactions;
+mod undo;
 
 use std::fs;
 use std::path::{Path, PathBuf};

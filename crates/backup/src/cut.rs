@@ -16,6 +16,7 @@ mod left_out;
 mod source;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashSet};
@@ -34,8 +35,9 @@ use phalanx_base::timeline;
 
 use self::left_out::{Omissions, RootCause};
 use self::source::Source;
+use self::undo::Undo;
 use super::catalog::{self, Points, Target};
-use super::erasure::{Erasures, is_undoable};
+use super::erasure::{Erasures, Remains};
 use super::error::BackupError;
 use super::manifest::Manifest;
 use super::objects::{Point, ShardFolder};
@@ -65,8 +67,7 @@ pub struct Cut {
     omissions: Omissions,
     allows_loss: bool,
     is_following: bool,
-    /// The streams whose erasure this restore undoes, by leaving out their tombstones.
-    undone: HashSet<StreamName>,
+    undo: Undo,
     /// Shards with a next record, oldest record first.
     heads: BinaryHeap<Reverse<(i64, ShardId)>>,
     /// Shards whose next record is not yet in `heads`.
@@ -111,7 +112,7 @@ enum Decision {
     AfterTarget,
     /// The record depends on another record that was left out.
     DependsOnOmitted(RootCause),
-    /// The record is a tombstone, and is left out to undo its erasure.
+    /// The record is a tombstone or part of its cascade, and is dropped to undo the erasure.
     Undo,
     /// The record depends on a record in the given shard that has not been processed yet.
     Wait(ShardId),
@@ -211,7 +212,7 @@ impl Cut {
             sources,
             allows_loss: false,
             is_following: bounds.is_following,
-            undone: HashSet::new(),
+            undo: Undo::default(),
             heads: BinaryHeap::new(),
             revision: 0,
             first_omitted_code: None,
@@ -243,9 +244,25 @@ impl Cut {
         self.allows_loss = true;
     }
 
-    /// Undoes the erasure of these streams by leaving out their tombstones. A stream with a purged record stays erased.
-    pub(super) fn undo_erasures(&mut self, streams: HashSet<StreamName>) {
-        self.undone = streams;
+    /// Undoes the erasure of these streams. A stream with a purged record stays erased. `first_pass` is another cut
+    /// of the same target, which is read to its end to find the parts of their cascades that must stay.
+    pub(super) async fn undo_erasures(
+        &mut self,
+        streams: HashSet<StreamName>,
+        mut first_pass: Self,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), BackupError> {
+        first_pass.allows_loss = self.allows_loss;
+        first_pass.undo = Undo::first_pass(streams);
+        while first_pass.next(progress).await?.is_some() {}
+        self.undo = first_pass.undo.second_pass();
+        Ok(())
+    }
+
+    /// What stays of the undone erasures. Call this after reading all records. `None` if the cut is unusable, because
+    /// a record that the first pass did not see depends on a dropped one.
+    pub(super) fn remains(&self) -> Option<Remains> {
+        self.undo.is_consistent().then(|| self.undo.remains())
     }
 
     /// Returns all erased aggregates, including those erased after the target or in another timeline. `next` does not
@@ -268,7 +285,7 @@ impl Cut {
             while let Some(shard) = self.unqueued.pop() {
                 self.queue_next(shard).await?;
             }
-            let Some((shard, decision)) = self.decide_oldest()? else {
+            let Some((shard, mut decision)) = self.decide_oldest()? else {
                 return Ok(None);
             };
             self.unqueued.push(shard);
@@ -282,15 +299,15 @@ impl Cut {
                 let events = self.events;
                 progress(Progress { percent, events });
             }
+            if matches!(decision, Decision::Keep) && self.undo.drops(shard, &records)? {
+                decision = Decision::Undo;
+            }
             for record in &records {
                 self.track_revision(shard, record, decision);
                 match decision {
                     Decision::Keep => {
                         self.omissions.keep(shard, record);
                         self.events += visible_events(record);
-                        if erasure::is_stub(record) {
-                            self.undone.remove(&record.stream);
-                        }
                     }
                     Decision::Undo => self.omissions.undo(shard, record),
                     Decision::AfterTarget => self.omissions.skip_after_target(shard, record),
@@ -463,11 +480,8 @@ impl Cut {
         for record in records {
             causes.extend(effects::dependencies(record)?);
         }
-        let is_undone = |it: &Record| is_undoable(it) && self.undone.contains(&it.stream);
         let mut decision = if records.iter().any(|it| source.is_after_target(it)) {
             Decision::AfterTarget
-        } else if records.iter().any(is_undone) {
-            Decision::Undo
         } else {
             let root = self.omissions.root_of_streams(records)?;
             root.map_or(Decision::Keep, Decision::DependsOnOmitted)

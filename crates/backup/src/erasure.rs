@@ -22,7 +22,7 @@ mod versions;
 
 pub(crate) use self::notes::Erasures;
 pub use self::notes::erased_beyond;
-pub(super) use self::notes::{TombstoneIndex, write_erasure_index};
+pub(super) use self::notes::{TombstoneIndex, is_visible, write_erasure_index};
 pub(super) use self::purge::{Marker, Purger, find_unpurged};
-pub use self::report::ErasureReport;
+pub use self::report::{ErasureReport, KeptRecord, Remains, TakenValue};
 pub(super) use self::restore::{ErasedAggregates, is_undoable};

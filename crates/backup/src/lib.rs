@@ -43,7 +43,7 @@ mod verify;
 
 pub use self::catalog::{Target, is_point_name};
 pub use self::cut::{Cut, LeftOut, Progress};
-pub use self::erasure::{ErasureReport, erased_beyond};
+pub use self::erasure::{ErasureReport, KeptRecord, Remains, TakenValue, erased_beyond};
 pub use self::error::BackupError;
 pub use self::follower::MOVED_TYPES;
 pub use self::history::{Leftovers, Survey, stored_positions, survey};

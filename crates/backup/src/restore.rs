@@ -79,6 +79,11 @@ pub enum RestoreError {
          cluster.boundaries as in the original cluster"
     )]
     Misplaced(StreamName),
+    #[error(
+        "the backup grew while it was read, and a new event depends on an erasure that was being undone; restore \
+         again, or restore a point"
+    )]
+    Grown,
     #[error("failed to copy the subscriptions to the restored cluster: {0}")]
     Subscriptions(#[from] CarryoverError),
     #[error(transparent)]
@@ -149,7 +154,12 @@ pub async fn restore(
     let mut erased = ErasedAggregates::new(Box::pin(cut.erasures(store)).await?);
     if options.undo_erasures {
         let undone = Box::pin(erased.undo(store, &cut.manifest)).await?;
-        cut.undo_erasures(undone);
+        if !undone.is_empty() {
+            // Opened after `cut`, so that it sees at least the same records of a growing backup.
+            let first_pass = Cut::of_timeline(store, cut.manifest.clone(), &options.target);
+            let first_pass = Box::pin(first_pass).await?;
+            Box::pin(cut.undo_erasures(undone, first_pass, progress)).await?;
+        }
     } else {
         Box::pin(erased.find_final(store, &cut.manifest)).await?;
     }
@@ -192,6 +202,7 @@ pub async fn restore(
     if let (Target::Time(time), 0) = (&options.target, cut.events()) {
         return Err(BackupError::TooEarly { time: *time }.into());
     }
+    let remains = cut.remains().ok_or(RestoreError::Grown)?;
     Box::pin(erased.carry_hooks(store)).await?;
     let (from_timeline, events, highest) = (cut.manifest.timeline, cut.events(), cut.highest());
     // Skip ahead to the new timeline's first position before appending anything else. Otherwise a new record could
@@ -224,7 +235,10 @@ pub async fn restore(
         left_out: cut.left_out(),
         split_transactions: log.split_transactions,
         reordered: ties.reordered,
-        erasures: erased.report(),
+        erasures: ErasureReport {
+            remains,
+            ..erased.report()
+        },
     })
 }
 

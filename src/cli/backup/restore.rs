@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use phalanx_backup::{ErasureReport, RestoreOptions, Restored};
+use phalanx_backup::{ErasureReport, Remains, RestoreOptions, Restored, TakenValue};
 use phalanx_base::settings::values::store_address::StoreAddress;
 use phalanx_base::settings::{ExtraSettings, LoadedSettings, Settings};
 
@@ -119,6 +119,7 @@ fn warn_of_erasures(report: &ErasureReport, was_undo_asked: bool) {
     }
     warn_of_withheld(report, was_undo_asked);
     warn_of_effects(report);
+    warn_of_remains(&report.remains);
     for damage in &report.damaged_notes {
         cli::settings::warn(&format!(
             "{}. This unreadable backup object lists erased aggregates. Without it, some erased \
@@ -183,6 +184,33 @@ fn warn_of_effects(report: &ErasureReport) {
         "some erasures may not have cascaded to dependent aggregates, because their tombstones cannot be read. \
          Manually erase any remaining dependents of these aggregates",
         &report.unknown_cascades,
+    );
+}
+
+fn warn_of_remains(remains: &Remains) {
+    let kept = remains.kept_cascades.iter().map(|it| {
+        format!(
+            "{} at sequence number {} ({} from the erasure of {})",
+            it.aggregate, it.sequence_number, it.command, it.erasure
+        )
+    });
+    warn_of(
+        "some events that an undone erasure caused stay, because later events depend on them. Compensate for them if \
+         necessary",
+        &kept.collect::<Vec<String>>(),
+    );
+    let taken = |value: &TakenValue| match value.holders.as_slice() {
+        [] => format!("{} (now free)", value.aggregate),
+        holders => format!("{} (taken by {})", value.aggregate, holders.join(" and ")),
+    };
+    warn_of(
+        "these aggregates are back without a claim, because another aggregate took it after their erasure",
+        &Vec::from_iter(remains.lost_claims.iter().map(taken)),
+    );
+    warn_of(
+        "these aggregates are back, and may share a unique value with the aggregate that took it after their erasure. \
+         Once the node runs, `phalanx doctor` names the duplicates",
+        &Vec::from_iter(remains.shared_values.iter().map(taken)),
     );
 }
 

@@ -451,8 +451,7 @@ fn a_pending_claim_is_discarded_and_an_undo_reports_the_next_holder() {
 
     let arguments = ["--point", "taken", "--undo-erasures", "--json"];
     let undone = restore(&small(site.plain("b")), &site.url, &arguments);
-    undone.fails(3, "cause-undone");
-    undone.fails(3, "customer/eve");
+    undone.fails(3, "customer/ada (taken by customer/eve)");
 
     let setup = small(site.plain("c"));
     restored(&setup, &site, &["--point", "pending"]);

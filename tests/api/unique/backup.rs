@@ -4,11 +4,13 @@ use std::fs;
 use std::path::Path;
 
 use harness::backup::{Ran, file_url, point, restore};
-use harness::client::id_in;
+use harness::client::{command, id_in};
+use harness::doctor::{assert_says, wait_findings};
 use harness::erasure::erase_request;
 use harness::node::NodeSetup;
 use harness::temp_dir;
 use harness::unique::{USERS, deployment};
+use serde_json::json;
 
 use super::{email_of, ok, serving, set_email, taken, without_unique};
 use crate::cases::Fixture;
@@ -74,34 +76,71 @@ fn a_cut_that_lacks_the_loss_of_a_value_lacks_its_takeover_and_a_lost_claim_cost
     }
 }
 
-#[test]
-fn an_undone_erasure_undoes_the_takeover_of_its_value() {
-    let store = temp_dir();
-    let url = file_url(store.path());
-    let site = backed_up(&url);
+/// Ada has an address and is erased. Eve takes it, and goes on to tell Max something. The points are `before` the
+/// erasure and `after` all this.
+fn back_up_a_takeover(url: &str) {
+    let site = backed_up(url);
     ok(&site.node, &set_email("ada", "a@x"));
     point(&mut site.node.client(), "before");
     ok(&site.node, &erase_request("user/ada"));
     ok(&site.node, &set_email("eve", "a@x"));
+    let told = json!({"id": "max", "email": "m@x"});
+    ok(&site.node, &command("user", "eve", "Tell?wait=30s", &told));
     point(&mut site.node.client(), "after");
-    drop(site);
+}
 
-    // The restore arguments, the exit code, and the email address's owner.
-    let targets: [(&[&str], i32, Option<&str>); 3] = [
-        (&["--point", "after"], 0, Some("eve")),
-        (&["--point", "after", "--undo-erasures"], 3, Some("ada")),
-        (&["--point", "before"], 3, None),
-    ];
-    for (arguments, code, holder) in targets {
+#[test]
+fn the_value_of_an_erased_aggregate_is_free_or_its_new_holders() {
+    let store = temp_dir();
+    let url = file_url(store.path());
+    back_up_a_takeover(&url);
+
+    for (target, code, is_taken) in [("after", 0, true), ("before", 3, false)] {
         let home = temp_dir();
         let setup = NodeSetup::new(home.path());
-        let ran = restore(&setup, &url, arguments);
+        let ran = restore(&setup, &url, &["--point", target]);
         assert_eq!(ran.code, Some(code), "{ran:?}");
         let node = setup.start();
-        assert_eq!(email_of(&node, "eve") == "a@x", holder == Some("eve"));
-        if let Some(holder) = holder {
+        assert_eq!(email_of(&node, "eve") == "a@x", is_taken);
+        if is_taken {
             taken(&node, &set_email("bob", "a@x"), "email");
-            ok(&node, &set_email(holder, "b@x"));
+            ok(&node, &set_email("eve", "b@x"));
+        }
+        ok(&node, &set_email("bob", "a@x"));
+    }
+}
+
+#[test]
+fn an_undone_erasure_keeps_the_takeover_of_its_value_and_both_have_it() {
+    let store = temp_dir();
+    let url = file_url(store.path());
+    back_up_a_takeover(&url);
+
+    // The value is free once both have given it up, in either order.
+    let (erasure, change) = (erase_request("user/ada"), set_email("eve", "e@x"));
+    for (shards, losses) in [("4", [&erasure, &change]), ("3", [&change, &erasure])] {
+        let home = temp_dir();
+        let setup = NodeSetup::new(home.path()).set("CLUSTER__SHARDS", shards);
+        let arguments = ["--point=after", "--undo-erasures", "--shards", shards];
+        let ran = restore(&setup, &url, &arguments);
+        let node = setup.start();
+        for (id, email) in [("ada", "a@x"), ("eve", "a@x"), ("max", "m@x")] {
+            assert_eq!(email_of(&node, id), email, "{id}");
+        }
+        ran.fails(3, "user/ada (taken by user/eve)");
+        let doctor = [
+            "doctor",
+            "--json",
+            "--ignore=no-allowed-hosts,no-auth,no-backup,effects-paused",
+        ];
+        let found = wait_findings(
+            || Ran::asking(node.address, &doctor),
+            &["unique-duplicates"],
+        );
+        assert_says(&found[0], "ada");
+        for loss in losses {
+            taken(&node, &set_email("bob", "a@x"), "email");
+            ok(&node, loss);
         }
         ok(&node, &set_email("bob", "a@x"));
     }

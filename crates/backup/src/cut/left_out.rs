@@ -40,7 +40,7 @@ pub(crate) enum Reason {
     DatedAhead,
     /// The events depend on a record dated after the target.
     CauseAfterTarget,
-    /// The events depend on an undone erasure.
+    /// The events belong to the cascade of an undone erasure.
     CauseUndone,
 }
 
@@ -135,8 +135,6 @@ pub(super) enum RootCause {
     AfterPoint,
     /// A dependency lies beyond the end of this shard's backup.
     Lost(ShardId),
-    /// An undone erasure's tombstone.
-    Undone,
 }
 
 /// The records left out so far.
@@ -229,7 +227,6 @@ impl Omissions {
         let reason = match root {
             RootCause::AfterTime => Reason::CauseAfterTarget,
             RootCause::Lost(shard) => Reason::CauseNotInBackup { shard },
-            RootCause::Undone => Reason::CauseUndone,
             // Not reported as a loss: a record that depends on one after the named restore point is itself
             // after that point.
             RootCause::AfterPoint => return,
@@ -237,11 +234,11 @@ impl Omissions {
         self.tallies.entry(reason).or_default().add(record);
     }
 
-    /// Tracks a tombstone that is left out to undo its erasure. Records caused by its effects are left out too,
-    /// but the aggregate's later records are kept, so commands rejected since the erasure stay rejected.
+    /// Counts a record that is dropped to undo an erasure. No other record is left out because of it.
     pub(super) fn undo(&mut self, shard: ShardId, record: &Record) {
         self.note_within_target(shard, record);
-        self.mark_positions(shard, record, RootCause::Undone);
+        let tally = self.tallies.entry(Reason::CauseUndone).or_default();
+        tally.add(record);
     }
 
     /// Tracks a record dated after the target.
@@ -318,10 +315,6 @@ impl Omissions {
         if record.stream.aggregate_type() != BOOKKEEPING_TYPE {
             self.streams.entry(key(&record.stream)).or_insert(root);
         }
-        self.mark_positions(shard, record, root);
-    }
-
-    fn mark_positions(&mut self, shard: ShardId, record: &Record, root: RootCause) {
         let Some(omissions) = self.shards.get_mut(shard as usize) else {
             return;
         };

@@ -3,11 +3,16 @@
 use std::collections::HashMap;
 
 use jiff::Timestamp;
-use phalanx_actors::format::group;
+use phalanx_actors::format::codec::{self, ValueType};
+use phalanx_actors::format::effects::Section;
+use phalanx_actors::format::lasting::Cause;
 use phalanx_actors::format::phase::{self, Phase};
-use phalanx_actors::format::record::{Draft, FLAG_GENERATED_KEY, Record, RecordHead};
+use phalanx_actors::format::record::{
+    Draft, FLAG_EFFECTS, FLAG_GENERATED_KEY, Record, RecordHead, RecordView,
+};
+use phalanx_actors::format::{erasure, group};
 use phalanx_actors::layout::{Boundaries, Layout};
-use phalanx_actors::names::StreamName;
+use phalanx_actors::names::{Position, StreamName};
 use phalanx_base::settings::{BackupSettings, Settings};
 use phalanx_journal::{Journal, LogPayload};
 
@@ -65,6 +70,48 @@ impl Log {
         for id in ids {
             self.command(id, time_us);
         }
+    }
+
+    fn erase(&mut self, id: &str) {
+        let tombstone = erasure::tombstone(&account(id), 1, 1, Vec::new()).unwrap();
+        let bytes = tombstone.finish(1);
+        let view = RecordView::open(&bytes).unwrap();
+        // Only a tombstone with a key can be undone.
+        let head = RecordHead {
+            key: "k",
+            flags: FLAG_GENERATED_KEY,
+            ..view.head
+        };
+        self.push(Draft::new(&head, view.event_schema_version, &[()]).unwrap());
+    }
+
+    /// Makes the last record an outcome of an effect of the record at `number`.
+    fn caused_by(&mut self, number: u64) {
+        let cause = Cause {
+            event_id: String::new(),
+            correlation_id: String::new(),
+            depth: 1,
+            timer_due_us: None,
+            position: Position { shard: 0, number },
+        };
+        let section = Section {
+            cause: Some(cause),
+            ..Section::default()
+        };
+        let record = self.records.pop().unwrap();
+        let (version, payload) = codec::open(ValueType::Record, &record.bytes).unwrap();
+        let (mut head, events) = codec::take_borrowed::<RecordHead<'_>>(&payload[8..]).unwrap();
+        head.flags |= FLAG_EFFECTS;
+        let bytes = codec::draft(ValueType::Record, version, 0, |out| {
+            out.extend_from_slice(&payload[..8]);
+            codec::append(out, &head)?;
+            out.extend_from_slice(events);
+            codec::append_sized_behind(out, &[], &section)
+        });
+        let mut bytes = bytes.unwrap();
+        codec::finish(&mut bytes);
+        self.records
+            .push(Record::from_stored(bytes.into()).unwrap());
     }
 
     /// A command at position 1, and a group from 2 to 4.
@@ -312,4 +359,46 @@ async fn a_standbys_own_records_do_not_delay_the_older_ones_after_them() {
         }
         assert_eq!(times, [1, 100, 2, 3], "{kind}");
     }
+}
+
+/// Undoes the erasure of `ada` in `records`, of which the first pass sees only `seen`. Returns the restored positions,
+/// or `None` if the cut is unusable.
+async fn undo(records: &[Record], seen: usize) -> Option<Vec<u64>> {
+    let (early, late) = (
+        Backup::of(&[&records[..seen]]).await,
+        Backup::of(&[records]).await,
+    );
+    let first_pass = Box::pin(Cut::open(&early.folder.store, &Target::Newest, None)).await;
+    let cut = Box::pin(Cut::open(&late.folder.store, &Target::Newest, None)).await;
+    let (mut cut, mut kept, mut progress) = (cut.unwrap(), Vec::new(), |_| {});
+    let undoing = cut.undo_erasures([account("ada")].into(), first_pass.unwrap(), &mut progress);
+    Box::pin(undoing).await.unwrap();
+    while let Some((_, records)) = cut.next(&mut progress).await.unwrap() {
+        kept.push(records[0].first_position);
+    }
+    cut.remains().map(|_| kept)
+}
+
+#[tokio::test]
+async fn an_undo_notices_that_a_record_after_its_first_pass_needs_the_cascade() {
+    let mut log = Log::default();
+    log.erase("ada");
+    log.command("team", 2);
+    log.caused_by(1);
+    log.command("other", 3);
+    log.command("team", 4);
+    assert_eq!(undo(&log.records[..3], 2).await, Some(vec![3]));
+    assert_eq!(undo(&log.records, 2).await, None);
+    assert_eq!(undo(&log.records, 4).await, Some(vec![2, 3, 4]));
+}
+
+#[tokio::test]
+async fn a_final_erasure_in_an_undone_cascade_stays_with_its_own_cascade() {
+    let mut log = Log::default();
+    log.erase("ada");
+    log.erase("purged");
+    log.caused_by(1);
+    log.command("team", 3);
+    log.caused_by(2);
+    assert_eq!(undo(&log.records, 3).await, Some(vec![2, 3]));
 }

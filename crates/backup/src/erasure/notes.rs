@@ -151,7 +151,7 @@ pub async fn erased_beyond(
     Ok(beyond.map(|it| it.stream).filter(is_visible).collect())
 }
 
-pub(super) fn is_visible(stream: &StreamName) -> bool {
+pub(crate) fn is_visible(stream: &StreamName) -> bool {
     !stream.as_str().starts_with('_')
 }
 

@@ -12,6 +12,8 @@ pub struct ErasureReport {
     /// Aggregates that existed at the restore target, but were erased later. Their data stays hidden.
     pub withheld: Vec<Withheld>,
     pub undone: u64,
+    #[serde(flatten)]
+    pub remains: Remains,
     pub released_claims: u64,
     /// The number of commands and calls that were pending at the restore target, but whose bodies have been purged.
     pub lost_effects: u64,
@@ -30,7 +32,7 @@ pub struct ErasureReport {
 
 impl ErasureReport {
     /// Whether erasures left the restore whole: no data or effect is lost or held back, no cascade is pending or
-    /// unknown, and every tombstone index object was readable.
+    /// unknown, nothing stays of an undone erasure, and every tombstone index object was readable.
     pub fn is_complete(&self) -> bool {
         self.withheld.is_empty()
             && self.lost_effects == 0
@@ -38,7 +40,45 @@ impl ErasureReport {
             && self.cascades.is_empty()
             && self.unknown_cascades.is_empty()
             && self.damaged_notes.is_empty()
+            && self.remains.kept_cascades.is_empty()
+            && self.remains.lost_claims.is_empty()
+            && self.remains.shared_values.is_empty()
     }
+}
+
+/// The consequences of undone erasures that stay, because other events depend on them.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Remains {
+    pub kept_cascades: Vec<KeptRecord>,
+    /// Claims that an erasure released, and that another aggregate has taken since.
+    pub lost_claims: Vec<TakenValue>,
+    /// Unique values that were taken over from an erased aggregate. A restore runs no application code, so it cannot
+    /// tell whether both states still have the value.
+    pub shared_values: Vec<TakenValue>,
+}
+
+/// A command of an undone erasure's cascade whose events stay.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct KeptRecord {
+    pub aggregate: String,
+    /// The sequence number of the command's first event.
+    pub sequence_number: u64,
+    /// Empty if the record is purged.
+    pub command: String,
+    /// The aggregate whose erasure caused the command.
+    pub erasure: String,
+}
+
+/// A value that was taken while its holder was erased.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct TakenValue {
+    /// The aggregate whose erasure is undone.
+    pub aggregate: String,
+    /// Who holds the value now. Empty for a claim that was released again.
+    pub holders: Vec<String>,
 }
 
 /// An aggregate that existed at the restore target, but was erased later.

@@ -25,7 +25,7 @@ use phalanx_actors::replay::fold;
 
 use super::hooks;
 use super::notes::{Erasures, Purges, is_visible};
-use super::report::{ErasureReport, HeldEffect, Withheld};
+use super::report::{ErasureReport, HeldEffect, Remains, Withheld};
 use crate::error::BackupError;
 use crate::manifest::Manifest;
 use crate::objects::ShardFolder;
@@ -351,6 +351,7 @@ impl ErasedAggregates {
             erased_later: count_visible(later),
             withheld: withheld.collect(),
             undone: count_visible(self.undone.iter()),
+            remains: Remains::default(),
             released_claims: self.released().count() as u64,
             lost_effects: self.lost_effects.len() as u64,
             lost_effect_ids: sorted(self.lost_effects.iter().map(ToString::to_string)),
