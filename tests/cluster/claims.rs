@@ -27,6 +27,11 @@ fn example(language: &str) -> &'static str {
     rest.split_once("```").expect("its end").0
 }
 
+/// The manual's policy, in which people may also follow the events of their teams' documents.
+fn policy_with_events() -> String {
+    example("toml").replace("allow = [", "allow = ['events:document/{claim:teams}!*',")
+}
+
 /// Deploys the manual's module after running `statements`, which can modify it as `m`.
 fn deployment(statements: &str) -> Request {
     let module = example("js").replace("export default", "const m =");

@@ -9,7 +9,6 @@ use phalanx_base::claim_source::ClaimSource;
 use serde_json::Value;
 
 use super::fields;
-use super::pattern::Pattern;
 use super::permission::{Condition, Grant};
 use super::policy::{Policy, Role};
 
@@ -20,6 +19,8 @@ type Names = BTreeMap<&'static str, Vec<String>>;
 #[derive(Debug)]
 pub struct Catalog {
     commands: Names,
+    /// The aggregate types that have a `present` function.
+    presented: Vec<&'static str>,
     transactions: Names,
     bodies: Vec<Body>,
     views: ProjectionRegistry,
@@ -91,6 +92,9 @@ impl Catalog {
         };
         Self {
             commands: types.iter().map(|t| (t.name, commands(t))).collect(),
+            presented: (types.iter().map(|t| t.name))
+                .filter(|name| types.presents(name) == Some(true))
+                .collect(),
             transactions: types.transactions().map(|t| (t.name, Vec::new())).collect(),
             bodies,
             views: projections.clone(),
@@ -104,8 +108,8 @@ impl Catalog {
         }
     }
 
-    /// Adds a warning for each permission that matches nothing or lacks a condition. Returns all warnings, sorted by
-    /// their line in the policy file.
+    /// Adds a warning for each permission that matches nothing, lacks a condition or bypasses `present`. Returns all
+    /// warnings, sorted by their line in the policy file.
     pub(super) fn warnings(
         &self,
         file: &Path,
@@ -117,6 +121,7 @@ impl Catalog {
                 let unknown = self.unknown(grant).or_else(|| self.unknown_field(grant));
                 let unknown = unknown.map(|unknown| format!("this node has no {unknown}"));
                 let found = unknown.or_else(|| self.unrestricted_payment(role, grant));
+                let found = found.into_iter().chain(self.raw_events(role, grant));
                 warnings.extend(found.map(|warning| (*line, warning)));
             }
         }
@@ -196,12 +201,11 @@ impl Catalog {
 
     /// The commands or transactions that match a grant and have every field in its conditions.
     fn allowed(&self, grant: &Grant) -> Vec<&Body> {
-        let may_be = |part: &Pattern, name: &str| part.constant().is_none_or(|own| own == name);
         let is_named = |body: &Body| match (grant, body.kind) {
             (Grant::Command([kinds, _, names], _), Some(kind)) => {
-                may_be(kinds, kind) && may_be(names, &body.name)
+                kinds.may_be(kind) && names.may_be(&body.name)
             }
-            (Grant::Transaction(names, _), None) => may_be(names, &body.name),
+            (Grant::Transaction(names, _), None) => names.may_be(&body.name),
             _ => false,
         };
         let has_fields = |body: &Body| conditions(grant).iter().all(|it| body.has(&it.name));
@@ -236,6 +240,32 @@ impl Catalog {
              `?from={{subject}}`",
             role.name
         ))
+    }
+
+    /// Warns of each type with `present` whose events the grant shows, unless the role's `history:` covers the same
+    /// aggregates, which says that it is meant to see raw data.
+    fn raw_events(&self, role: &Role, grant: &Grant) -> Vec<String> {
+        let Grant::Events([kinds, ids]) = grant else {
+            return Vec::new();
+        };
+        let has_history = |kind: &str| {
+            role.grants.iter().any(|other| match other {
+                Grant::History([own_kinds, own_ids]) => {
+                    (own_kinds.covers(kinds) || own_kinds.constant() == Some(kind))
+                        && own_ids.covers(ids)
+                }
+                other => *other == Grant::Everything,
+            })
+        };
+        let exposed = (self.presented.iter()).filter(|it| kinds.may_be(it) && !has_history(it));
+        let warnings = exposed.map(|kind| {
+            format!(
+                "`{grant}` shows the role {:?} the data of events of `{kind}`, which its `present` does not filter; \
+                 remove that permission, or add `history:{kind}/{ids}` if the role may see raw data",
+                role.name
+            )
+        });
+        warnings.collect()
     }
 }
 

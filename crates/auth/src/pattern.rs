@@ -223,6 +223,16 @@ impl Pattern {
         }
     }
 
+    /// Whether this pattern for a name matches `name` for some caller.
+    pub(super) fn may_be(&self, name: &str) -> bool {
+        self.constant().is_none_or(|own| own == name)
+    }
+
+    /// Whether this pattern matches all that `other` does, for every caller.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self == other || (self.is_prefix && other.symbols().starts_with(&self.symbols()))
+    }
+
     /// Whether the pattern depends on the caller.
     pub(super) fn has_placeholder(&self) -> bool {
         self.pieces.iter().any(|piece| piece.text().is_none())

@@ -6,13 +6,13 @@ use harness::{client, wait};
 use serde_json::json;
 
 use super::{
-    DOCUMENTS, assert_refused, change, deployment, example, found, keyed, single, write,
-    write_policy,
+    DOCUMENTS, assert_refused, change, deployment, example, found, keyed, policy_with_events,
+    single, write, write_policy,
 };
 
 #[test]
 fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
-    let (fixture, [root, ada, bob]) = single(example("toml"));
+    let (fixture, [root, ada, bob]) = single(&policy_with_events());
     root.ok(&deployment(""));
     ada.ok(&found("red"));
     ada.ok(&write("red!plan"));
@@ -67,7 +67,7 @@ fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
     let mut events = bob.follow("/v1/events");
     write_policy(
         fixture.directory(),
-        &example("toml").replace("value = \"id\"", "value = \"members\""),
+        &policy_with_events().replace("value = \"id\"", "value = \"members\""),
     );
     wait::until("the policy is reloaded", SOON, || {
         (bob.teams() == json!(["bob"])).then_some(())

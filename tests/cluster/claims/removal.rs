@@ -14,14 +14,14 @@ use harness::{client, skipped, temp_dir, wait};
 use serde_json::json;
 
 use super::{
-    DOCUMENTS, User, assert_refused, change, deployment, example, found, keyed, operate,
+    DOCUMENTS, User, assert_refused, change, deployment, found, keyed, operate, policy_with_events,
     read_until, single, write, write_policy,
 };
 
 const LIMIT: Duration = Duration::from_secs(2);
 
 pub(super) fn three(directory: &Path) -> Cluster {
-    let policy = write_policy(directory, example("toml"));
+    let policy = write_policy(directory, &policy_with_events());
     let mut cluster = Cluster::new(directory);
     cluster.set_up(|setup| {
         setup
@@ -200,7 +200,7 @@ fn a_removed_member_loses_everything_with_postgresql_and_at_a_node_without_views
 
 #[test]
 fn a_view_that_is_paused_everywhere_fails_only_what_needs_the_claim() {
-    let (_fixture, [root, ada, bob]) = single(example("toml"));
+    let (_fixture, [root, ada, bob]) = single(&policy_with_events());
     fill(&[root.1]);
     let session = Session::open(bob);
     root.ok(&operate("pause"));
@@ -214,7 +214,7 @@ fn a_view_that_is_paused_everywhere_fails_only_what_needs_the_claim() {
 
 #[test]
 fn the_stream_of_a_member_who_stays_outlasts_its_first_reading() {
-    let (_fixture, [root, ada, _]) = single(example("toml"));
+    let (_fixture, [root, ada, _]) = single(&policy_with_events());
     fill(&[root.1]);
     // Retry, because a machine stall rightly ends the stream.
     wait::until("a stream survives", SOON, || {
@@ -229,7 +229,7 @@ fn the_stream_of_a_member_who_stays_outlasts_its_first_reading() {
 
 #[test]
 fn a_request_that_waits_does_not_outlast_a_removal() {
-    let (_fixture, [root, _, bob]) = single(example("toml"));
+    let (_fixture, [root, _, bob]) = single(&policy_with_events());
     fill(&[root.1]);
     let written = bob.store(&write("red!plan"));
     let last: u64 = written.strip_prefix("after=0:").unwrap().parse().unwrap();
