@@ -22,6 +22,7 @@ mod revision;
 mod rules;
 mod state;
 mod transactions;
+mod trial_presenter;
 
 pub(crate) use self::effects::check_targets;
 pub use self::fences::{EventFilter, Fences};
@@ -34,4 +35,6 @@ pub(crate) use self::revision::not_installed;
 pub use self::revision::{Conflict, Revision, Revisions, ViewVersion};
 pub(crate) use self::rules::Scripted;
 pub(crate) use self::transactions::TransactionCode;
+#[doc(hidden)]
+pub use self::trial_presenter::TrialPresenter;
 pub use crate::replay::rules::RuleError;

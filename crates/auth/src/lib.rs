@@ -27,6 +27,7 @@ mod overlap;
 mod pattern;
 mod permission;
 pub mod policy;
+mod preview;
 mod ring_provider;
 mod scope;
 pub mod tickets;

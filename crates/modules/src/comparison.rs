@@ -20,6 +20,7 @@ use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::unique::UniqueValue;
 use phalanx_journal::Journal;
+use serde_json::Value;
 
 pub(crate) use self::changes::{Changes, MAX_FORMER_FIELDS, shown};
 pub(crate) use self::words::Identifiers;
@@ -44,8 +45,8 @@ pub(super) struct Comparison {
     types: Vec<ChangedType>,
     /// Views that are affected by a code change but keep their version, and therefore their rows.
     pub(super) views: Vec<ChangedView>,
-    /// Whether to also run the aggregate's `unique` functions on each stream's newest state.
-    pub(super) tries_unique: bool,
+    /// Whether to also report each stream's newest states, and run the aggregate's `unique` functions on them.
+    pub(super) tries_newest: bool,
     /// Interrupts the replay under either revision when a deployment runs out of time. `None` for the background
     /// check.
     pub(super) deadline: Option<Arc<Deadline>>,
@@ -84,8 +85,11 @@ pub(super) struct Verdict {
     pub(super) shared_failure: Option<String>,
     /// The error of a `unique` function that fails only in the new revision. It may quote the state.
     pub(super) unique_failure: Option<String>,
-    /// The unique values that the new revision computes for the stream's latest state.
-    pub(super) unique_values: Vec<UniqueValue>,
+    /// The unique values that each revision computes for the stream's newest state, the earlier revision's first.
+    /// Both are empty if the later revision fails.
+    pub(super) unique_values: [Vec<UniqueValue>; 2],
+    /// The stream's newest state under each revision, if both have replayed all of it.
+    pub(super) newest_states: Option<[Value; 2]>,
 }
 
 struct Replays<'a> {
@@ -119,6 +123,20 @@ impl Replays<'_> {
             verdict.differs_at = verdict.differs_at.or(differs.then_some(sequence));
         }
         Ok(differs)
+    }
+
+    /// Notes the current states and their unique values in `verdict`. Blocks.
+    fn try_newest(&self, id: &str, verdict: &mut Verdict) -> Result<(), Failure> {
+        let Some(state) = self.new.state() else {
+            return Ok(());
+        };
+        verdict.newest_states = self.old.state().map(|old| [old, state]);
+        match (self.old.unique_values(id)?, self.new.unique_values(id)?) {
+            (old, Ok(new)) => verdict.unique_values = [old.unwrap_or_default(), new],
+            (Ok(_), Err(error)) => verdict.unique_failure = Some(error.into()),
+            (Err(_), Err(_)) => {}
+        }
+        Ok(())
     }
 }
 
@@ -211,7 +229,7 @@ impl Modules {
             revisions,
             types,
             views,
-            tries_unique: false,
+            tries_newest: false,
             deadline: None,
         })
     }
@@ -365,14 +383,8 @@ impl Comparison {
                 break;
             }
         }
-        if let Some(Replays { old, new, .. }) = replays.filter(|_| self.tries_unique && is_newest) {
-            match new.unique_values(stream.id())? {
-                Ok(values) => verdict.unique_values = values,
-                Err(error) => {
-                    let is_new = old.unique_values(stream.id())?.is_ok();
-                    verdict.unique_failure = is_new.then(|| String::from(error));
-                }
-            }
+        if let Some(replays) = replays.filter(|_| self.tries_newest && is_newest) {
+            replays.try_newest(stream.id(), &mut verdict)?;
         }
         Ok(verdict)
     }

@@ -3,6 +3,7 @@
 mod checks;
 mod endpoints;
 pub(crate) mod pins;
+mod policy;
 mod review;
 mod upcasters;
 mod views;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_auth::Authenticator;
 use phalanx_base::claim_source::ClaimSource;
 use phalanx_base::util::blocking;
 use phalanx_cluster::routing::calls::{Limit, internal};
@@ -49,7 +51,8 @@ pub enum Candidate {
 #[derive(Debug, Clone, Copy)]
 pub struct DeployOptions {
     pub dry_run: bool,
-    /// Allows the loss of fields that stored events or pending commands have, or that other modules read.
+    /// Allows the loss of fields that stored events or pending commands have, or that other modules read. Also
+    /// allows the loss of all values of a `unique` function, and of reads on which `present` fails.
     pub accept_loss: bool,
     /// Keeps a view's rows when its code changes, instead of rebuilding the view.
     pub keep_rows: bool,
@@ -65,6 +68,8 @@ pub struct Deployment {
     pub principal: Option<String>,
     /// The claims about callers that the access policy reads from views. The deployment must not break those views.
     pub claims: Vec<Arc<ClaimSource>>,
+    /// Holds the policy that the new code is checked against; `None` without `[auth]`.
+    pub authenticator: Option<Arc<Authenticator>>,
 }
 
 /// A revision that has passed its checks.
@@ -345,7 +350,8 @@ impl Modules {
             options.keep_rows,
         );
         let tried = self.loader.load_index(&index, Texts::new(), &next)?;
-        let found = Box::pin(self.try_on_shards(&versions[0].name, before, &tried)).await?;
+        let found =
+            Box::pin(self.try_on_shards(deployment, &versions[0].name, before, &tried)).await?;
         outdate(&mut index, found.views, options.keep_rows);
         let (baselines, unchecked) = self.baselines(before, &tried, options.keep_rows).await?;
         let has_backlog = !options.keep_rows && unchecked.iter().any(|it| is_built(&index, it));
@@ -382,6 +388,8 @@ impl Modules {
         let of_endpoints = self.endpoint_warnings(&next).await;
         let mut warnings = [
             compatibility::exposed_states(before, &next),
+            review.exposures,
+            self.policy_warnings(deployment, before, &next)?,
             compatibility::removed_unique(before, &next),
             of_endpoints,
             std::mem::take(&mut unreadable.warnings),

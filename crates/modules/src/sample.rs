@@ -6,10 +6,11 @@
 
 mod findings;
 mod pending;
+mod presentation;
 mod unique;
 mod views;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub(crate) use self::findings::{EventCount, Findings, Survey, undeclared_change};
+use self::presentation::PresentCheck;
+pub(crate) use self::presentation::Reader;
 use super::Modules;
 use super::comparison::{Comparison, MAX_FORMER_FIELDS, Verdict, shown};
 use super::compatibility::{self, Reason, ReasonCode};
@@ -76,6 +79,9 @@ pub(super) struct Trial {
     /// Whether the reply should include a `Survey`. Release 0.4.0 does not set this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) wants_survey: bool,
+    /// For whom to try the `present` function of each aggregate type. Release 0.5.0 neither sets nor reads this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) readers: BTreeMap<String, Vec<Reader>>,
 }
 
 impl Modules {
@@ -109,7 +115,7 @@ impl Modules {
             }
             assembled => assembled?,
         };
-        comparison.tries_unique = true;
+        comparison.tries_newest = true;
         comparison.deadline = Some(deadline);
         term.barrier().await?;
         let (journal, shard) = (self.journal.clone(), term.shard());
@@ -127,6 +133,7 @@ impl Modules {
                 found: Findings::default(),
                 survey: Survey::default(),
             };
+            sampler.survey.exposures.get_or_insert_default();
             // Check pending commands first. This takes no time unless the deployment changes a command's definition.
             let changed = compatibility::changed_commands(&before, &next);
             sampler.check_pending(&changed, began + trial.time / 2)?;
@@ -145,11 +152,10 @@ impl Modules {
                 let [old, new] = [&before, &next].map(|it| Some(it.aggregate(kind)?.1));
                 let streams = sampler.choose(kind, trial.streams).map_err(not_ready)?;
                 let manifests = old.zip(new).filter(|_| comparison.has_changed(kind));
-                sampler.replay(
-                    &streams,
-                    manifests,
-                    trial.time.saturating_sub(began.elapsed()) / left,
-                )?;
+                let time = trial.time.saturating_sub(began.elapsed()) / left;
+                let present = (trial.readers.get(kind))
+                    .and_then(|readers| PresentCheck::new([&before, &next], kind, readers, time));
+                sampler.replay(&streams, manifests, present, time)?;
             }
             sampler.check_views(began + trial.time)?;
             let Sampler {
@@ -239,13 +245,9 @@ impl Sampler<'_> {
         })
     }
 
-    /// Records that a field would be lost. In a rollback, this is only a warning.
     fn record_loss(&mut self, module: &str, subject: String, loss: Reason) {
-        if compatibility::is_rollback(self.before, self.next, module) {
-            self.survey.warnings.entry(subject).or_insert(loss.detail);
-        } else {
-            self.survey.losses.entry(subject).or_insert(loss);
-        }
+        let revisions = [self.before, self.next];
+        self.survey.record_loss(revisions, module, subject, loss);
     }
 
     /// Picks up to `count` streams of type `kind`, alternating between recently written and random ones. Each comes
@@ -300,6 +302,7 @@ impl Sampler<'_> {
         &mut self,
         streams: &[(StreamName, u64)],
         manifests: Option<(&AggregateManifest, &AggregateManifest)>,
+        mut present: Option<PresentCheck<'_>>,
         time: Duration,
     ) -> Result<(), Failure> {
         let end = Instant::now() + time;
@@ -320,9 +323,12 @@ impl Sampler<'_> {
             )?;
             if let Some((old, new)) = manifests {
                 self.found.sampled += 1;
-                self.survey
-                    .unique
-                    .record((old, new), stream, &verdict.unique_values);
+                let values = &verdict.unique_values;
+                self.survey.unique.record((old, new), stream, &values[1]);
+                self.survey.vanished.record(new, stream.id(), values);
+                if let (Some(check), Some(states)) = (&mut present, &verdict.newest_states) {
+                    self.check_present(check, stream, states)?;
+                }
                 let is_detailed = index < DETAILED_STREAMS;
                 let has_new_upcaster = compatibility::changed_upcasters(old, new).next().is_some();
                 if is_detailed || has_new_upcaster {

@@ -36,7 +36,8 @@ pub(super) struct DeployFlags {
     /// Only check the module, and show what it would change
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Accept the loss of a field that stored events or pending commands have, or that another module reads
+    /// Accept the loss of a field that stored events or pending commands have, or that another module reads; or of all
+    /// values of a `unique` function, or of reads on which `present` fails
     #[arg(long)]
     accept_loss: bool,
     /// Do not rebuild views whose code has changed

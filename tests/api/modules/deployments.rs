@@ -5,6 +5,7 @@ mod events;
 mod losses;
 mod measurements;
 mod plans;
+mod readers;
 mod readiness;
 mod rollbacks;
 mod several;

@@ -89,3 +89,45 @@ fn a_rollback_covers_the_values_that_were_gained_without_the_function() {
     taken(node, &set_email("eve", "a@x"), "email");
     taken(node, &set_email("eve", "b@x"), "email");
 }
+
+#[test]
+fn a_plan_counts_the_values_that_vanish_and_needs_consent_if_all_do() {
+    let site = serving(USERS);
+    let node = &site.node;
+    for id in ["ada", "bob", "eve"] {
+        ok(node, &set_email(id, &format!("{id}@x")));
+    }
+    let deploy = |query: &str, source: &str| {
+        let request = Request::new("PUT", &format!("/v1/modules/users?refold=true&{query}"));
+        node.send(
+            &request
+                .header("Content-Type", "text/javascript")
+                .body(source),
+        )
+    };
+    let changed = edited("(email) => email", "(email) => email.toUpperCase()");
+    let answer = deploy("dry_run=true", &changed);
+    assert!(
+        answer.status == 200 && !answer.text().contains("vanish"),
+        "{}",
+        answer.text()
+    );
+    let narrowed = edited(
+        "(email) => email",
+        "(email) => email === 'bob@x' ? null : email",
+    );
+    let warnings = deploy("dry_run=true", &narrowed).json()["warnings"].to_string();
+    let counted = "1 of 3 sampled values of `unique.email` vanish, such as that of user/bob";
+    assert!(warnings.contains(counted), "{warnings}");
+
+    let renamed = edited("({...state, ...data})", "({handles: [], mail: data.email})");
+    let counted = "3 of 3 sampled values of `unique.email` vanish";
+    let refused = deploy("", &renamed);
+    assert_eq!(refused.status, 409, "{}", refused.text());
+    for words in [counted, "--accept-loss"] {
+        assert!(refused.text().contains(words), "{}", refused.text());
+    }
+    taken(node, &set_email("zoe", "ada@x"), "email");
+    let warnings = deploy("accept_loss=true", &renamed).json()["warnings"].to_string();
+    assert!(warnings.contains(counted), "{warnings}");
+}

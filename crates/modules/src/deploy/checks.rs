@@ -29,6 +29,8 @@ const CONCURRENT_TRIALS: u32 = 2;
 pub(super) const MAX_LISTED: usize = 20;
 const PARTIAL_PLAN: &str = "the deployment plan is incomplete, because the leaders of some shards run an earlier \
     release. It does not show whether pending commands in those shards would lose fields";
+const PARTIAL_SAMPLE: &str = "the deployment plan is incomplete, because the leaders of some shards run an earlier \
+    release. They have not tried `present`, nor counted the unique values that vanish";
 
 /// The ongoing search for stored events that the code being deployed could not read.
 #[derive(Debug)]
@@ -256,6 +258,7 @@ impl Modules {
 
     pub(super) async fn try_on_shards(
         &self,
+        deployment: &Deployment,
         name: &str,
         before: &Installed,
         next: &Installed,
@@ -269,7 +272,13 @@ impl Modules {
             streams: self.verify_sample.div_ceil(shards as usize),
             time: SAMPLE_TIME / shards.div_ceil(CONCURRENT_TRIALS),
             wants_survey: true,
+            readers: deployment.readers(next),
         };
+        let needs_current_leaders = next.aggregates().any(|(module, it)| {
+            deployment.candidates.contains_key(module)
+                && before.aggregate(&it.name).is_some()
+                && (it.presented.is_some() || !it.unique.is_empty())
+        });
         let call = |reply| Request::Try(Argument(trial, reply));
         let limit = Limit::Each(SAMPLE_TIME + REQUEST_TIMEOUT);
         let calls = self.router.ask_all(call, limit);
@@ -280,6 +289,11 @@ impl Modules {
             all.reasons.extend(found.reasons);
             all.warnings.extend(found.warnings);
             all.views.extend(found.views);
+            if needs_current_leaders
+                && (found.survey.as_ref()).is_some_and(|it| it.exposures.is_none())
+            {
+                all.warnings.push(PARTIAL_SAMPLE.to_owned());
+            }
             match found.survey {
                 Some(survey) => all.survey.get_or_insert_default().add(*survey),
                 None => all.warnings.push(PARTIAL_PLAN.to_owned()),

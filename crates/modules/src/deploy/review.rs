@@ -28,6 +28,8 @@ pub(super) struct Review {
     pub(super) plan: DeploymentPlan,
     pub(super) reasons: Vec<Reason>,
     pub(super) warnings: Vec<String>,
+    /// Warnings of fields that callers newly see. They are kept apart, so that a shortened list of warnings has them.
+    pub(super) exposures: Vec<String>,
 }
 
 impl Reviewer<'_> {
@@ -37,7 +39,11 @@ impl Reviewer<'_> {
     /// `index` is the proposed module index, including view rebuilds. If a module only adds state fields, this marks it
     /// in `index` so that its states are recomputed from their events.
     pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
-        let mut review = Review::default();
+        survey.judge_vanished_values(self.before, self.next);
+        let mut review = Review {
+            exposures: survey.exposures.unwrap_or_default().warnings(),
+            ..Review::default()
+        };
         review.reasons.extend(survey.refusals.into_values());
         review
             .warnings

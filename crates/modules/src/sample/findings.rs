@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::unique::SampledValues;
-use crate::compatibility::{Reason, ReasonCode};
+use super::presentation::Exposures;
+use super::unique::{SampledValues, VanishedValues};
+use crate::compatibility::{self, Reason, ReasonCode};
+use crate::loader::Installed;
 use crate::plan::{PendingCommands, StateChanges};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,6 +37,9 @@ pub(crate) struct Survey {
     pub(crate) events: BTreeMap<String, EventCount>,
     pub(crate) pending: Vec<PendingCommands>,
     pub(crate) unique: SampledValues,
+    pub(crate) vanished: VanishedValues,
+    /// `None` from a leader that runs release 0.5.0, which neither tries `present` nor fills `vanished`.
+    pub(crate) exposures: Option<Exposures>,
     /// Reasons to refuse the deployment, keyed by what they are about, so that each is reported once.
     pub(crate) refusals: BTreeMap<String, Reason>,
     /// Like `refusals`, but `--accept-loss` makes them warnings.
@@ -66,10 +71,29 @@ impl Survey {
             pending.add_to(&mut self.pending);
         }
         self.unique.add(other.unique);
+        self.vanished.add(other.vanished);
+        if let Some(exposures) = other.exposures {
+            self.exposures.get_or_insert_default().add(exposures);
+        }
         self.undeclared.extend(other.undeclared);
         self.refusals.extend(other.refusals);
         self.losses.extend(other.losses);
         self.warnings.extend(other.warnings);
+    }
+
+    /// Records a loss that `module` causes. In a rollback, this is only a warning.
+    pub(super) fn record_loss(
+        &mut self,
+        [active, next]: [&Installed; 2],
+        module: &str,
+        subject: String,
+        loss: Reason,
+    ) {
+        if compatibility::is_rollback(active, next, module) {
+            self.warnings.entry(subject).or_insert(loss.detail);
+        } else {
+            self.losses.entry(subject).or_insert(loss);
+        }
     }
 
     /// Converts the survey into plain reasons and warnings, for a deploying node that runs release 0.4.0. That release

@@ -1,5 +1,5 @@
-//! Warns that changing a type's `unique` functions reindexes its existing aggregates, and reports duplicate values
-//! among the sampled aggregates.
+//! Warns that changing a type's `unique` functions reindexes its existing aggregates, and reports the values of
+//! the sampled aggregates that are duplicates or vanish.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,8 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::runtime::unique::UniqueValue;
 use serde::{Deserialize, Serialize};
 
+use super::Survey;
+use crate::compatibility::ReasonCode;
 use crate::loader::Installed;
 
 /// The maximum number of unique values that a shard reports per aggregate type.
@@ -89,6 +91,85 @@ impl SampledValues {
             }
         }
         pairs
+    }
+}
+
+/// Counts the sampled values that the new code no longer returns, by aggregate type and function. That happens to an
+/// unchanged function too, if the state renames the field that it reads.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct VanishedValues(BTreeMap<String, BTreeMap<String, Vanished>>);
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Vanished {
+    /// The values that the active code returns.
+    before: usize,
+    count: usize,
+    /// The id of an aggregate that loses a value.
+    example: Option<String>,
+}
+
+impl VanishedValues {
+    /// Counts one aggregate's values under the active and the new code. A value that only changes does not vanish.
+    pub(super) fn record(
+        &mut self,
+        new: &AggregateManifest,
+        id: &str,
+        values: &[Vec<UniqueValue>; 2],
+    ) {
+        for function in &new.unique {
+            let [before, after] = values
+                .each_ref()
+                .map(|all| all.iter().filter(|it| it.name == function.name).count());
+            let vanished = Vanished {
+                before,
+                count: before.saturating_sub(after),
+                example: (after < before).then(|| id.to_owned()),
+            };
+            self.add_one(&new.name, &function.name, vanished);
+        }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        for (kind, functions) in other.0 {
+            for (function, vanished) in functions {
+                self.add_one(&kind, &function, vanished);
+            }
+        }
+    }
+
+    fn add_one(&mut self, kind: &str, function: &str, vanished: Vanished) {
+        let functions = self.0.entry(kind.to_owned()).or_default();
+        let sum = functions.entry(function.to_owned()).or_default();
+        sum.before += vanished.before;
+        sum.count += vanished.count;
+        sum.example = sum.example.take().or(vanished.example);
+    }
+}
+
+impl Survey {
+    /// Turns the counts of all shards into a loss for each function whose values all vanish, and a warning for each
+    /// whose values partly do.
+    pub(crate) fn judge_vanished_values(&mut self, active: &Installed, next: &Installed) {
+        for (kind, functions) in std::mem::take(&mut self.vanished).0 {
+            let Some((module, _)) = next.aggregate(&kind) else {
+                continue;
+            };
+            for (function, vanished) in functions {
+                let (before, count) = (vanished.before, vanished.count);
+                let Some(id) = vanished.example else { continue };
+                let subject = format!("{kind} unique.{function}");
+                let detail = format!(
+                    "{count} of {before} sampled values of `unique.{function}` vanish, such as that of {kind}/{id}, so \
+                     other aggregates could take them; make the function read the new state"
+                );
+                if count == before {
+                    let loss = ReasonCode::ReplayDiverged.because(detail);
+                    self.record_loss([active, next], module, subject, loss);
+                } else {
+                    self.warnings.insert(subject, detail);
+                }
+            }
+        }
     }
 }
 

@@ -45,7 +45,8 @@ const OPTIONS: [(&str, &str); 4] = [
     ),
     (
         "accept_loss",
-        "Allows removing a field that is present in stored events or pending commands, or that another module reads.",
+        "Allows removing a field that is present in stored events or pending commands, or that another module reads. \
+         Also allows a version whose `present` fails on stored states, or whose `unique` function loses all values.",
     ),
     (
         "keep_rows",
@@ -400,6 +401,7 @@ async fn run(
         options,
         principal,
         claims: claims::sources(app),
+        authenticator: app.callers.authenticator.clone(),
     };
     let deployed = Arc::clone(modules).deploy(deployment, app.outbox.clone());
     Ok(deployed.await.map_err(refusal)?)
