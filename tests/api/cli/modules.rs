@@ -1,6 +1,7 @@
 //! `phalanx deploy`, `phalanx modules` and `phalanx dev`, in a typical project directory.
 
 mod dev;
+mod hiding;
 mod libraries;
 mod typescript;
 

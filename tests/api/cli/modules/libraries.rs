@@ -12,7 +12,7 @@ const PAGE: &str = include_str!("../../../../docs/modules/libraries.md");
 /// A zone with daylight saving time and a fractional-hour offset.
 const HOST_ZONE: &str = "Pacific/Chatham";
 
-fn project(test: &str) -> Option<Project> {
+pub(super) fn project(test: &str) -> Option<Project> {
     let home = tools::installed(test, "node", "libraries/package-lock.json", |home| {
         let pins = repository().join("tests/clients/libraries/.");
         tools::try_run(Command::new("cp").arg("-R").arg(pins).arg(home))?;
