@@ -18,6 +18,7 @@ mod reports;
 mod roles;
 mod searches;
 mod standby;
+mod sweep;
 mod tenants;
 mod tickets;
 mod tokens;

@@ -14,7 +14,7 @@ mod nats;
 mod operating;
 mod pull;
 mod restored;
-mod sources;
+pub(crate) mod sources;
 mod standby;
 mod support;
 mod traces;

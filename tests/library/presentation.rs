@@ -1,6 +1,7 @@
 //! `Aggregate::present` in the test kit, on one node, and in a cluster where some nodes lack it.
 
 mod failures;
+mod sweep;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;

@@ -587,7 +587,8 @@ pub fn schema_of<A: Aggregate>() -> &'static EventSchema<A::Event> {
 
 /// The phrase that identifies the message of a [`RuleError::TooNew`]. Such messages are stored and sent between nodes,
 /// so never change it.
-pub(crate) const NEWER_BUILD: &str = "a newer build wrote it";
+#[doc(hidden)]
+pub const NEWER_BUILD: &str = "a newer build wrote it";
 
 /// Whether an error message says that an event needs a newer binary. Matches on text, because stored errors and
 /// `Failure` do not keep the error's type.

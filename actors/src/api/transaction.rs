@@ -413,6 +413,7 @@ impl<'a> Tx<'a> {
 fn of_command(name: &str, violation: &Failure) -> Failure {
     let field = violation.pointer.as_deref().unwrap_or_default();
     let detail = &violation.detail;
+    // `complaint::of_built_command` reads this form.
     malformed("", format!("the command `{name}`, at `{field}`: {detail}"))
 }
 

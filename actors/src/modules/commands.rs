@@ -17,7 +17,7 @@ use super::rules::{Scripted, read_object};
 use super::state::{Cached, Event, Source, State, next_token, present};
 use crate::api::aggregate::Context;
 use crate::api::effects::{EffectError, Guard, GuardError};
-use crate::api::names::{StreamName, hash_name};
+use crate::api::names::hash_name;
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::AnyCommand;
@@ -318,10 +318,6 @@ impl Decider for Scripted {
         }
     }
 
-    fn disclosable_failure(&self, _: &StreamName, failure: Failure) -> Failure {
-        self.masked("the command", failure)
-    }
-
     fn has_command(&self, name: &str) -> bool {
         self.manifest().command(name).is_some()
     }
@@ -481,9 +477,7 @@ impl Decider for Scripted {
     ) -> Result<Option<Box<RawValue>>, Failure> {
         let schema = self.manifest().presented.as_ref();
         let presented = schema.map(|it| self.call_present(it, state.get(), viewer));
-        presented
-            .transpose()
-            .map_err(|error| self.masked("`present`", error.into()))
+        Ok(presented.transpose()?)
     }
 
     fn guard(&self, _: &Guard<'_>) -> Result<(), GuardError> {

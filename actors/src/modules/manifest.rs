@@ -56,6 +56,15 @@ impl Manifest {
         inboxes.chain(transactions.map(|it| ("transaction", &*it.body.name)))
     }
 
+    /// Whether it has an aggregate type, a view, a publication, an inbox or a transaction of this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn defines(&self, name: &str) -> bool {
+        self.aggregate(name).is_some()
+            || self.readers().any(|(_, it)| it.name == name)
+            || self.entry_points().any(|(_, it)| it == name)
+    }
+
     /// Its views and publications, each with its kind.
     pub fn readers(&self) -> impl Iterator<Item = (&'static str, &Reader)> {
         let views = self.views.iter().map(|it| ("view", &it.reader));

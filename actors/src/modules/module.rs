@@ -259,6 +259,13 @@ impl Module {
         Ok(parts)
     }
 
+    /// The number of this module version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.code.version
+    }
+
     /// The revision that activated this module version.
     #[must_use]
     pub fn revision(&self) -> u64 {

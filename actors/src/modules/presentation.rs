@@ -9,7 +9,6 @@ use super::request::{Request, ScriptError};
 use super::rules::Scripted;
 use super::state::State;
 use crate::api::presentation::Viewer;
-use crate::api::request::Failure;
 use crate::format::variant::Mismatch;
 use crate::replay::rules::Rules as _;
 
@@ -47,17 +46,5 @@ impl Scripted {
             }
         }
         Ok(presented)
-    }
-
-    /// Hides a module error's text from the caller, because it may quote state that the `present` function hides. The
-    /// text remains in the module's log.
-    pub(super) fn masked(&self, subject: &str, failure: Failure) -> Failure {
-        if self.manifest().presented.is_none() || !failure.is_of_module() {
-            return failure;
-        }
-        let (module, kind) = (&self.0.code.name, self.name());
-        Failure::module_failed(format!(
-            "{module}.js: {subject} of {kind} failed; see `phalanx modules logs {module}` for the cause"
-        ))
     }
 }

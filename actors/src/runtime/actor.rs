@@ -503,7 +503,7 @@ impl AggregateState {
             Phase::Live(live) => (live.keys, live.ticket),
             Phase::Cold | Phase::Quarantined(..) | Phase::Erased(_) => (Keys::default(), 0),
         };
-        self.phase = Phase::Quarantined(self.rules.disclosable(reason).to_owned(), keys, ticket);
+        self.phase = Phase::Quarantined(reason.to_owned(), keys, ticket);
     }
 
     /// Whether the quarantine has outlasted the idle timeout, and all records appended before it are committed.

@@ -2,6 +2,8 @@
 //! behind a type-erased interface.
 
 mod calls;
+#[doc(hidden)]
+pub mod complaint;
 pub(crate) mod decider;
 mod description;
 mod erased;
@@ -332,6 +334,13 @@ impl TypeRegistry {
     #[must_use]
     pub fn presents(&self, aggregate_type: &str) -> Option<bool> {
         Some(self.erased(aggregate_type)?.rules.presents())
+    }
+
+    /// Whether any type has a `present` function.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn presents_any(&self) -> bool {
+        self.iter().any(|it| self.presents(it.name) == Some(true))
     }
 
     /// The JSON Schema of what a type's `present` returns, if it has one.

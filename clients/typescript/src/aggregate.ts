@@ -48,7 +48,7 @@ export interface ReadOptions extends CallOptions {
 }
 
 export type SendResult<Api, T extends string> =
-  | (Accepted & CommandReply & { state?: State<Api, T> | null; state_error?: { code: string; detail: string } })
+  | (Accepted & CommandReply & { state?: State<Api, T> | null; state_error?: { code: string; detail: string; trace_id?: string } })
   | Rejected<RejectionOf<Api, T>>;
 
 export interface Scheduled extends Accepted {

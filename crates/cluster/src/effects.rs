@@ -29,3 +29,4 @@ pub mod steps;
 mod undeliverable;
 
 pub use self::service::{EffectsDeps, start};
+pub use self::undeliverable::shown_reason;

@@ -24,6 +24,7 @@ mod forwarding;
 mod head;
 mod leader_calls;
 mod markers;
+mod older_members;
 mod readiness;
 mod receive;
 mod released;

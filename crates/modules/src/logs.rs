@@ -156,6 +156,18 @@ impl Modules {
         Ok(Some(logs))
     }
 
+    /// Logs the text of a request's failure with its trace id, if a module defines one of the types, views, transactions
+    /// or inboxes in `names`. The name `*` matches any module. Returns the module whose log has the text.
+    pub fn log_failure(&self, names: &[&str], text: &str, trace_id: &str) -> Option<String> {
+        let installed = Arc::clone(&self.installed.borrow());
+        let owner = names.iter().find_map(|&name| {
+            let mut modules = installed.active.iter();
+            modules.find(|(_, module)| name == "*" || module.manifest().defines(name))
+        });
+        let (owner, module) = owner?;
+        Some((self.loader.logs).trace(owner, module.version(), text, trace_id))
+    }
+
     fn missing_log(&self, node: NodeId, failure: Failure) -> MissingModuleLog {
         let peers = &self.peers;
         let reason = match peers.is_connected(node) && peers.protocol(node) < PROTOCOL_WITH_FORMAT_4

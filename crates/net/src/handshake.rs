@@ -38,7 +38,7 @@ pub(super) mod unauthenticated;
 /// features introduced up to this version, so the code uses them without checking the peer's version.
 pub const PROTOCOL_MIN: u32 = 5;
 /// The newest supported version. Consecutive releases share at least one version, which allows rolling upgrades.
-pub const PROTOCOL_MAX: u32 = 10;
+pub const PROTOCOL_MAX: u32 = 11;
 /// The first version in which nodes report a full disk.
 pub const PROTOCOL_WITH_SPACE: u32 = 2;
 /// The first version in which nodes ask one another for committed events
@@ -72,6 +72,8 @@ pub const PROTOCOL_WITH_FORMAT_3: u32 = 8;
 pub const PROTOCOL_WITH_FORMAT_4: u32 = 9;
 /// The first version whose nodes read data format 5.
 pub const PROTOCOL_WITH_FORMAT_5: u32 = 10;
+/// The first version whose nodes withhold the text of a failure from their clients.
+pub const PROTOCOL_WITH_PRIVATE_FAILURES: u32 = 11;
 /// Pairs of (data format, first protocol version that supports it), from format 2 on.
 pub const FORMAT_PROTOCOLS: [(u32, u32); 4] = [
     (2, PROTOCOL_WITH_FORMAT_2),

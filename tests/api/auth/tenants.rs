@@ -2,13 +2,12 @@
 
 mod cluster;
 mod cost;
-mod probes;
 mod walk;
 
+use harness::probes::Operation;
 use serde_json::json;
 
 use self::cluster::TenantCluster;
-use self::probes::Operation;
 use self::walk::{Kind, Walk};
 
 const MANUAL: &str = include_str!("../../../docs/security/tenants.md");

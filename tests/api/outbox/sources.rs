@@ -1,6 +1,6 @@
 //! Sources, against real brokers and their own clients. Each test has the source `bank`, whose messages are deposits.
 
-pub(super) mod bus;
+pub(crate) mod bus;
 mod failover;
 mod kafka;
 mod nats;

@@ -21,7 +21,8 @@ impl Golden {
                 include_str!("../../golden/protocol_5.txt"),
                 include_str!("../../golden/protocol_8.txt"),
             ),
-            10 => concat!(
+            // Version 11 says that a node withholds the text of failures from its clients.
+            10..=11 => concat!(
                 include_str!("../../golden/protocol_5.txt"),
                 include_str!("../../golden/protocol_8.txt"),
                 include_str!("../../golden/protocol_10.txt"),

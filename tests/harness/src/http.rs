@@ -22,7 +22,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct Request {
     method: String,
-    target: String,
+    pub target: String,
     headers: Vec<(String, String)>,
     body: Option<Vec<u8>>,
 }

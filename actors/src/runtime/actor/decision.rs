@@ -28,7 +28,6 @@ use crate::runtime::sequencer::NewRecord;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::transaction::{TransactionAnswer, TransactionReply, summary, without_events};
 use crate::runtime::types::Prepared;
-use crate::runtime::types::decider::mask;
 use crate::runtime::unique::{self, Gain, Verdict};
 
 /// A transaction that is being decided.
@@ -213,14 +212,7 @@ impl<'a> Decision<'a> {
     }
 
     fn abort(&self, aborted: Aborted) -> Box<TransactionAnswer> {
-        let Aborted { item, mut answer } = aborted;
-        // Mask the error if any participant hides part of its state with `present`. Even another participant's error
-        // could quote that state.
-        if let Answer::Failed(failure) = &mut answer
-            && self.loans.iter().any(|it| it.presents())
-        {
-            mask(&self.home, failure);
-        }
+        let Aborted { item, answer } = aborted;
         if matches!(answer, Answer::Rejected { .. }) {
             let metrics = &self.term.services().transaction_metrics;
             metrics.rejected.increment(1);

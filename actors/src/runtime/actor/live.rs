@@ -190,7 +190,6 @@ impl Live {
         };
         let request = owned.borrowed();
         let is_erasure = matches!(command, Instruction::Erase);
-        let runs_code = !matches!(command, Instruction::Answer(_));
         let plan = match command {
             Instruction::Answer(answer) => Ok(Plan::Answer(*answer)),
             Instruction::Erase if !self.has_events() && !stored.has_requests => {
@@ -235,13 +234,9 @@ impl Live {
                     request_id: request.key.request_id,
                 }));
             }
-            Ok(Plan::Answer(Answer::Failed(failure))) if runs_code => {
-                let answer = Answer::Failed(self.rules.disclosable_failure(stream, failure));
-                self.answer(stream, shard_term, answer, &request, reply);
-            }
             Ok(plan) => self.execute_plan(stream, shard_term, plan, &request, reply),
             Err(reason) => {
-                let answer = quarantined(self.rules.disclosable(&reason));
+                let answer = quarantined(&reason);
                 shard_term
                     .sequencer()
                     .answer_after(self.ticket, answer, reply);

@@ -13,8 +13,7 @@ use super::erased::malformed;
 use super::{CommandSchemas, SchemaError, TypeRegistry};
 use crate::api::aggregate::{Aggregate, Context};
 use crate::api::effects::{EffectError, Effects, Guard, GuardError};
-use crate::api::evolution::{NEWER_BUILD, needs_newer_build};
-use crate::api::names::{StreamName, hash_name};
+use crate::api::names::hash_name;
 use crate::api::presentation::Viewer;
 use crate::api::request::{Answer, Failure, FailureKind};
 use crate::api::transaction::members::{AnyCommand, rejected};
@@ -58,22 +57,6 @@ pub(crate) fn typed_command<C: Any>(command: AnyCommand) -> Result<C, Refused> {
     Ok(*command.downcast().map_err(other_type)?)
 }
 
-/// Logs an internal failure's text, and replaces it with a generic message for the client. The text may quote
-/// parts of the state that the type's `present` function hides.
-pub(crate) fn mask(stream: &StreamName, failure: &mut Failure) {
-    if failure.kind != FailureKind::Internal {
-        return;
-    }
-    // A module's failure is in its own log already.
-    let log = if failure.is_of_module() {
-        "`phalanx modules logs`"
-    } else {
-        tracing::error!(%stream, reason = %failure.detail, "a command failed; the client is not told why, because the aggregate type has a `present` function");
-        "the log of the shard's leader"
-    };
-    failure.detail = format!("nothing was stored: the application's code failed; see {log}");
-}
-
 /// The code that parses and decides the commands of one aggregate type.
 pub(crate) trait Decider: Rules {
     /// Whether this is module code, which is replaceable at run time and waits for a JavaScript engine.
@@ -90,26 +73,6 @@ pub(crate) trait Decider: Rules {
             true => "the reason is withheld, because a module's error text may quote personal data",
             false => reason,
         }
-    }
-
-    /// Returns the error text that a client may see. If the type has `present`, `reason` is withheld, because it may
-    /// quote hidden parts of the state.
-    fn disclosable<'a>(&self, reason: &'a str) -> &'a str {
-        match self.presents() {
-            // Let this phrase through: parked effects are matched against it to find those that a newer build
-            // can resume.
-            true if needs_newer_build(reason) => NEWER_BUILD,
-            true => "its code failed; see the leader's or the module's log",
-            false => reason,
-        }
-    }
-
-    /// Like [`Self::disclosable`], for a failed command or erasure that did not quarantine the aggregate.
-    fn disclosable_failure(&self, stream: &StreamName, mut failure: Failure) -> Failure {
-        if self.presents() {
-            mask(stream, &mut failure);
-        }
-        failure
     }
 
     /// Returns a copy of this decider that also runs the type's reactors (additional effects hooks), if there are any.
@@ -189,8 +152,7 @@ pub(crate) trait Decider: Rules {
     /// The schema of what `present` returns.
     fn presented_schema(&self) -> Option<Value>;
 
-    /// Returns the state as `viewer` may see it, or `None` if the type has no `present` function. It does not panic,
-    /// and a failure never quotes the state.
+    /// Returns the state as `viewer` may see it, or `None` if the type has no `present` function. It does not panic.
     fn present(
         &self,
         state: &DynState,
@@ -302,9 +264,7 @@ impl<A: Aggregate> Decider for Native<A> {
             (presenter.render)(state.get::<A::State>(), viewer).map_err(|error| error.to_string())
         };
         fold::guarded(render).map(Some).map_err(|reason| {
-            let (kind, id) = (A::TYPE, viewer.id);
-            tracing::error!(kind, id, %reason, "the `present` function failed on an aggregate's state");
-            let detail = format!("`present` failed for {kind}; see the log of the shard's leader");
+            let detail = format!("`present` failed for {}: {reason}", A::TYPE);
             Failure::new(FailureKind::Internal, detail)
         })
     }

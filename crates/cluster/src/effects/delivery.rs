@@ -21,7 +21,7 @@ use super::calls::outcomes::Outcomes;
 use super::guard;
 use super::metrics::EffectMetrics;
 use super::schedule::authorization::PermissionCheck;
-use super::undeliverable::{Undeliverable, is_undeployed};
+use super::undeliverable::{Undeliverable, involves_presented, is_undeployed};
 use crate::protocol::RequestError;
 use crate::routing::Router;
 
@@ -48,6 +48,28 @@ pub(super) struct Deliverer {
 impl Deliverer {
     /// Retries through any outage until the effect has an outcome. Returns the outcome's position.
     pub(super) async fn deliver(
+        &self,
+        shard: ShardId,
+        effect: &PendingEffect,
+    ) -> Result<Position, Undeliverable> {
+        let delivered = self.deliver_under_revision(shard, effect).await;
+        delivered.map_err(|failure| self.screen(effect, failure))
+    }
+
+    /// Logs and withholds the failure's text if a type with `present` took part.
+    pub(super) fn screen(&self, effect: &PendingEffect, failure: Undeliverable) -> Undeliverable {
+        let reason = failure.reason();
+        if !involves_presented(&self.router, effect, &reason) {
+            return failure;
+        }
+        // A module's failure is in its own log.
+        if !self.involves_module(effect) {
+            phalanx_base::error!(effect = %effect.id, reason, "an effect failed");
+        }
+        Undeliverable::Withheld(Box::new(failure))
+    }
+
+    async fn deliver_under_revision(
         &self,
         shard: ShardId,
         effect: &PendingEffect,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use phalanx_actors::format::effects::{JsonCommand, PendingEffect};
-use phalanx_actors::request::{Answer, Precondition};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::request::{Answer, Failure, FailureKind, Precondition};
 
 use crate::protocol::RequestError;
 use crate::routing::Router;
@@ -15,11 +16,20 @@ pub(super) async fn apply(
     effect: &PendingEffect,
     within: Duration,
 ) -> Result<(JsonCommand, Precondition), RequestError> {
-    let read = |stream| async move {
+    let read = |stream: StreamName| async move {
         let (answer, _) = Box::pin(router.read_fresh(&stream, within)).await;
         match answer {
             Ok(Answer::State(view)) => Ok(Some(view.state)),
-            Err(error) if !error.is_erased() => Err(error),
+            // The prefix marks the text as one that may quote a third type.
+            Err(error) if !error.is_erased() => {
+                let mut failure = Failure::from(error);
+                if failure.kind == FailureKind::Quarantined {
+                    let source = &effect.id.source;
+                    failure.detail =
+                        format!("the guard of {source} cannot read {stream}: {failure}");
+                }
+                Err(failure.into())
+            }
             // An erased aggregate has the default state, like one without events.
             Ok(_) | Err(_) => Ok(None),
         }

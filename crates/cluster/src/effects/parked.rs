@@ -165,7 +165,7 @@ async fn give_up(
 ) -> Result<Outcome, Failure> {
     let giving_up = Box::pin(effects.deliverer.give_up(shard, effect));
     match tokio::time::timeout(REJECT_TIMEOUT, giving_up).await {
-        Ok(outcome) => outcome.map_err(still_parked),
+        Ok(outcome) => outcome.map_err(|it| still_parked(effects.deliverer.screen(effect, it))),
         Err(_) => Err(still_parked(
             "the effect's target or source aggregate did not answer in time",
         )),

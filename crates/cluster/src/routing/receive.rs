@@ -85,7 +85,7 @@ impl Router {
                 self.route(cluster, from, shard, &header, &received)
             };
         }
-        let result = match route {
+        let mut result = match route {
             Route::Here => {
                 let operation = received.borrowed();
                 let term = operation.stores().then_some(header.term);
@@ -99,6 +99,7 @@ impl Router {
             }
             Route::Soon | Route::None => Ok(not_here(cluster, shard)),
         };
+        self.withhold_from_older(cluster, &header.stream, &mut result);
         let charge = match &result {
             Ok(Reply::Answer(Answer::State(view))) => view.charge.clone(),
             Ok(Reply::Compared(compared)) => compared.after.charge.clone(),

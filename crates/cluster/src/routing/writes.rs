@@ -8,6 +8,7 @@ use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
+use phalanx_actors::runtime::types::InvalidTransaction;
 use phalanx_base::telemetry::trace::SpanKind;
 use serde::Serialize;
 
@@ -129,6 +130,15 @@ impl Router {
             Ok(_) => Err(unknown_if_key_unchecked(wrong_response_type(), request)),
             Err(error) => Err(unknown_if_key_unchecked(error, request)),
         }
+    }
+
+    /// The aggregates that take part in a transaction.
+    #[doc(hidden)]
+    pub async fn participants(
+        &self,
+        transaction: &TransactionEnvelope,
+    ) -> Result<Vec<StreamName>, InvalidTransaction> {
+        self.0.model.participants(transaction).await
     }
 
     /// Runs a transaction on its shard's leader, with the timeout `within`. Dropping the future does not undo it.

@@ -9,6 +9,7 @@ pub(crate) mod audit;
 pub(crate) mod claims;
 mod commands;
 pub(crate) mod event_data;
+pub(crate) mod failures;
 mod ids;
 pub(crate) mod limits;
 mod rows;
@@ -29,7 +30,7 @@ use serde_json::json;
 
 pub(crate) use self::commands::{may_send, require_body, require_transaction};
 pub(crate) use self::ids::EventFilter;
-pub(crate) use self::rows::{hidden_failure, hide_foreign_row, visible_rows};
+pub(crate) use self::rows::{hide_foreign_row, visible_rows};
 use phalanx_auth::{Caller, Denial, Need};
 
 use super::app::App;
@@ -162,6 +163,11 @@ pub(crate) fn may(app: &App, parts: &request::Parts, need: Need<'_>) -> bool {
     caller(parts).map_or(app.callers.authenticator.is_none(), |caller| {
         caller.may(need)
     })
+}
+
+/// Whether the request's caller has the permission `operate`.
+pub(crate) fn is_operator(app: &App, parts: &request::Parts) -> bool {
+    may(app, parts, Need::Operate)
 }
 
 /// Logs a denial and returns a 403 that names no permission.

@@ -203,7 +203,8 @@ async fn page(State(app): AppState, head: request::Parts) -> Answered {
                     reason: RuleError::Unavailable(reason),
                     ..
                 } => Problem::new(Code::NotReady, reason),
-                error => Problem::new(Code::AggregateQuarantined, error.to_string()),
+                error => Problem::new(Code::AggregateQuarantined, error.to_string())
+                    .involving([record.stream.aggregate_type()]),
             })?;
         }
     }

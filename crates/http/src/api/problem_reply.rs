@@ -2,21 +2,39 @@
 
 use http::request;
 
+use super::access::{self, failures};
+use super::app::App;
+use super::query_proxy;
 use crate::request::headers;
 use crate::request::trace::new_trace_id;
 use crate::response::problem::Problem;
 use crate::response::{Content, Reply};
 
-/// Renders a problem with the request's trace id. `prefix` is the path of `http.public_url`.
-pub(crate) fn problem_reply_under(
-    prefix: &str,
+/// The id of the request's trace, or else a new one.
+pub(crate) fn trace_id(parts: &request::Parts) -> String {
+    let trace = headers::trace(&parts.headers);
+    trace.map_or_else(new_trace_id, |it| it.trace_id().to_owned())
+}
+
+/// Renders a problem of `path` for the request's caller, with the request's trace id.
+pub(crate) fn problem_reply(
+    app: &App,
     problem: Problem,
     path: &str,
     parts: &request::Parts,
 ) -> Reply {
-    let (head, body) = match headers::trace(&parts.headers) {
-        Some(trace) => problem.render(prefix, path, trace.trace_id()),
-        None => problem.render(prefix, path, &new_trace_id()),
+    let trace_id = trace_id(parts);
+    // The forwarding member and the in-process client screen the problem themselves.
+    let problem = match query_proxy::is_forwarded(parts) || query_proxy::is_in_process(parts) {
+        true => problem.disclosed(),
+        false => failures::screen(
+            app,
+            problem,
+            access::is_operator(app, parts),
+            path,
+            &trace_id,
+        ),
     };
+    let (head, body) = problem.render(app.public_url.path(), path, &trace_id);
     head.map(|()| Content(body))
 }

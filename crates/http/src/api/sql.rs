@@ -173,7 +173,7 @@ pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<Q
     let (status, body) = match run_here(app, subject, &statement.query, &fresh, deadline).await {
         Ok(rows) => (StatusCode::OK, serde_json::to_vec(&rows).ok()?.into()),
         Err(problem) => {
-            let (head, body) = problem.render("", "", "");
+            let (head, body) = problem.disclosed().render("", "", "");
             (head.status(), body)
         }
     };

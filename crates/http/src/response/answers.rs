@@ -5,7 +5,7 @@ use std::time::Duration;
 use phalanx_actors::format::erasure::{NOT_FOUND_CODE, REFUSED_CODE};
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
-use phalanx_actors::runtime::types::InvalidTransaction;
+use phalanx_actors::runtime::types::{InvalidTransaction, complaint};
 use phalanx_cluster::protocol::RequestError;
 
 use super::code::Code;
@@ -56,7 +56,19 @@ impl From<RequestError> for Problem {
         if failure.is_sealed() {
             return Self::new(Code::Sealed, failure.detail);
         }
-        let problem = Self::new(code_of(failure.kind), failure.detail);
+        let code = code_of(failure.kind);
+        let problem = match failure.kind {
+            FailureKind::MalformedBody
+                if let Some(reduced) = complaint::of_built_command(&failure.detail) =>
+            {
+                Self::new(code, reduced).caused_by(failure.detail)
+            }
+            FailureKind::Internal if failure.pointer.is_some() => {
+                let detail = "nothing was stored: the application's code failed";
+                Self::new(code, detail).caused_by(failure.detail)
+            }
+            _ => Self::new(code, failure.detail),
+        };
         // Only 503s carry `Retry-After`.
         let waits = matches!(
             failure.kind,

@@ -386,13 +386,14 @@ codes! {
         "Send fewer or shorter headers.";
     Internal "internal" INTERNAL_SERVER_ERROR false NotApplied
         "The node failed"
-        "An internal error occurred that the caller did not cause. The node's log has the details."
+        "An internal error occurred that the caller did not cause. `detail` has the cause, or names the log that \
+         has it under the `trace_id`."
         "Report it, with the log lines from that time. Nothing was stored, unless `outcome` is `unknown`.";
     AggregateQuarantined "aggregate-quarantined" INTERNAL_SERVER_ERROR false NotApplied
         "The aggregate is quarantined"
         "The aggregate type's code panicked for this aggregate, or a newer binary stored an event that this \
-         binary does not know; `detail` says which. The quarantine protects other aggregates, and this one's \
-         events are safe."
+         binary does not know. `detail` says which, or names the log that does. The quarantine protects other \
+         aggregates, and this one's events are safe."
         "Report it, with the log lines about the aggregate. Fix the type's code, or upgrade the node.";
     StateTooLarge "state-too-large" INTERNAL_SERVER_ERROR false NotApplied
         "The state is too large to be read"
@@ -403,7 +404,7 @@ codes! {
         "The module's code has failed"
         "The code has thrown, exceeded a limit of [modules] or returned something invalid. The aggregate's state is \
          intact, and other commands are not affected."
-        "`detail` names the file and line. Deploy a corrected version.";
+        "`phalanx modules logs` has the file and line, under the `trace_id` unless `detail` has them. Deploy a corrected version.";
     Overloaded "overloaded" SERVICE_UNAVAILABLE true NotApplied
         "The node is overloaded"
         "The node, the shard or the aggregate has reached its limit of requests in flight, or the request timed \

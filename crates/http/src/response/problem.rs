@@ -2,6 +2,9 @@
 //!
 //! A problem is built where the error occurs and rendered once, when the request's path and trace
 //! are available. It never echoes header values or bodies.
+//!
+//! The text of a failure is its private [`Cause`]. It is rendered only once `access::failures` has disclosed it, so a
+//! route that forgets to ask shows nothing.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -20,11 +23,33 @@ pub(crate) const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("applicati
 /// The challenge for a valid token that lacks a permission (RFC 6750, section 3.1).
 const INSUFFICIENT_SCOPE: &str = r#"Bearer realm="phalanx", error="insufficient_scope""#;
 
+/// The text of a failure, which may quote data that the caller must not see.
+#[derive(Debug, Clone)]
+pub(crate) struct Cause {
+    pub(crate) text: String,
+    /// The aggregate types and views that took part, besides the one in the request's path.
+    pub(crate) involved: Vec<String>,
+    /// What the caller gets in place of the problem's `detail`, once that is decided.
+    shown: Option<String>,
+}
+
+/// The fixed `detail` of the codes whose texts may come from the application's code.
+fn fixed_detail(code: Code) -> Option<&'static str> {
+    match code {
+        Code::ModuleFailed => Some("the module's code failed"),
+        Code::AggregateQuarantined => Some("the application's code failed for this aggregate"),
+        Code::WhatIfFailed => Some("the application's code failed on the hypothetical history"),
+        Code::Internal => Some("the server or the application's code failed"),
+        _ => None,
+    }
+}
+
 /// An error response before it is rendered.
 #[derive(Debug, Clone)]
 pub struct Problem {
     code: Code,
     detail: Cow<'static, str>,
+    cause: Option<Box<Cause>>,
     retryable: bool,
     outcome: Outcome,
     depends_on_modules: bool,
@@ -35,8 +60,16 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Creates a problem with this code. `detail` is for the person who reads the client's log.
+    /// Creates a problem with this code. `detail` is for the person who reads the client's log. For a code that
+    /// reports a failure, it becomes the private cause, unless it is a literal, which quotes nothing.
     pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
+        match (detail.into(), fixed_detail(code)) {
+            (Cow::Owned(cause), Some(fixed)) => Self::public(code, fixed.into()).caused_by(cause),
+            (detail, _) => Self::public(code, detail),
+        }
+    }
+
+    fn public(code: Code, detail: Cow<'static, str>) -> Self {
         let described = code.describe();
         let waits = matches!(
             described.status,
@@ -50,7 +83,8 @@ impl Problem {
         };
         Self {
             code,
-            detail: detail.into(),
+            detail,
+            cause: None,
             retryable: described.retryable,
             outcome: described.outcome,
             depends_on_modules: matches!(
@@ -176,10 +210,55 @@ impl Problem {
         self
     }
 
-    /// Appends a sentence to `detail`.
+    /// Appends a sentence to `detail`, and to the cause.
     #[must_use]
     pub(crate) fn and(mut self, more: &str) -> Self {
         self.detail = format!("{}; {more}", self.detail).into();
+        if let Some(cause) = &mut self.cause {
+            cause.text = format!("{}; {more}", cause.text);
+        }
+        self
+    }
+
+    /// Sets the private cause, which replaces `detail` for those who may read it.
+    #[must_use]
+    pub(crate) fn caused_by(mut self, text: String) -> Self {
+        self.cause = Some(Box::new(Cause {
+            text,
+            involved: Vec::new(),
+            shown: None,
+        }));
+        self
+    }
+
+    /// Names aggregate types or views that took part in the failure.
+    #[must_use]
+    pub(crate) fn involving<'a>(mut self, names: impl IntoIterator<Item = &'a str>) -> Self {
+        if let Some(cause) = &mut self.cause {
+            cause.involved.extend(names.into_iter().map(str::to_owned));
+        }
+        self
+    }
+
+    pub(crate) fn cause(&self) -> Option<&Cause> {
+        self.cause.as_deref()
+    }
+
+    /// Shows the cause as `detail`.
+    #[must_use]
+    pub(crate) fn disclosed(mut self) -> Self {
+        if let Some(cause) = &mut self.cause {
+            cause.shown = Some(cause.text.clone());
+        }
+        self
+    }
+
+    /// Hides the cause, and adds to `detail` where it is found.
+    #[must_use]
+    pub(crate) fn withheld(mut self, hint: &str) -> Self {
+        if let Some(cause) = &mut self.cause {
+            cause.shown = Some(format!("{}; {hint}", self.detail));
+        }
         self
     }
 
@@ -189,7 +268,8 @@ impl Problem {
 
     /// The human-readable explanation.
     pub fn detail(&self) -> &str {
-        &self.detail
+        let shown = self.cause().and_then(|it| it.shown.as_deref());
+        shown.unwrap_or(&self.detail)
     }
 
     /// The value of an extra field of the problem's JSON (an RFC 9457 extension member).
@@ -225,7 +305,7 @@ impl Problem {
         );
         set("title", described.title.into());
         set("status", described.status.as_u16().into());
-        set("detail", self.detail.into());
+        set("detail", self.detail().into());
         set("instance", instance.into());
         set("code", described.name.into());
         set("retryable", self.retryable.into());
@@ -282,6 +362,18 @@ mod tests {
             assert_eq!(response.headers().contains_key(RETRY_AFTER), waits);
             assert_eq!(response.status(), code.describe().status);
         }
+    }
+
+    #[test]
+    fn the_text_of_a_failure_is_rendered_only_once_it_is_disclosed() {
+        let shows = |problem: Problem| {
+            let body = problem.into_reply("/x", "t").into_body().0;
+            String::from_utf8_lossy(&body).contains("sesame")
+        };
+        let problem = Problem::new(Code::ModuleFailed, "sesame".to_owned()).and("more");
+        assert!(!shows(problem.clone()));
+        assert!(shows(problem.clone().disclosed()));
+        assert!(!shows(problem.disclosed().withheld("see the log")));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONNECTION};
 use http::request::Parts;
-use http::{HeaderValue, Method, Version};
+use http::{HeaderValue, Method, StatusCode, Version};
 use http_body_util::Either;
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_cluster::remote::queries::QueryTarget;
@@ -28,7 +28,7 @@ use super::spans;
 use crate::api::access::{self, audit};
 use crate::api::app::App;
 use crate::api::app::unknown_names::unless_behind;
-use crate::api::problem_reply::problem_reply_under;
+use crate::api::problem_reply::problem_reply;
 use crate::api::views::max_lag::MaxLag;
 use crate::api::views::source::{self, Source};
 use crate::api::views::{csv, etag};
@@ -171,7 +171,13 @@ impl Route {
         };
         tokio::select! {
             biased;
-            handled = answer => handled,
+            handled = answer => match handled {
+                // Another member's failure is screened here, where the caller is known.
+                Ok(Handled::Complete(reply)) if reply.status() == StatusCode::INTERNAL_SERVER_ERROR => {
+                    Err(Box::new(Problem::parse(reply.body())))
+                }
+                handled => handled,
+            },
             problem = closed(app), if ends_at_close => Err(Box::new(problem)),
         }
     }
@@ -273,7 +279,7 @@ impl Route {
                 inbox::refusals::record(app, parts.uri.path(), &parts.headers, problem.code());
             }
             let problem = conditions::explain_weak_tags(*problem, &parts.headers);
-            problem_reply_under(app.public_url.path(), problem, parts.uri.path(), parts)
+            problem_reply(app, problem, parts.uri.path(), parts)
         });
         // Only HTTP/1 needs `Connection: close`. Over HTTP/2, just the request's stream ends.
         if parts.version < Version::HTTP_2

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use tower_service::Service as _;
 
 use super::router;
+use crate::api::access::failures;
 use crate::api::aggregates::{command, erasure, state, transaction};
 use crate::api::app::App;
 use crate::api::app::unknown_names::unless_behind;
@@ -130,7 +131,7 @@ impl LocalApi {
         if answer.as_ref().is_err_and(Problem::may_be_applied) {
             mark_stored();
         }
-        let answer = answer?;
+        let answer = answer.map_err(|it| self.screen(it, stream.aggregate_type()))?;
         let mut settlement = Settlement::Unsettled;
         if let Answer::Accepted(accepted) = &answer {
             app.after_write.record_write(&app.router, accepted);
@@ -165,7 +166,17 @@ impl LocalApi {
         if may_be_stored && !envelope.request.dry_run {
             mark_stored();
         }
-        answer
+        match answer {
+            Ok(TransactionAnswer::Invalid(invalid)) => Err(invalid.into()),
+            answer => answer.map_err(|problem| *problem),
+        }
+        .map_err(|problem| self.screen(problem, envelope.name().unwrap_or_default()))
+    }
+
+    /// Applies the rule for the text of failures. `name` is that of the type, view or transaction that was asked.
+    fn screen(&self, problem: Problem, name: &str) -> Box<Problem> {
+        let problem = problem.involving([name]);
+        Box::new(failures::screen_for_application(&self.app, problem))
     }
 
     fn check_size(&self, what: &str, body: &[u8]) -> Result<(), Problem> {
@@ -201,7 +212,8 @@ impl LocalApi {
         let after = after.into_iter().find(|it| it.shard == shard);
         let limit = app.limits.request_timeout();
         let read = timeout(limit, state::fresh(app, stream, None, after)).await;
-        let (view, _) = read.map_err(|_| timed_out(false, limit))??;
+        let read = read.map_err(|_| timed_out(false, limit))?;
+        let (view, _) = read.map_err(|it| self.screen(*it, stream.aggregate_type()))?;
         Ok(view)
     }
 
@@ -243,6 +255,7 @@ impl LocalApi {
     ) -> Result<Bytes, Box<Problem>> {
         roles::require_membership(&self.app)?;
         mode::require_readable(&self.app)?;
+        let view = failures::named_in(&target).unwrap_or_default();
         let mut request = Request::get(target).extension(InProcess);
         for (name, value) in headers {
             request = request.header(name, value);
@@ -260,7 +273,7 @@ impl LocalApi {
         if head.status == StatusCode::OK {
             Ok(body)
         } else {
-            Err(Box::new(Problem::parse(&body)))
+            Err(self.screen(Problem::parse(&body), &view))
         }
     }
 
@@ -274,7 +287,8 @@ impl LocalApi {
             Err(problem) if matches!(problem.code(), Code::InvalidQuery | Code::UnknownView) => {
                 Err(unless_behind(&self.app, since, problem.by_local_modules()).await)
             }
-            rows => rows,
+            // The statement's author may read every table.
+            rows => rows.map_err(|problem| Box::new(problem.disclosed())),
         }
     }
 }

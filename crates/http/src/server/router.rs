@@ -17,7 +17,7 @@ use super::layer::{self, Route};
 use crate::api::aggregates::{command, state};
 use crate::api::app::App;
 use crate::api::extract::{AppState, Connection};
-use crate::api::problem_reply::problem_reply_under;
+use crate::api::problem_reply::problem_reply;
 use crate::api::{Endpoint, inbox};
 use crate::metrics::RouteMetrics;
 use crate::response::code::Code;
@@ -109,12 +109,7 @@ async fn other_method(
     {
         let problem = violation(refusal.violation);
         inbox::refusals::record(&app, &refusal.path, &parts.headers, problem.code());
-        return Ok(problem_reply_under(
-            app.public_url.path(),
-            problem,
-            &refusal.path,
-            &parts,
-        ));
+        return Ok(problem_reply(&app, problem, &refusal.path, &parts));
     }
     if parts.method == Method::OPTIONS {
         let mut reply = options(allow);

@@ -17,6 +17,10 @@ const RING_BYTES: usize = 128 << 10;
 /// The maximum number of source locations per module for which failures are counted. Above it, the counts are reset.
 const MAX_COUNTED: usize = 256;
 const FAILURE: &str = "failure";
+/// Precedes the trace id at the end of a failure's text.
+const TRACE_LABEL: &str = "; trace_id ";
+/// How many of a module's newest failures are searched for the one that a request has caused.
+const RECENT_FAILURES: usize = 64;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Line {
@@ -132,6 +136,30 @@ impl LogBuffer {
                 "a call into a module failed; see `phalanx modules logs`"
             );
         }
+    }
+
+    /// Adds a trace id to the recent failure that `text` quotes, and returns its module. If another node ran the call, or
+    /// ran it for an earlier request, stores `text` for the module `owner`.
+    pub(super) fn trace(&self, owner: &str, version: u64, text: &str, trace_id: &str) -> String {
+        let mut modules = self.modules.lock();
+        let label = format!("{TRACE_LABEL}{trace_id}");
+        for (module, ModuleLines { failures, .. }) in modules.iter_mut() {
+            let mut recent = failures.lines.iter_mut().rev().take(RECENT_FAILURES);
+            if let Some(line) =
+                recent.find(|it| text.contains(&format!("{}: {}", it.location, it.text)))
+            {
+                line.text.push_str(&label);
+                failures.bytes += label.len();
+                return module.clone();
+            }
+        }
+        let failure = Printed {
+            level: FAILURE.to_owned(),
+            location: format!("{owner}.js"),
+            text: format!("{text}{label}"),
+        };
+        (modules.entry(owner.to_owned()).or_default()).push(version, failure);
+        owner.to_owned()
     }
 
     pub(super) fn tail(&self, module: &str, after_us: i64, limit: usize) -> Tail {

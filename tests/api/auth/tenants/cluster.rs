@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use harness::cluster::Cluster;
 use harness::http::{Client, Request, Response, command_target};
 use harness::node::NodeSetup;
+use harness::probes::Names;
 use harness::{client, temp_dir, wait};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::probes::Names;
 use crate::auth::providers::signer::Signer;
 use crate::auth::{SOON, bearing, block, by};
 

@@ -7,12 +7,12 @@ use std::thread::{self, JoinHandle};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use harness::http::{Connection, Request, Response};
+use harness::probes::{Names, Operation, Probe, TICKET};
 use harness::sse::Stream;
 use harness::{client, wait};
 use serde_json::Value;
 
 use super::cluster::{Tenant, TenantCluster};
-use super::probes::{Names, Operation, Probe, TICKET};
 use crate::auth::{SOON, bearing};
 
 /// JSON fields that vary between responses, or describe the cluster.

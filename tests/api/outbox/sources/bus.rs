@@ -16,7 +16,7 @@ const KAFKA_PROPERTIES: &str = "transaction.state.log.replication.factor=1\ntran
 const PRODUCER_LOG: &str = "producer.log";
 
 /// It starts with the empty topic or stream `deposits`, which has one partition.
-pub(in crate::outbox) struct Bus {
+pub(crate) struct Bus {
     pub(super) server: Server,
     /// The topic or stream that requests and new sources refer to.
     pub(super) topic: &'static str,
@@ -34,7 +34,7 @@ impl Bus {
         Some(Self::start(kafka.server, &sink, producer))
     }
 
-    pub(in crate::outbox) fn nats(test: &str) -> Option<Self> {
+    pub(crate) fn nats(test: &str) -> Option<Self> {
         let (mut producer, nats) = (nats_producer(test)?, Nats::plain(test)?);
         producer.arg(format!("nats://{}", nats.server.address));
         Some(Self::start(nats.server, &nats.sink, producer))
@@ -79,7 +79,7 @@ impl Bus {
     }
 
     /// The section `[sources.bank]`. More keys can be appended.
-    pub(in crate::outbox) fn source(&self, inbox: &str) -> String {
+    pub(crate) fn source(&self, inbox: &str) -> String {
         let key = if self.is_kafka() { "topic" } else { "stream" };
         let (topic, connection) = (self.topic, &self.connection_keys);
         format!("[sources.bank]\n{connection}{key} = {topic:?}\ninbox = {inbox:?}\n")
@@ -115,7 +115,7 @@ impl Bus {
 
     /// A message has `key` and `body`, and may have `headers` and `partition`.
     #[track_caller]
-    pub(in crate::outbox) fn send(&mut self, messages: impl IntoIterator<Item = Value>) {
+    pub(crate) fn send(&mut self, messages: impl IntoIterator<Item = Value>) {
         self.request("send", json!({"messages": Value::from_iter(messages)}));
     }
 

@@ -155,10 +155,6 @@ impl Loan {
         plan.unwrap_or_else(|reason| failed(&self.stream, &reason))
     }
 
-    pub(in crate::runtime::actor) fn presents(&self) -> bool {
-        self.live.rules.presents()
-    }
-
     pub(in crate::runtime::actor) fn has_unique(&self) -> bool {
         self.live.rules.has_unique()
     }

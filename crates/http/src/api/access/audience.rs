@@ -10,10 +10,9 @@ use phalanx_actors::request::StateView;
 use phalanx_actors::runtime::audience::Audience;
 use phalanx_auth::Caller;
 
-use super::caller;
+use super::{caller, failures};
 use crate::api::app::App;
 use crate::response::answers::not_found;
-use crate::response::code::Code;
 use crate::response::problem::Problem;
 
 /// The `Cache-Control` of a state that the type's `present` function has filtered for one caller.
@@ -51,6 +50,10 @@ impl Recipient {
         }
     }
 
+    pub(crate) fn is_operator(&self, app: &App) -> bool {
+        failures::is_operator(app, self.caller.as_deref())
+    }
+
     pub(crate) fn audience(&self, app: &App, stream: &StreamName) -> Audience {
         let identity = match (&app.callers.authenticator, &self.caller) {
             (Some(authenticator), Some(caller)) => Some(authenticator.current_identity(caller)),
@@ -72,17 +75,5 @@ pub(crate) async fn state_at(
         .router
         .read_past_for(stream, sequence, audience, within)
         .await;
-    found
-        .map_err(|error| masked(audience, error.into()))?
-        .ok_or_else(not_found)
-}
-
-/// Hides a replay error if the type filters its state with a `present` function, because the error may quote the
-/// unfiltered state.
-pub(crate) fn masked(audience: &Audience, problem: Problem) -> Problem {
-    if audience.must_present && problem.code() == Code::AggregateQuarantined {
-        let detail = "the aggregate's code has failed; the node's or the module's log says why";
-        return Problem::new(Code::AggregateQuarantined, detail);
-    }
-    problem
+    found?.ok_or_else(not_found)
 }

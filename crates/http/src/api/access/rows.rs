@@ -21,7 +21,6 @@ use crate::api::app::App;
 use crate::api::sse::is_polyfill_parameter;
 use crate::request::query;
 use crate::response::Answered;
-use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::{Permission, Rules};
 
@@ -191,13 +190,6 @@ pub(crate) fn visible_rows(app: &App, caller: &Caller, view: &str) -> Option<Row
     (!caller.may(Need::View(view))).then(|| RowFilter(columns.collect()))
 }
 
-/// The generic error that a caller with a row filter gets when a view fails. The real error of an on-demand view
-/// may quote events that this caller may not read.
-pub(crate) fn hidden_failure() -> Box<Problem> {
-    let detail = "the view has failed; only callers who may read all rows see the cause";
-    Box::new(Problem::new(Code::Internal, detail))
-}
-
 /// Replaces a row that the caller may not read with a 404.
 pub(crate) fn hide_foreign_row(
     app: &App,
@@ -215,9 +207,7 @@ pub(crate) fn hide_foreign_row(
     }
     let reply = match answered {
         Ok(reply) if reply.status() == StatusCode::OK => reply,
-        Ok(reply) if reply.status() != StatusCode::INTERNAL_SERVER_ERROR => return Ok(reply),
-        Err(problem) if problem.code() != Code::Internal => return Err(problem),
-        Ok(_) | Err(_) => return Err(hidden_failure()),
+        other => return other,
     };
     let row: Value = serde_json::from_slice(reply.body()).unwrap_or_default();
     let granted = caller.row_filters(&view);

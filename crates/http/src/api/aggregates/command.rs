@@ -32,6 +32,7 @@ use crate::api::app::App;
 use crate::api::body;
 use crate::api::effects::{scheduled, wait};
 use crate::api::extract::{AggregatePath, AppState, Connection, Segments};
+use crate::api::problem_reply::trace_id;
 use crate::api::segments::decode;
 use crate::request::connection_state::ConnectionState;
 use crate::request::headers::{
@@ -378,7 +379,9 @@ async fn state_member(
         Ok(Some(view)) => format!("\"state\":{}", view.state.get()),
         Ok(None) => "\"state\":null".to_owned(),
         Err(problem) => {
-            let error = json!({"code": problem.code().describe().name, "detail": problem.detail()});
+            let problem = problem.involving([accepted.stream.aggregate_type()]);
+            let is_operator = access::is_operator(app, parts);
+            let error = access::failures::summary(app, problem, is_operator, &trace_id(parts));
             format!("\"state_error\":{error}")
         }
     }

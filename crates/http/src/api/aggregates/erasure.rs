@@ -26,7 +26,7 @@ use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::effects::wait;
 use crate::api::extract::{AggregatePath, AppState, NoQuery};
-use crate::api::problem_reply::problem_reply_under;
+use crate::api::problem_reply::problem_reply;
 use crate::request::headers::{CommandHeaders, IDEMPOTENT_REPLAY, POSITION};
 use crate::request::query;
 use crate::response::answers::{erasure_refusal, timed_out};
@@ -296,11 +296,8 @@ pub(crate) fn scheduled_reply(
     match answer {
         Answer::Accepted(accepted) => render_erased(&accepted).into(),
         other => {
-            let (prefix, path) = (
-                app.public_url.path(),
-                format!("/v1/aggregates/{stream}/erase"),
-            );
-            let reply = problem_reply_under(prefix, erasure_refusal(other), &path, parts);
+            let path = format!("/v1/aggregates/{stream}/erase");
+            let reply = problem_reply(app, erasure_refusal(other), &path, parts);
             reply.into_body().0
         }
     }

@@ -269,10 +269,7 @@ pub(crate) async fn fresh(
 ) -> Result<(StateView, u64), Box<Problem>> {
     let within = app.limits.answer_within();
     let (answer, node) = app.router.read_fresh_for(stream, audience, within).await;
-    let answer = answer.map_err(|error| match audience {
-        Some(audience) => audience::masked(audience, error.into()),
-        None => Problem::from(error),
-    })?;
+    let answer = answer.map_err(Problem::from)?;
     // Usually the state's own position already proves that the shard has reached `after`.
     let unproven = after.filter(|after| match &answer {
         Answer::State(view) => view.position.number < after.number,

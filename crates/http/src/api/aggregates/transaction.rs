@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::{command, route_hint};
 use crate::api::Endpoint;
 use crate::api::access::event_data::{self, Sender};
+use crate::api::access::failures::ANY_TYPE;
 use crate::api::access::{self, limits};
 use crate::api::app::App;
 use crate::api::body;
@@ -269,7 +270,7 @@ fn with_item_index(problem: Problem, index: usize) -> Problem {
 /// Submits a transaction within the request timeout.
 ///
 /// # Errors
-/// A failure of the whole request, such as 503 or 504.
+/// A failure of the whole request, such as 503 or 504, or of the application's code.
 pub(crate) async fn route(
     app: &App,
     envelope: &TransactionEnvelope,
@@ -278,13 +279,42 @@ pub(crate) async fn route(
     let answer = Box::pin(app.router.transact(envelope, app.limits.answer_within()));
     let answer = tokio::time::timeout(limit, answer).await;
     let answer = answer.map_err(|_| timed_out(!dry_run, limit))?;
-    let answer = answer.map_err(Problem::from)?;
-    if !dry_run && let TransactionAnswer::Accepted { results, .. } = &answer {
-        for result in results {
-            app.after_write.record_write(&app.router, result);
+    let problem = match answer {
+        Ok(
+            answer @ TransactionAnswer::Aborted {
+                answer: Answer::Failed(_),
+                ..
+            },
+        ) => transaction_refusal(answer),
+        Ok(answer) => {
+            if !dry_run && let TransactionAnswer::Accepted { results, .. } = &answer {
+                for result in results {
+                    app.after_write.record_write(&app.router, result);
+                }
+            }
+            return Ok(answer);
         }
+        Err(error) => error.into(),
+    };
+    Err(Box::new(
+        Box::pin(involving_participants(app, problem, envelope)).await,
+    ))
+}
+
+/// Names the transaction's types in a failure. Any one's code may have quoted another's state.
+pub(crate) async fn involving_participants(
+    app: &App,
+    problem: Problem,
+    envelope: &TransactionEnvelope,
+) -> Problem {
+    if problem.cause().is_none() {
+        return problem;
     }
-    Ok(answer)
+    let problem = problem.involving(envelope.name());
+    match app.router.participants(envelope).await {
+        Ok(streams) => problem.involving(streams.iter().map(|it| it.aggregate_type())),
+        Err(_) => problem.involving([ANY_TYPE]),
+    }
 }
 
 /// Runs a transaction. `name` is empty if the client sent a list of commands.

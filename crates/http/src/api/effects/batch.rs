@@ -33,7 +33,7 @@ use crate::api::aggregates::route_hint;
 use crate::api::app::App;
 use crate::api::app::unknown_names;
 use crate::api::extract::{AppState, JsonText, NoQuery};
-use crate::api::problem_reply::problem_reply_under;
+use crate::api::problem_reply::problem_reply;
 use crate::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Return};
 use crate::response::answers::refusal;
 use crate::response::code::Code;
@@ -366,8 +366,7 @@ impl Run<'_> {
     }
 
     fn refused(&self, problem: Problem) -> ItemResult {
-        let (prefix, path) = (self.app.public_url.path(), self.parts.uri.path());
-        let reply = problem_reply_under(prefix, problem, path, self.parts);
+        let reply = problem_reply(self.app, problem, self.parts.uri.path(), self.parts);
         ItemResult {
             status: reply.status(),
             body: reply.into_body().0,
@@ -428,7 +427,7 @@ pub(super) fn command_reply(
         other => {
             let path = format!("/v1/aggregates/{stream}/commands/{command}");
             let problem = other.map_or_else(Problem::from, refusal);
-            let reply = problem_reply_under(app.public_url.path(), problem, &path, parts);
+            let reply = problem_reply(app, problem, &path, parts);
             (reply.status(), reply.into_body().0)
         }
     }

@@ -1,21 +1,22 @@
 //! Lists pending and parked effects, and lets operators retry, reject, discard and pause them.
 
 use axum::extract::State;
-use http::Uri;
+use http::{Uri, request};
 use jiff::Timestamp;
 use phalanx_actors::format::effects::{EffectId, InvalidEffectId, PendingEffect};
 use phalanx_actors::format::lasting::Refusal;
 use phalanx_cluster::effects::client::{Listed, Listing, Resolution, Resolved};
+use phalanx_cluster::effects::shown_reason;
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::client;
 use super::paging::{self, Paging};
-use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, NoQuery, Segments};
 use crate::api::segments::decode;
+use crate::api::{Endpoint, access};
 use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -165,7 +166,7 @@ struct Shown<'a> {
     zone: Option<&'a str>,
     time: Option<Timestamp>,
     correlationid: &'a str,
-    reason: Option<&'a str>,
+    reason: Option<String>,
 }
 
 /// `GET /v1/effects`.
@@ -183,7 +184,7 @@ async fn all(State(app): AppState, uri: Uri) -> Answered {
     rendered(&Page {
         totals: Some(totals),
         paused: Some(counts.paused),
-        ..page(&listed)
+        ..page(&app, &listed, true)
     })
 }
 
@@ -191,13 +192,12 @@ async fn all(State(app): AppState, uri: Uri) -> Answered {
 async fn of_aggregate(
     State(app): AppState,
     AggregatePath(stream): AggregatePath,
-    uri: Uri,
+    parts: request::Parts,
 ) -> Answered {
     let listing = Listing::Of(stream);
-    let [cursor, limit] = query::parse(uri.query(), ["cursor", "limit"])?;
-    rendered(&page(
-        &list(&app, &listing, cursor.as_deref(), limit.as_deref()).await?,
-    ))
+    let [cursor, limit] = query::parse(parts.uri.query(), ["cursor", "limit"])?;
+    let listed = list(&app, &listing, cursor.as_deref(), limit.as_deref()).await?;
+    rendered(&page(&app, &listed, access::is_operator(&app, &parts)))
 }
 
 /// `POST /v1/effects/{id}/{retry|discard}`. Retrying an effect that is pending already changes nothing.
@@ -279,7 +279,8 @@ async fn list(
     Ok(client(app).list(listing, cursor, limit).await?)
 }
 
-fn page(listed: &Listed) -> Page<'_> {
+fn page<'a>(app: &App, listed: &'a Listed, is_operator: bool) -> Page<'a> {
+    let show = |effect| show(effect, shown_reason(&app.router, effect, is_operator));
     Page {
         effects: listed.effects.iter().map(show).collect(),
         next_cursor: listed.next.as_ref().map(paging::write_cursor),
@@ -288,7 +289,7 @@ fn page(listed: &Listed) -> Page<'_> {
     }
 }
 
-fn show(effect: &PendingEffect) -> Shown<'_> {
+fn show(effect: &PendingEffect, reason: Option<String>) -> Shown<'_> {
     let delivery = &effect.delivery;
     let time = |time_us| Timestamp::from_microsecond(time_us).ok();
     Shown {
@@ -308,6 +309,6 @@ fn show(effect: &PendingEffect) -> Shown<'_> {
         zone: delivery.cron().map(|it| it.zone),
         time: time(effect.time_us),
         correlationid: &effect.correlation_id,
-        reason: effect.parked.as_deref(),
+        reason,
     }
 }

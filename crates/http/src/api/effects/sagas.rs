@@ -8,6 +8,7 @@ use phalanx_actors::format::lasting::Refusal;
 use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_auth::Need;
+use phalanx_cluster::effects::shown_reason;
 use phalanx_cluster::effects::steps::{self, Saga, SagaStep, StepState};
 use phalanx_cluster::listing;
 use serde::Serialize;
@@ -150,7 +151,7 @@ struct Shown<'a> {
     time: Option<Timestamp>,
     rejection: Option<&'a str>,
     /// Why the step was parked or rejected.
-    reason: Option<&'a str>,
+    reason: Option<String>,
     target_sequence_number: Option<u64>,
     reply_sequence_number: Option<u64>,
     reply_rejection: Option<&'a str>,
@@ -220,14 +221,20 @@ async fn show(
     })?;
     refuse_erased(&app, &stream).await?;
     let saga = follow(&app, &stream, from).await?;
+    let is_operator = access::is_operator(&app, &head);
     let may_read = |stream: &StreamName| {
         let history = Need::History(stream.aggregate_type(), Some(stream.id()));
-        access::may(&app, &head, Need::Operate) || access::may(&app, &head, history)
+        is_operator || access::may(&app, &head, history)
     };
     let mut steps = Vec::new();
     for step in &saga.steps {
         if may_read(&step.effect.id.source) {
-            steps.push(show_step(step, may_read(&step.effect.delivery.target)));
+            let parked = shown_reason(&app.router, &step.effect, is_operator);
+            steps.push(show_step(
+                step,
+                parked,
+                may_read(&step.effect.delivery.target),
+            ));
         }
     }
     rendered(&Steps {
@@ -271,10 +278,10 @@ fn summarize((start, saga): &(Record, Saga)) -> Summary<'_> {
 
 /// Renders a step. The rejection code is always included, since the source aggregate receives it. The rejection's
 /// text and the target's sequence number are included only if `shows_target` is set.
-fn show_step(step: &SagaStep, shows_target: bool) -> Shown<'_> {
+fn show_step(step: &SagaStep, parked: Option<String>, shows_target: bool) -> Shown<'_> {
     let (effect, delivery) = (&step.effect, &step.effect.delivery);
     let detail = match &step.refusal {
-        Some(Refusal::Rejected { detail, .. }) if shows_target => Some(detail.as_str()),
+        Some(Refusal::Rejected { detail, .. }) if shows_target => Some(detail.clone()),
         _ => None,
     };
     Shown {
@@ -287,7 +294,7 @@ fn show_step(step: &SagaStep, shows_target: bool) -> Shown<'_> {
         body: serde_json::from_str(&delivery.command.body).ok(),
         time: (step.time_us).and_then(|us| Timestamp::from_microsecond(us).ok()),
         rejection: step.refusal.as_ref().map(Refusal::code),
-        reason: effect.parked.as_deref().or(detail),
+        reason: parked.or(detail),
         target_sequence_number: step.target_sequence.filter(|_| shows_target),
         reply_sequence_number: step.reply_sequence,
         reply_rejection: step.reply_refusal.as_ref().map(Refusal::code),

@@ -109,7 +109,7 @@ impl Mapper<'_> {
                 return Err(Box::new(
                     match self.types.get(command.target.aggregate_type()) {
                         Some(_) => problem.not_applied().by_local_modules(),
-                        None => Problem::new(Code::NotReady, problem.detail().to_owned())
+                        None => Problem::new(Code::NotReady, problem.disclosed().detail().to_owned())
                             .and("deploy the module that defines this aggregate type, or register the type in Rust"),
                     },
                 ));

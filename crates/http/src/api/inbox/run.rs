@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::cloud_event::Event;
 use super::home;
+use crate::api::access::failures::ANY_TYPE;
 use crate::api::aggregates::command::{Command, is_public};
 use crate::api::app::App;
 use crate::api::effects::batch::CONCURRENT_AGGREGATES;
@@ -348,10 +349,16 @@ fn for_log(text: &str) -> &str {
 /// Names the failed command in a problem, and adapts the problem for the sender.
 fn failed(event: &Event, sent: &InboxCommand, problem: Problem) -> Box<Problem> {
     let (name, target) = (&sent.command.name, &sent.target);
-    let problem = problem.and(&match sent.command.transaction() {
-        Some(name) => format!("the failed transaction is `{name}`"),
-        None => format!("the failed command is `{name}` for {target}"),
-    });
+    let kind = sent
+        .command
+        .transaction()
+        .map_or(target.aggregate_type(), |_| ANY_TYPE);
+    let problem = problem
+        .involving([kind])
+        .and(&match sent.command.transaction() {
+            Some(name) => format!("the failed transaction is `{name}`"),
+            None => format!("the failed command is `{name}` for {target}"),
+        });
     Box::new(match problem.code() {
         // Point at the event's data. The original `pointer` refers to the command's body, which the sender never saw.
         Code::MalformedBody => problem.with("pointer", event.form.data_pointer()),

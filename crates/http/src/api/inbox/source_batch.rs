@@ -17,6 +17,7 @@ use phalanx_outbox::{MessageOutcome, ShardPositions, SourceInbox, SourceMessage}
 use super::mapping::{MAX_COMMANDS, Mapper};
 use super::run::{Run, Step};
 use super::source_message::{self, MappedMessage};
+use crate::api::access::failures::screen_for_application;
 use crate::api::app::{App, unknown_names};
 use crate::api::effects::batch::CONCURRENT_AGGREGATES;
 use crate::metrics::{describe_inbox, inbox_events};
@@ -119,10 +120,13 @@ async fn map_all(
         let (mapped, outcome) = match source_message::map(app, mapper, message).await {
             Ok(mapped) if mapped.commands.is_empty() => (mapped, MessageOutcome::Ignored),
             Ok(mapped) => (mapped, MessageOutcome::Handled),
-            Err(problem) => (
-                MappedMessage::default(),
-                source_message::mapping_failure(&problem),
-            ),
+            Err(problem) => {
+                let problem = screen_for_application(app, problem.involving([mapper.inbox.name]));
+                (
+                    MappedMessage::default(),
+                    source_message::mapping_failure(&problem),
+                )
+            }
         };
         // If mapping failed with a temporary error, the aggregates that the message affects are unknown. End the
         // batch at that message, so that no later message overtakes it.
@@ -249,9 +253,11 @@ impl Batch<'_> {
             for (_, command) in finished {
                 match command {
                     Ok(command) => result.positions.extend(command.stored_at()),
-                    Err(problem) => result
-                        .unfinished
-                        .push((index, source_message::command_failure(&problem))),
+                    Err(problem) => {
+                        let problem = screen_for_application(self.app, *problem);
+                        let outcome = source_message::command_failure(&problem);
+                        result.unfinished.push((index, outcome));
+                    }
                 }
             }
         }

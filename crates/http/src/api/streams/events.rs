@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use super::event_id::{self, IdError, Seen};
 use super::selection::{self, Selection};
 use crate::api::Endpoint;
-use crate::api::access::EventFilter;
+use crate::api::access::{self, EventFilter, failures};
 use crate::api::aggregates::history::put_event;
 use crate::api::app::App;
 use crate::api::extract::{AppState, Connection};
@@ -38,6 +38,7 @@ use crate::api::positions::{
 };
 use crate::api::sse::{self, StreamSlot, Wakeup};
 use crate::request::query;
+use crate::request::trace::new_trace_id;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::operation::{Response, Tag, query, string};
@@ -129,6 +130,7 @@ async fn answer(
         selection,
         seen: start,
         filter: EventFilter::new(&parts, &types),
+        is_operator: access::is_operator(&app, &parts),
         types,
         events,
         checkpoints: options.checkpoints,
@@ -267,6 +269,7 @@ struct Reader {
     seen: Vec<Seen>,
     /// `None` if the client may read all requested aggregates.
     filter: Option<EventFilter>,
+    is_operator: bool,
     types: Vec<String>,
     events: Vec<String>,
     checkpoints: bool,
@@ -437,17 +440,17 @@ impl Reader {
         }
         let mut resume_after = BytesMut::new();
         event_id::put(&self.selection, &after_record, &mut resume_after);
-        let detail = format!(
-            "the events of {aggregate} at position {position} cannot be shown: {reason}; to skip them, reconnect \
-             with the value of `resume_after` as Last-Event-ID"
-        );
-        let problem = serde_json::json!({
-            "code": Code::AggregateQuarantined.describe().name,
-            "detail": detail,
-            "aggregate": aggregate,
-            "position": position,
-            "resume_after": String::from_utf8_lossy(&resume_after),
-        });
+        let cause =
+            format!("the events of {aggregate} at position {position} cannot be shown: {reason}");
+        let problem = Problem::new(Code::AggregateQuarantined, cause)
+            .involving([stream.aggregate_type()])
+            .and(
+                "to skip these events, reconnect with the value of `resume_after` as Last-Event-ID",
+            );
+        let mut problem = failures::summary(&self.app, problem, self.is_operator, &new_trace_id());
+        problem["aggregate"] = aggregate.into();
+        problem["position"] = position.into();
+        problem["resume_after"] = String::from_utf8_lossy(&resume_after).into();
         sse::put_problem(out, &problem);
     }
 

@@ -18,6 +18,7 @@ use super::selection::{self, Selection};
 use crate::api::aggregates::history::put_event;
 use crate::api::app::App;
 use crate::api::extract::AppState;
+use crate::api::problem_reply::trace_id;
 use crate::api::{Endpoint, access};
 use crate::request::query;
 use crate::response::code::Code;
@@ -134,11 +135,16 @@ async fn answer(State(app): AppState, head: request::Parts) -> Answered {
             Err(RuleError::Unavailable(reason)) => {
                 return Err(Problem::new(Code::NotReady, reason).into());
             }
-            Err(error) => unreadable.push(Unreadable {
-                aggregate: record.stream.to_string(),
-                sequence_number: record.first_sequence,
-                reason: error.to_string(),
-            }),
+            Err(error) => {
+                let problem = Problem::new(Code::AggregateQuarantined, error.to_string());
+                let problem = problem.involving([record.stream.aggregate_type()]);
+                let problem = access::failures::screen(&app, problem, true, "", &trace_id(&head));
+                unreadable.push(Unreadable {
+                    aggregate: record.stream.to_string(),
+                    sequence_number: record.first_sequence,
+                    reason: problem.detail().to_owned(),
+                });
+            }
         }
     }
     rendered(&Page {

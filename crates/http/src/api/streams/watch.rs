@@ -33,13 +33,15 @@ use self::hub::Subscription;
 use self::shown::{ClientState, hash_of};
 use super::events::{no_feed, no_reachable_replica, unreadable};
 use crate::api::Endpoint;
-use crate::api::access::audience::{Recipient, masked, state_at};
+use crate::api::access::audience::{Recipient, state_at};
+use crate::api::access::failures;
 use crate::api::app::App;
 use crate::api::extract::{AggregatePath, AppState, Connection};
 use crate::api::positions::{CHECKSUM_TIMEOUT, Checksum, Checksums, other_history};
 use crate::api::sse::{self, LastEventId, StreamSlot, Wakeup};
 use crate::api::{access, roles};
 use crate::request::query;
+use crate::request::trace::new_trace_id;
 use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -186,7 +188,7 @@ async fn begin(
                 return Err(other_history(position));
             }
         }
-        let missed = |limit| read(app, stream, audience, known.saturating_add(1), limit);
+        let missed = |limit| read(app, stream, known.saturating_add(1), limit);
         if audience.must_present && missed(1).await?.events.is_empty() {
             // Resend the state, because the type's `present` function or the caller's roles may have changed.
             sequence = known;
@@ -214,11 +216,7 @@ async fn resume(
 ) -> Result<(u64, Option<Change>), Problem> {
     let deadline = Instant::now() + ID_AHEAD_TIMEOUT;
     loop {
-        if !read(app, stream, audience, known, 1)
-            .await?
-            .events
-            .is_empty()
-        {
+        if !read(app, stream, known, 1).await?.events.is_empty() {
             return Ok((known, None));
         }
         // The history has no event at or after `known`, but it omits events that upcasters drop. The state's
@@ -244,14 +242,13 @@ async fn resume(
 async fn read(
     app: &App,
     stream: &StreamName,
-    audience: &Audience,
     from: u64,
     limit: usize,
 ) -> Result<HistoryPage, Problem> {
     let within = app.limits.answer_within();
     let router = &app.router;
     let page = router.history(stream, from, limit, MAX_BYTES, within).await;
-    page.map_err(|failure| masked(audience, failure.into()))
+    Ok(page?)
 }
 
 /// One client's watch of one aggregate.
@@ -396,19 +393,12 @@ impl Watcher {
                 None
             }
             Err(problem) => {
-                let code = problem.code().describe().name;
-                if problem.code() != Code::AggregateErased {
-                    let kind = self.stream.aggregate_type();
-                    let detail = self
-                        .app
-                        .router
-                        .current_types()
-                        .loggable(kind, problem.detail());
-                    phalanx_base::error!(code, detail, "a watch ended");
-                }
+                let problem = problem.involving([self.stream.aggregate_type()]);
+                let is_operator = self.recipient.is_operator(&self.app);
+                let error = failures::summary(&self.app, problem, is_operator, &new_trace_id());
                 self.ended = true;
                 let mut out = BytesMut::new();
-                sse::put_error(&mut out, code, problem.detail());
+                sse::put_problem(&mut out, &error);
                 Some(out.freeze())
             }
         }
@@ -434,7 +424,7 @@ async fn change(
     seen: u64,
     checksums: bool,
 ) -> Result<Option<Change>, Problem> {
-    let page = read(app, stream, audience, seen + 1, MAX_EVENTS).await?;
+    let page = read(app, stream, seen + 1, MAX_EVENTS).await?;
     let Some(last) = page.events.last().map(|event| event.sequence_number) else {
         return Ok(None);
     };
@@ -443,8 +433,7 @@ async fn change(
         .router
         .read_past_for(stream, last, audience, within)
         .await;
-    let found = found.map_err(|error| masked(audience, error.into()))?;
-    let Some(view) = found.filter(|view| view.sequence_number == last) else {
+    let Some(view) = found?.filter(|view| view.sequence_number == last) else {
         return Ok(None);
     };
     let id = id_of(app, &view, checksums).await;

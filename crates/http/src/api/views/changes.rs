@@ -26,7 +26,7 @@ use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::{AppState, Connection, Segments};
 use crate::api::positions::{CHECKSUM_TIMEOUT, Checksums};
-use crate::api::problem_reply::problem_reply_under;
+use crate::api::problem_reply::problem_reply;
 use crate::api::query_proxy::{self, ASK, Forwarded, PAGE_WAIT, RESUME_ID, row_filter};
 use crate::api::sse::{self, LastEventId, Options, StreamSlot, Wakeup};
 use crate::request::query;
@@ -150,8 +150,7 @@ fn error_for_relay(app: &App, parts: &request::Parts, error: ViewError) -> Answe
         return Err(error.into());
     };
     let writer = writer.parse::<u64>().map(HeaderValue::from);
-    let prefix = app.public_url.path();
-    let mut reply = problem_reply_under(prefix, error.into(), parts.uri.path(), parts);
+    let mut reply = problem_reply(app, error.into(), parts.uri.path(), parts);
     if let Ok(writer) = writer {
         reply.headers_mut().insert(ASK, writer);
     }

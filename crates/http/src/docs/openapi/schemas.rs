@@ -135,7 +135,7 @@ pub(crate) fn command_reply(event: &Value) -> Value {
                 "type": "object",
                 "description": "Replaces `state` if the state could not be read. The command was still stored.",
                 "required": ["code", "detail"],
-                "properties": {"code": {"type": "string"}, "detail": {"type": "string"}},
+                "properties": {"code": {"type": "string"}, "detail": {"type": "string"}, "trace_id": {"type": "string"}},
             },
         },
     })

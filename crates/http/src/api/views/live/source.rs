@@ -25,6 +25,8 @@ use crate::response::problem::Problem;
 pub(crate) const TARGET: &str = "<live>";
 /// The header that carries the JSON of a `MemberRequest`, or of the member's answer.
 const MESSAGE: &str = "phalanx-live";
+/// The header by which the asking member says that it screens the text of a failure, which older releases do not.
+const SCREENS: &str = "phalanx-screens";
 /// The long-poll timeout, which also bounds how stale the reported lag is.
 const POLL_WAIT: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -110,12 +112,8 @@ pub(super) async fn run(
 async fn run_here(app: &App, query: &LiveQuery) -> Result<LiveResult, Box<Problem>> {
     app.metrics.live_runs.increment(1);
     let limit = app.limits.request_timeout();
-    match app.views.of(&query.view)?.run_live(query, limit).await {
-        Err(ViewError::Store(_)) if query.rows.is_some() => {
-            Err(crate::api::access::hidden_failure())
-        }
-        result => Ok(result?.ok_or_else(|| timed_out(false, limit))?),
-    }
+    let result = app.views.of(&query.view)?.run_live(query, limit).await;
+    Ok(result?.ok_or_else(|| timed_out(false, limit))?)
 }
 
 impl MemberRequest {
@@ -124,7 +122,11 @@ impl MemberRequest {
         Query {
             posts: false,
             target: TARGET.to_owned(),
-            headers: vec![message(self), (SUBJECT.to_owned(), view.into())],
+            headers: vec![
+                message(self),
+                (SUBJECT.to_owned(), view.into()),
+                (SCREENS.to_owned(), Vec::new()),
+            ],
             is_large: true,
             since,
             deadline: since + within,
@@ -174,6 +176,12 @@ pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<Q
         Ok((message, body)) => (StatusCode::OK, vec![message], body.into()),
         Err(problem) if problem.code() == Code::UnknownView => return None,
         Err(problem) => {
+            let screens = request.headers.iter().any(|(name, _)| name == SCREENS);
+            let problem = if screens {
+                problem.disclosed()
+            } else {
+                *problem
+            };
             let (head, body) = problem.render("", "", "");
             (head.status(), Vec::new(), body)
         }

@@ -16,6 +16,7 @@ use super::answer::Answer;
 use super::request::Target;
 use super::topic::{Snapshot, Subscription};
 use crate::api::access::claims::watch::ClaimWatch;
+use crate::api::access::failures;
 use crate::api::app::App;
 use crate::api::views::max_lag::MaxLag;
 use crate::request::trace::new_trace_id;
@@ -38,6 +39,7 @@ pub(super) struct Subscriber {
     name: String,
     target: Target,
     max_lag: Option<MaxLag>,
+    is_operator: bool,
     subscription: Result<Subscription, Box<Problem>>,
     sent: Sent,
     /// The lower bound of the last cursor sent to the client: the client's result reflects all events up to here.
@@ -56,6 +58,7 @@ impl Subscriber {
             name: json!(name).to_string(),
             target,
             max_lag,
+            is_operator: false,
             subscription: Err(ViewError::Unknown.into()),
             sent: Sent::Nothing,
             sent_offsets: Offsets::default(),
@@ -72,6 +75,7 @@ impl Subscriber {
         caller: Option<&Caller>,
         wakeup: &Arc<Notify>,
     ) {
+        self.is_operator = failures::is_operator(app, caller);
         let authorized = self.target.authorize(app, caller);
         let floor = &mut self.target.floor;
         self.subscription =
@@ -186,18 +190,32 @@ impl Subscriber {
 
     fn error(&self, app: &App, problem: Problem, cursor: &str) -> Bytes {
         let members = format!(r#""name":{},"final":false{cursor}"#, self.name);
-        error_message(app, &members, self.target.uri.path(), problem)
+        error_message(
+            app,
+            &members,
+            self.target.uri.path(),
+            problem,
+            self.is_operator,
+        )
     }
 }
 
 /// Renders the error for a query that has failed permanently. No other message is sent for that query.
 pub(super) fn final_error(app: &App, name: &str, problem: Problem) -> Bytes {
     let members = format!(r#""name":{},"final":true"#, json!(name));
-    error_message(app, &members, "/v1/live", problem)
+    error_message(app, &members, "/v1/live", problem, false)
 }
 
-fn error_message(app: &App, members: &str, path: &str, problem: Problem) -> Bytes {
-    let (_, problem) = problem.render(app.public_url.path(), path, &new_trace_id());
+fn error_message(
+    app: &App,
+    members: &str,
+    path: &str,
+    problem: Problem,
+    is_operator: bool,
+) -> Bytes {
+    let trace_id = new_trace_id();
+    let problem = failures::screen(app, problem, is_operator, path, &trace_id);
+    let (_, problem) = problem.render(app.public_url.path(), path, &trace_id);
     let problem = String::from_utf8_lossy(&problem);
     format!("event: error\ndata: {{{members},\"problem\":{problem}}}\n\n").into()
 }

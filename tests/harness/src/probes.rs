@@ -3,23 +3,24 @@
 //! [`Operation::sample`] treats any unknown string as an id. So new routes, parameters and fields are
 //! automatically tried with both tenants' ids.
 
-use harness::http::Request;
 use serde_json::{Value, json};
+
+use crate::http::Request;
 
 /// Begins a placeholder: `<id>`, `<owner>` or `<schedule>`.
 const OWN: &str = "<";
 /// Begins a placeholder for one of the other tenant's names.
 const THEIR: &str = "<their ";
 const CURSOR: &str = "[cursor]";
-pub(super) const TICKET: &str = "[ticket]";
+pub const TICKET: &str = "[ticket]";
 
 /// The values of the placeholders.
 #[derive(Debug, Default)]
-pub(super) struct Names {
-    pub(super) owner: String,
+pub struct Names {
+    pub owner: String,
     /// An id that exists for every aggregate type.
-    pub(super) id: String,
-    pub(super) schedule: String,
+    pub id: String,
+    pub schedule: String,
 }
 
 impl Names {
@@ -38,32 +39,32 @@ impl Names {
     }
 
     /// Replaces these names in a response with placeholders.
-    pub(super) fn mask(&self, text: &str) -> String {
+    pub fn mask(&self, text: &str) -> String {
         let pairs = self.placeholders(THEIR).into_iter();
         pairs.fold(text.to_owned(), |text, (to, from)| text.replace(from, &to))
     }
 }
 
 /// A request with placeholders.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Probe {
-    pub(super) method: String,
-    pub(super) target: String,
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Probe {
+    pub method: String,
+    pub target: String,
     header: Option<(String, String)>,
     body: Option<String>,
 }
 
 impl Probe {
-    pub(super) fn has_their_target(&self) -> bool {
+    pub fn has_their_target(&self) -> bool {
         self.target.contains(THEIR)
     }
 
-    pub(super) fn has_their_names(&self) -> bool {
+    pub fn has_their_names(&self) -> bool {
         let header = self.header.iter().map(|(_, value)| value);
         self.has_their_target() || header.chain(&self.body).any(|it| it.contains(THEIR))
     }
 
-    pub(super) fn filled(&self, own: &Names, theirs: &Names) -> Self {
+    pub fn filled(&self, own: &Names, theirs: &Names) -> Self {
         let fill = |text: &str| own.fill(OWN, &theirs.fill(THEIR, text));
         let header = self.header.as_ref();
         Self {
@@ -74,7 +75,7 @@ impl Probe {
         }
     }
 
-    pub(super) fn request(&self) -> Request {
+    pub fn request(&self) -> Request {
         let mut request = Request::new(&self.method, &self.target);
         if let Some((name, value)) = &self.header {
             request = request.header(name, value);
@@ -87,7 +88,7 @@ impl Probe {
     }
 
     /// Wraps this command in a one-item batch or transaction.
-    pub(super) fn as_item_of(&self, target: &str) -> Option<Self> {
+    pub fn as_item_of(&self, target: &str) -> Option<Self> {
         let path = self.target.strip_prefix("/v1/aggregates/")?;
         let [kind, id, "commands", command] = path.split('/').collect::<Vec<_>>()[..] else {
             return None;
@@ -118,17 +119,20 @@ impl Probe {
 }
 
 /// A method and path in the OpenAPI document.
-pub(super) struct Operation<'a> {
-    pub(super) id: &'a str,
-    method: &'a str,
-    template: &'a str,
+#[derive(Clone, Copy)]
+pub struct Operation<'a> {
+    pub id: &'a str,
+    pub method: &'a str,
+    pub template: &'a str,
     declared: &'a Value,
     document: &'a Value,
+    /// See [`Self::with_values`].
+    values: &'a Value,
 }
 
 impl<'a> Operation<'a> {
     /// Lists reads first, so that no write runs between two compared reads.
-    pub(super) fn all(document: &'a Value) -> Vec<Self> {
+    pub fn all(document: &'a Value) -> Vec<Self> {
         let mut all = Vec::new();
         for (template, item) in document["paths"].as_object().unwrap() {
             for (method, declared) in item.as_object().unwrap() {
@@ -138,6 +142,7 @@ impl<'a> Operation<'a> {
                     template,
                     declared,
                     document,
+                    values: &Value::Null,
                 });
             }
         }
@@ -145,26 +150,32 @@ impl<'a> Operation<'a> {
         all
     }
 
-    pub(super) fn is_read(&self) -> bool {
+    /// Takes parameters and fields from this object, where it has them. A key is a name, or `OPERATION_ID NAME` for one
+    /// operation. The name of a whole body is `body`.
+    pub fn with_values(self, values: &'a Value) -> Self {
+        Self { values, ..self }
+    }
+
+    pub fn is_read(&self) -> bool {
         self.method == "get"
     }
 
-    pub(super) fn is_stream(&self) -> bool {
+    pub fn is_stream(&self) -> bool {
         self.declared["responses"]["200"]["content"]["text/event-stream"].is_object()
     }
 
-    pub(super) fn is_public(&self) -> bool {
+    pub fn is_public(&self) -> bool {
         self.declared["security"] == json!([])
     }
 
     /// A minimal request with the tenant's own names.
-    pub(super) fn own(&self) -> Probe {
+    pub fn own(&self) -> Probe {
         let body = self.declared["requestBody"]["content"]["application/json"].get("schema");
         let bare = Probe {
             method: self.method.to_uppercase(),
             target: self.template.to_owned(),
             header: None,
-            body: body.map(|schema| self.sample("", schema).to_string()),
+            body: body.map(|schema| self.sample("body", schema).to_string()),
         };
         let required = self.parameters(true).into_iter();
         required.fold(bare, |probe, (parameter, value)| {
@@ -173,7 +184,7 @@ impl<'a> Operation<'a> {
     }
 
     /// [`Self::own`] with a name of the other tenant in the target, or in one field of the body.
-    pub(super) fn foreign(&self) -> Vec<Probe> {
+    pub fn foreign(&self) -> Vec<Probe> {
         let own = self.own();
         let mut probes = Vec::new();
         if own.target.contains(OWN) {
@@ -201,7 +212,7 @@ impl<'a> Operation<'a> {
     }
 
     /// One variant of `probe` per optional parameter, filled with the other tenant's names.
-    pub(super) fn with_options(&self, probe: &Probe, cursor: Option<&str>) -> Vec<Probe> {
+    pub fn with_options(&self, probe: &Probe, cursor: Option<&str>) -> Vec<Probe> {
         let with = |(parameter, value): (&Value, String)| {
             let value = match value.as_str() {
                 CURSOR => cursor?.to_owned(),
@@ -235,6 +246,10 @@ impl<'a> Operation<'a> {
 
     /// A value for a parameter or a field.
     fn sample(&self, name: &str, schema: &'a Value) -> Value {
+        let given = self.values.get(format!("{} {name}", self.id));
+        if let Some(value) = given.or_else(|| self.values.get(name)) {
+            return value.clone();
+        }
         let text = match name {
             "owner" => "<owner>",
             "schedule_id" => "<schedule>",
