@@ -2,6 +2,7 @@
 
 mod grants;
 mod live;
+mod presentation;
 mod removal;
 mod schedules;
 mod views;

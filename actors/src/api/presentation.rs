@@ -85,8 +85,8 @@ impl Viewer<'_> {
         self.roles().iter().any(|own| own == role)
     }
 
-    /// The values of the token's claims, by name. For a JWT, includes only claims that the caller's roles reference as
-    /// `{claim:NAME}`. Claims from views are left out.
+    /// The values of the caller's claims, by name. Of a JWT's claims and of claims from views, it includes only those that
+    /// the caller's roles reference as `{claim:NAME}`.
     #[must_use]
     pub fn claims(&self) -> &BTreeMap<String, Vec<String>> {
         &self.identity.claims

@@ -29,7 +29,7 @@ export interface Caller {
   readonly id: string;
   readonly principal: string | null;
   readonly roles: readonly string[];
-  /** The token's claims. For a JWT, only claims that the caller's roles reference as `{claim:NAME}`. */
+  /** The caller's claims. Of a JWT's claims and of claims from views, only those that the caller's roles reference as `{claim:NAME}`. */
   readonly claims: { readonly [name: string]: readonly string[] | undefined };
 }
 

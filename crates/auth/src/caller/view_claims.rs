@@ -3,8 +3,8 @@
 //! The `Caller` that is cached for a token holds none of these values. A request that needs them derives its own
 //! `Caller`, so a slow or failing view does not affect requests that do not need it.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use phalanx_actors::names::Position;
@@ -116,9 +116,12 @@ impl Caller {
             claims.remove(name);
             claims.extend(claim.values().map(|it| (name.to_owned(), it.to_vec())));
         }
-        let binding = match claims == self.claims {
-            true => Ok(Arc::clone(&self.binding)),
-            false => Binding::new(&self.roles, &self.principal, &claims).map(Arc::new),
+        let (binding, identity) = match claims == self.claims {
+            true => (Ok(Arc::clone(&self.binding)), self.identity.clone()),
+            false => {
+                let binding = Binding::new(&self.roles, &self.principal, &claims);
+                (binding.map(Arc::new), OnceLock::new())
+            }
         };
         let Ok(binding) = binding else {
             // The claim has too many values. Retry with `TooMany`, which has no values, so the recursion ends there.
@@ -132,7 +135,7 @@ impl Caller {
             view_claims,
             token: self.token.clone().or_else(|| Some(Arc::downgrade(self))),
             derived: Mutex::default(),
-            identity: self.identity.clone(),
+            identity,
             is_personal: self.is_personal,
             expires: self.expires,
             credential: self.credential.clone(),

@@ -214,7 +214,7 @@ pub(crate) fn authorize(
         .parameters(parts.uri.path())
         .map(|segment| percent_decode_str(segment).decode_utf8_lossy());
     if !caller.view_claims().is_empty() {
-        require_handler_claims(app, caller, rules, &parts.headers, &first, &second)?;
+        require_handler_claims(app, caller, rules, parts, &first, &second)?;
     }
     let need = match rules.permission {
         Permission::Probe | Permission::Public | Permission::Authenticated => return Ok(()),
@@ -257,15 +257,22 @@ fn require_handler_claims(
     app: &App,
     caller: &Caller,
     rules: &Rules,
-    headers: &HeaderMap,
+    parts: &request::Parts,
     kind: &str,
     id: &str,
 ) -> Result<(), Box<Problem>> {
+    let headers = &parts.headers;
     let needs_all = match rules.permission {
         Permission::AggregateList => {
             return claims::require_read(caller, Need::History(kind, None));
         }
-        Permission::Read => return claims::require_read(caller, Need::History(kind, Some(id))),
+        Permission::State if !is_historical_read(parts)? => {
+            return audience::require_claims(app, caller, kind);
+        }
+        Permission::Read => {
+            audience::require_claims(app, caller, kind)?;
+            return claims::require_read(caller, Need::History(kind, Some(id)));
+        }
         Permission::Command => return event_data::require_claims(app, caller, headers, kind, id),
         Permission::SomeDeploy => return claims::require_read(caller, Need::Deploy("NAME")),
         Permission::History => rules.template.ends_with("/saga"),

@@ -10,7 +10,7 @@ use phalanx_actors::request::StateView;
 use phalanx_actors::runtime::audience::Audience;
 use phalanx_auth::Caller;
 
-use super::{caller, failures};
+use super::{caller, claims, failures};
 use crate::api::app::App;
 use crate::response::answers::not_found;
 use crate::response::problem::Problem;
@@ -19,11 +19,44 @@ use crate::response::problem::Problem;
 pub(crate) const PRIVATE_NO_STORE: &str = "private, no-store";
 
 /// The audience of a non-streaming request.
-pub(crate) fn of(app: &App, parts: &request::Parts, stream: &StreamName) -> Audience {
-    Audience::new(
-        identity(app, parts),
-        app.router.presents(stream.aggregate_type()),
-    )
+///
+/// # Errors
+/// See [`require_claims`].
+pub(crate) fn of(
+    app: &App,
+    parts: &request::Parts,
+    stream: &StreamName,
+) -> Result<Audience, Box<Problem>> {
+    let presents = app.router.presents(stream.aggregate_type());
+    if let Some(caller) = caller(parts).filter(|_| presents) {
+        claims::require_all(caller)?;
+    }
+    Ok(Audience::new(identity(app, parts), presents))
+}
+
+/// The audience of the state in a command's reply. The command may have changed the caller's claims, so they are looked
+/// up again.
+pub(crate) async fn after_command(
+    app: &App,
+    parts: &request::Parts,
+    stream: &StreamName,
+) -> Result<Audience, Box<Problem>> {
+    match caller(parts) {
+        Some(caller) if app.router.presents(stream.aggregate_type()) => {
+            let caller = claims::confirm_all(app, caller).await;
+            claims::require_all(&caller)?;
+            Ok(Audience::new(Some(caller.identity()), true))
+        }
+        _ => of(app, parts, stream),
+    }
+}
+
+/// Fails if the type has `present`, and one of the caller's claims from views is unknown. The function may read any.
+pub(super) fn require_claims(app: &App, caller: &Caller, kind: &str) -> Result<(), Box<Problem>> {
+    match app.router.presents(kind) {
+        true => claims::require_all(caller),
+        false => Ok(()),
+    }
 }
 
 fn identity(app: &App, parts: &request::Parts) -> Option<Arc<Identity>> {
@@ -54,12 +87,18 @@ impl Recipient {
         failures::is_operator(app, self.caller.as_deref())
     }
 
-    pub(crate) fn audience(&self, app: &App, stream: &StreamName) -> Audience {
+    /// Returns `None` if `present` needs a claim that was not looked up for this stream, as after a deployment or a
+    /// change of the policy. The client must then reconnect.
+    pub(crate) fn audience(&self, app: &App, stream: &StreamName) -> Option<Audience> {
+        let presents = app.router.presents(stream.aggregate_type());
         let identity = match (&app.callers.authenticator, &self.caller) {
-            (Some(authenticator), Some(caller)) => Some(authenticator.current_identity(caller)),
+            (Some(authenticator), Some(caller)) => match authenticator.current_identity(caller) {
+                None if presents => return None,
+                current => current.or_else(|| self.identity.clone()),
+            },
             _ => self.identity.clone(),
         };
-        Audience::new(identity, app.router.presents(stream.aggregate_type()))
+        Some(Audience::new(identity, presents))
     }
 }
 

@@ -313,7 +313,11 @@ pub(crate) async fn answer(
     } = Options::read(app, parts)?;
     if state_until.is_some() {
         let need = Need::Read(stream.aggregate_type(), stream.id());
-        access::claims::decide(app, parts, |parts| access::require(app, parts, need)).await?;
+        access::claims::decide(app, parts, |parts| {
+            access::require(app, parts, need)?;
+            access::audience::of(app, parts, &stream).map(drop)
+        })
+        .await?;
     }
     let headers = CommandHeaders::read(&parts.headers, app.callers.principal(parts)?)?;
     let mut timer = connection.borrow_timer();
@@ -371,9 +375,11 @@ async fn state_member(
     accepted: &Accepted,
     deadline: Instant,
 ) -> String {
-    let audience = access::audience::of(app, parts, &accepted.stream);
-    let read =
-        tokio::time::timeout_at(deadline, state::after_command(app, accepted, &audience)).await;
+    let read = async {
+        let audience = access::audience::after_command(app, parts, &accepted.stream).await?;
+        state::after_command(app, accepted, &audience).await
+    };
+    let read = tokio::time::timeout_at(deadline, read).await;
     let late = |_| Err(Box::new(timed_out(false, app.limits.request_timeout())));
     match read.unwrap_or_else(late) {
         Ok(Some(view)) => format!("\"state\":{}", view.state.get()),

@@ -149,14 +149,15 @@ pub(crate) async fn answer(
         )?,
         Some(_) => None,
     };
-    let audience = audience::of(app, parts, &stream);
-    let is_presented = past.is_none() && audience.must_present;
+    let audience = past.is_none().then(|| audience::of(app, parts, &stream));
+    let audience = audience.transpose()?;
+    let is_presented = audience.as_ref().is_some_and(|it| it.must_present);
     let mut timer = connection.borrow_timer();
     let limit = app.limits.request_timeout();
     let read = async {
         match past {
             None => {
-                let (view, node) = fresh(app, &stream, Some(&audience), after).await?;
+                let (view, node) = fresh(app, &stream, audience.as_ref(), after).await?;
                 if after.is_some() {
                     justify_by_write(app, &view, headers.justification, caller).await?;
                 }

@@ -103,6 +103,8 @@ async fn answer(
     let may_see_past = access::may(&app, &parts, history);
     let recipient = Recipient::new(&app, &parts);
     let audience = recipient.audience(&app, &stream);
+    let changed = "the policy or the aggregate's code has just changed; retry the request";
+    let audience = audience.ok_or_else(|| Problem::new(Code::NotReady, changed))?;
     let begun = Box::pin(begin(
         &app,
         &stream,
@@ -285,7 +287,7 @@ impl sse::Reader for Watcher {
             }
             if self.is_due() {
                 let (app, stream, seen) = (Arc::clone(&self.app), self.stream.clone(), self.seen);
-                let audience = self.recipient.audience(&app, &stream);
+                let audience = self.recipient.audience(&app, &stream)?;
                 let polled = Box::pin(change(&app, &stream, &audience, seen, self.checksums));
                 let polled = self.stream_slot.unless_stopping(polled).await?;
                 if let Some(piece) = self.handle_poll(polled) {
@@ -294,7 +296,7 @@ impl sse::Reader for Watcher {
                 continue;
             }
             if self.shown.is_due(&self.app, &self.stream) {
-                let audience = self.recipient.audience(&self.app, &self.stream);
+                let audience = self.recipient.audience(&self.app, &self.stream)?;
                 let check = self.shown.check(
                     &self.app,
                     &self.stream,

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::has_lost;
 use super::lookup::{MAX_AGE, Recency};
 use crate::api::access::caller;
+use crate::api::access::failures::named_in;
 use crate::api::app::App;
 use crate::routes::{Permission, Rules};
 
@@ -122,6 +123,8 @@ struct Guarded {
     /// Whether the stream's content is filtered by the caller's claims. If so, the stream also ends when a claim
     /// gains a value, so that the client reconnects and gets the wider filter.
     is_filtered: bool,
+    /// For a watch, the aggregate's type. Its `present` function filters too.
+    watched_type: Option<String>,
     is_download: bool,
 }
 
@@ -144,7 +147,10 @@ impl Guarded {
 
     fn ends_for(&self, now: &Caller) -> bool {
         let mut claims = self.admitted.view_claims().iter().zip(now.view_claims());
-        self.is_filtered || claims.any(|(before, now)| has_lost(before, now))
+        let presents = |kind: &String| self.watch.app.router.presents(kind);
+        self.is_filtered
+            || self.watched_type.as_ref().is_some_and(presents)
+            || claims.any(|(before, now)| has_lost(before, now))
     }
 }
 
@@ -167,6 +173,7 @@ pub(crate) fn guard(app: &Arc<App>, parts: &Parts, body: Body, is_download: bool
                 permission,
                 Some(Permission::Events | Permission::ViewChanges)
             ),
+        watched_type: named_in(parts.uri.path()).filter(|_| permission == Some(Permission::Read)),
         is_download,
     };
     let pieces = unfold(Some(guarded), |guarded| async move {
