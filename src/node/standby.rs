@@ -80,9 +80,13 @@ impl Host for NodeHost {
         ))
     }
 
-    fn blockers(&self) -> Vec<String> {
+    fn code_faults(&self) -> Vec<String> {
         let checks = self.model.failed_code_checks();
-        let mut blockers: Vec<String> = checks.filter_map(|(_, check)| check.err()).collect();
+        checks.filter_map(|(_, check)| check.err()).collect()
+    }
+
+    fn blockers(&self) -> Vec<String> {
+        let mut blockers = self.code_faults();
         for (store, views) in &self.views.directory().stores {
             if matches!(
                 views.standing().state,

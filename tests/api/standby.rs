@@ -7,6 +7,7 @@ mod crashes;
 mod erasure;
 mod following;
 mod lost;
+mod objections;
 mod seals;
 mod shared_rows;
 

@@ -1,5 +1,7 @@
 //! Switches in which the source or the standby has three nodes. The oracle (`views::oracle::switch`) has three of each.
 
+mod operator;
+
 use std::fs;
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ const READ_AHEAD_BYTES: u64 = 32 << 20;
 const USUAL_EXPANSION: u64 = 4;
 /// How many segments to search backwards for a position. The nearest one may be a short segment left by a deposed
 /// leader, which ends before that position.
-const SEARCHED_SEGMENTS: usize = 4;
+pub(super) const SEARCHED_SEGMENTS: usize = 4;
 
 /// Prefetch limits. At least one object is always fetched.
 #[derive(Debug, Clone, Copy)]
@@ -65,6 +65,8 @@ pub(super) struct ShardReader {
     records: VecDeque<Record>,
     /// The last position consumed.
     position: u64,
+    /// The time of the record at `position`, by which a pack is linked. `None` after `resume` or `skip_hole`.
+    time_us: Option<i64>,
     /// The current object's checksum, to which the next object must link. `None` if it is unknown, after `resume`
     /// or `skip_hole`.
     checksum: Option<u64>,
@@ -118,6 +120,7 @@ impl ShardReader {
             expansion: USUAL_EXPANSION,
             records: VecDeque::new(),
             position: 0,
+            time_us: None,
             checksum: Some(0),
             is_in_pack: false,
             hole_end: None,
@@ -166,14 +169,21 @@ impl ShardReader {
         Ok(())
     }
 
-    /// Looks for new objects once all listed ones are read.
+    /// Looks for new objects once all listed ones are read. Fails with a conflict if the backup has gone back, since it
+    /// may then hold another history.
     pub(super) async fn refresh(&mut self) -> Result<(), BackupError> {
         if self.records.is_empty() && self.listed.is_empty() {
+            let before = self.head;
             Box::pin(self.list(self.position + 1)).await?;
             // If there are no new objects, only the `head` object tells an idle shard from a deleted folder.
             let needs_head = self.position > 0 && self.listed.is_empty();
             if let Some(damage) = self.head_damage.take_if(|_| needs_head) {
                 return Err(damage);
+            }
+            let has_gone_back = self.head != before && self.head.position <= before.position;
+            if has_gone_back && before.position > 0 && self.head_damage.is_none() {
+                let object = self.folder.store.locate(&self.folder.head_name());
+                return Err(BackupError::Conflict { object });
             }
         }
         self.fetch_ahead();
@@ -218,7 +228,7 @@ impl ShardReader {
     /// Takes the record that [`Self::peek`] has shown.
     pub(super) fn take(&mut self) -> Option<Record> {
         let record = self.records.pop_front()?;
-        self.position = record.last_position();
+        (self.position, self.time_us) = (record.last_position(), Some(record.time_us));
         Some(record)
     }
 
@@ -227,7 +237,7 @@ impl ShardReader {
         let Some(end) = self.hole_end.take() else {
             return false;
         };
-        (self.position, self.checksum) = (end, None);
+        (self.position, self.time_us, self.checksum) = (end, None, None);
         true
     }
 
@@ -276,8 +286,12 @@ impl ShardReader {
         let next = self.position + 1;
         self.expansion = segment.bytes().div_ceil(object.size.max(1));
         let mut records = VecDeque::from(segment.records);
-        records.drain(..records.partition_point(|record| record.first_position < next));
-        let is_linked = object.first < next || self.checksum.is_none_or(|c| c == segment.previous);
+        let passed = records.partition_point(|record| record.first_position < next);
+        let last_passed = records.drain(..passed).next_back();
+        let is_linked = match last_passed {
+            Some(last) => self.time_us.is_none_or(|it| it == last.time_us),
+            None => self.checksum.is_none_or(|it| it == segment.previous),
+        };
         if !is_linked || records.front().is_none_or(|it| it.first_position != next) {
             return Err(self.folder.out_of_chain(object));
         }

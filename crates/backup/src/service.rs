@@ -153,9 +153,15 @@ impl Backup {
         }
     }
 
+    /// Starts or stops the heartbeats. The first ones are written at once, since a standby cannot tell its lag without.
     pub(crate) fn set_has_standbys(&self, has_standbys: bool) {
-        if let Some(worker) = self.worker() {
-            worker.has_standbys.store(has_standbys, Ordering::Relaxed);
+        if let Some(worker) = self.worker()
+            && !worker.has_standbys.swap(has_standbys, Ordering::Relaxed)
+            && has_standbys
+        {
+            for slot in &self.slots {
+                slot.ship.notify_one();
+            }
         }
     }
 

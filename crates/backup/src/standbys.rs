@@ -3,7 +3,7 @@
 //! ```text
 //! standbys/NAME/registration   the standby's timeline; written once
 //! standbys/NAME/owner          which cluster of that name may follow; written once
-//! standbys/NAME/report         its state, lag and purge progress
+//! standbys/NAME/report         its state, lag, findings and purge progress
 //! shipped/shard-N              a time by which the shard had committed nothing beyond a position
 //! switches/N                   whether seal N was undone or led to a successor; written once
 //! ```
@@ -40,6 +40,26 @@ pub enum StandbyState {
     Promoted,
 }
 
+/// Something that an operator should know before a standby is promoted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct SwitchFinding {
+    pub kind: FindingKind,
+    /// A stable identifier, such as `diverged`.
+    pub code: String,
+    pub detail: String,
+}
+
+/// An `objection` means that the result of a promotion would be wrong, so it is refused. A `difference` between the two
+/// clusters may be deliberate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub enum FindingKind {
+    Objection,
+    Difference,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Registration {
     pub(crate) timeline: u64,
@@ -62,6 +82,8 @@ pub(crate) struct Report {
     pub(crate) current_as_of_us: Option<i64>,
     /// Per source shard: the position up to which the standby has completed all purges.
     pub(crate) purged: Vec<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) findings: Vec<SwitchFinding>,
 }
 
 /// A registered standby.
@@ -80,10 +102,14 @@ impl Standby {
     }
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+/// A source shard's heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shipped {
     pub(crate) position: u64,
     pub(crate) time_us: i64,
+    /// When the next one is due. Release 0.5.0 does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) interval_s: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args, ValueHint};
-use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus};
+use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus, WAIVABLE};
 use phalanx_base::util::duration;
 
 use super::node::Node;
@@ -32,6 +32,9 @@ pub(super) struct Promotion {
     /// The source is gone for good; data that is not in its backup is lost, and effects, subscriptions and `[sources]` are paused
     #[arg(long, group = "kind")]
     source_lost: bool,
+    /// With --source-lost: promote in spite of this objection; may be repeated
+    #[arg(long, conflicts_with = "source", value_name = "CODE", value_parser = WAIVABLE)]
+    ignore: Vec<String>,
     /// Switch even if the standby's clock differs, or it lacks the source's authentication, sinks, endpoints or `[sources]`
     #[arg(long, conflicts_with = "source_lost")]
     accept_differences: bool,
@@ -71,6 +74,7 @@ impl Promotion {
         }
         let request = PromoteRequest {
             source_lost: self.source_lost,
+            ignore: self.ignore.clone(),
             ..PromoteRequest::default()
         };
         let mut done = self.checked(&standby, standby.promote(&request))?;

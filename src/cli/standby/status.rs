@@ -1,6 +1,6 @@
 //! Renders the answer of `GET /v1/standby` as text.
 
-use phalanx_backup::switch::{Registered, StandbyState, SwitchStatus};
+use phalanx_backup::switch::{FindingKind, Registered, StandbyState, SwitchFinding, SwitchStatus};
 
 use crate::cli::output::printable;
 use crate::cli::table::table;
@@ -34,6 +34,7 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
     };
     text += &lines("cause", status.cause.as_slice());
     text += &lines("not ready for a switch", &status.blockers);
+    text += &findings("", &status.findings);
     text += &lines("left out", &status.left_out);
     if let Some(seal) = status.seal {
         text += &format!(
@@ -52,6 +53,9 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
             &header,
             status.standbys.iter().map(row).collect(),
         );
+        for standby in &status.standbys {
+            text += &findings(&format!("{}: ", standby.name), &standby.findings);
+        }
     }
     text
 }
@@ -75,6 +79,7 @@ pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> Stri
         text += "This cluster was already promoted, so nothing has changed. Resume effects, subscriptions and \
             sources if you have not done so.\n";
     } else {
+        text += "A source that is silent may still run. Keep it stopped, or keep clients away from it.\n";
         text += "The promotion has paused effects and subscriptions, because the source cluster may have made \
             deliveries that its backup does not record.\nNext: check what that cluster has already sent, then run \
             `phalanx effects resume` and `phalanx subscriptions resume NAME`. Any `[sources]` are paused too: run \
@@ -92,6 +97,18 @@ fn row(standby: &Registered) -> Vec<String> {
         seconds(Some(standby.silent_seconds)),
         standby.cause.clone().unwrap_or_default(),
     ]
+}
+
+pub(super) fn findings(prefix: &str, findings: &[SwitchFinding]) -> String {
+    let line = |it: &SwitchFinding| {
+        let kind = match it.kind {
+            FindingKind::Objection => "objection",
+            FindingKind::Difference => "difference",
+        };
+        let text = format!("{prefix}{kind} `{}`: {}", it.code, it.detail);
+        format!("{}\n", printable(&text))
+    };
+    findings.iter().map(line).collect()
 }
 
 pub(super) fn lines(label: &str, items: &[String]) -> String {

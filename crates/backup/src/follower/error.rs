@@ -17,6 +17,9 @@ pub(crate) enum FollowError {
     /// An operator may have to act.
     #[error("{0}")]
     Failing(String),
+    /// The backup holds another history than the standby.
+    #[error("{0}")]
+    Diverged(String),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +28,12 @@ pub(super) enum CopyError {
     Backup(#[from] BackupError),
     #[error("the source's backup store did not answer in time")]
     Timeout,
+    #[error(
+        "the source's backup no longer has the record that this standby copied at {0}, so the two have different \
+         histories. The source may have been put back from a snapshot, or founded again. Run `phalanx standby forget \
+         NAME` at the source, and start the standby again with empty data directories"
+    )]
+    Diverged(Position),
     #[error("shard {shard} of the standby: {failure}")]
     Leader { shard: ShardId, failure: Failure },
     #[error("another node has taken over copying the source's backup into shard {0}")]
@@ -69,12 +78,12 @@ pub(super) enum CopyError {
 }
 
 impl CopyError {
-    /// Whether the backup store is unreachable or has lost data. Errors that upgrading this node could fix do not
-    /// count.
+    /// Whether the backup store is unreachable, has lost data or holds another history. Errors that upgrading this node
+    /// could fix do not count.
     pub(super) fn is_store_failure(&self) -> bool {
         match self {
             Self::Backup(BackupError::Newer { .. } | BackupError::Codec(_)) => false,
-            Self::Backup(_) | Self::Timeout => true,
+            Self::Backup(_) | Self::Timeout | Self::Diverged(_) | Self::Layout { .. } => true,
             _ => false,
         }
     }
@@ -91,12 +100,21 @@ pub(super) fn is_transient(failure: &Failure) -> bool {
     )
 }
 
+impl From<BackupError> for FollowError {
+    fn from(error: BackupError) -> Self {
+        CopyError::Backup(error).into()
+    }
+}
+
 impl From<CopyError> for FollowError {
     fn from(error: CopyError) -> Self {
         let text = error.to_string();
         match error {
             CopyError::Leader { failure, .. } if is_transient(&failure) => Self::Retry(text),
-            CopyError::Overtaken(_) | CopyError::NotSealed => Self::Retry(text),
+            CopyError::Overtaken(_)
+            | CopyError::NotSealed
+            | CopyError::Backup(BackupError::Conflict { .. }) => Self::Retry(text),
+            CopyError::Diverged(_) => Self::Diverged(text),
             CopyError::Backup(BackupError::Newer { .. }) => {
                 Self::Failing(format!("{text}; upgrade the standby"))
             }

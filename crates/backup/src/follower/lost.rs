@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const MAX_NAMES: usize = 20;
 
 const STORE_FAILED: &str = "the source's newest events and erasures may be missing, because its backup was \
-    unreachable or could not be read";
+    unreachable, could not be read or held another history";
 const TORN: &str = "some of the newest events may depend on missing records: the standby had applied its last batch \
     to only some shards, and could not read that batch from the backup again";
 

@@ -13,6 +13,7 @@
 mod batch;
 mod error;
 mod finish;
+mod history;
 mod logs;
 mod lost;
 mod mark;
@@ -119,6 +120,12 @@ impl Follower {
             has_caught_up: states.iter().all(|it| it.has_caught_up),
             ending: self.logs.end().map(|end| end.ending),
         }
+    }
+
+    /// Fails with [`FollowError::Diverged`] if the backup no longer holds the history that was copied.
+    pub(crate) async fn check_history(&self) -> Result<(), FollowError> {
+        let copied = history::last_copied(&self.plan, self.logs.states());
+        Ok(history::check(&self.plan, copied).await?)
     }
 
     /// Appends the next batches. Returns false if the store has nothing to apply, or a promotion has begun.

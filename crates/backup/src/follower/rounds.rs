@@ -17,6 +17,7 @@ use phalanx_actors::names::{Position, ShardId, StreamName};
 
 use super::batch::Batch;
 use super::error::CopyError;
+use super::history::{self, LastCopied};
 use super::mark::{self, Rest, State};
 use super::plan::Plan;
 use crate::cut::Cut;
@@ -51,6 +52,9 @@ pub(super) struct Rounds {
     /// The position and time of each source shard's last consumed record.
     positions: Vec<u64>,
     times_us: Vec<i64>,
+    /// The records after which reading resumed, until their shards advance. The first object that follows is linked
+    /// to no checksum, so the history is checked again once it is read.
+    unlinked: Vec<LastCopied>,
     /// A deferred error. It is reported once the records that were read before it have been returned.
     error: Option<CopyError>,
     is_source_lost: bool,
@@ -62,6 +66,7 @@ pub(super) struct Rounds {
 impl Rounds {
     /// Starts following the source's backup, after the positions that the standby has already copied.
     pub(super) async fn following(plan: &Plan, states: &[State]) -> Result<Self, CopyError> {
+        history::check(plan, history::last_copied(plan, states)).await?;
         let from = mark::positions(states);
         let cut = plan.cut(&from, mark::revision(states), None).await?;
         Self::new(plan, states, cut, from)
@@ -74,6 +79,7 @@ impl Rounds {
         states: &[State],
         rest: &Rest,
     ) -> Result<Self, CopyError> {
+        history::check(plan, history::last_copied(plan, states)).await?;
         let until = Some(rest.until.as_slice());
         let cut = plan.cut(&rest.from, rest.revision, until).await?;
         Ok(Self {
@@ -89,6 +95,7 @@ impl Rounds {
             batches: Batch::all(plan, states)?,
             times_us: vec![0; from.len()],
             positions: from,
+            unlinked: history::last_copied(plan, states),
             error: None,
             is_source_lost: false,
             tombstones: BTreeSet::new(),
@@ -132,6 +139,9 @@ impl Rounds {
         if groups == 0 && !catches_up {
             return self.error.take().map_or(Ok(None), Err);
         }
+        let is_passed = |it: &mut LastCopied| self.positions[it.shard as usize] > it.position;
+        let passed: Vec<LastCopied> = self.unlinked.extract_if(.., is_passed).collect();
+        history::check(&self.plan, passed).await?;
         let mut round = Vec::new();
         for batch in &mut self.batches {
             batch.state.has_caught_up |= has_caught_up;

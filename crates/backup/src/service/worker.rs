@@ -117,7 +117,7 @@ impl Worker {
                     backoff.reset();
                     let position = resumed.position();
                     shipper = Some(resumed);
-                    Box::pin(self.note_shipped(slot, Shipped { position, time_us })).await;
+                    Box::pin(self.note_shipped(slot, position, time_us)).await;
                     tokio::select! {
                         () = tokio::time::sleep_until(next_round) => {}
                         () = slot.ship.notified() => {}
@@ -137,10 +137,15 @@ impl Worker {
     }
 
     /// Records shipping progress, so standbys can tell an idle shard from a stalled one.
-    async fn note_shipped(&self, slot: &Slot, shipped: Shipped) {
+    async fn note_shipped(&self, slot: &Slot, position: u64, time_us: i64) {
         if !self.has_standbys.load(Ordering::Relaxed) {
             return;
         }
+        let shipped = Shipped {
+            position,
+            time_us,
+            interval_s: Some(self.interval.as_secs()),
+        };
         let folder = self.source_folder();
         let noted = self.watch_for_stall(slot, folder.note_shipped(slot.shard, shipped));
         if let Err(error) = noted.await

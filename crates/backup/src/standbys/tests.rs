@@ -79,6 +79,7 @@ async fn a_name_has_one_owner_and_a_forgotten_standby_confirms_no_purge() {
         time: Timestamp::UNIX_EPOCH,
         current_as_of_us: None,
         purged: vec![5],
+        findings: Vec::new(),
     };
     folder.report("a:1", &report).await.unwrap();
     assert_eq!(folder.standbys().await.unwrap()[0].purged(0), 5);

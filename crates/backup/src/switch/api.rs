@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::BackupError;
-use crate::standbys::{StandbyState, Successor};
+use crate::standbys::{StandbyState, Successor, SwitchFinding};
 
 /// Asks a source to stop serving, so that a standby can take over.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -44,6 +44,9 @@ pub struct PromoteRequest {
     pub seal: Option<u64>,
     /// Take over without sealing the source cluster. Events that have not reached its backup are lost.
     pub source_lost: bool,
+    /// With `source_lost`: the codes of the objections to waive.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ignore: Vec<String>,
     /// Do not promote. Only wait until the standby has applied the source's logs up to `positions`, and check that it
     /// is ready. If `positions` is given, success pauses the standby's reads for ten seconds, or until promotion.
     pub dry_run: bool,
@@ -68,6 +71,9 @@ pub struct SwitchStatus {
     pub positions: Vec<u64>,
     /// Why a planned switch would be refused.
     pub blockers: Vec<String>,
+    /// What speaks against promoting this standby.
+    #[serde(default)]
+    pub findings: Vec<SwitchFinding>,
     /// Whether the standby was promoted without its source being sealed.
     pub source_lost: bool,
     /// Describes the source's data that is or may be missing from this cluster after its promotion.
@@ -104,6 +110,8 @@ pub struct Registered {
     pub state: StandbyState,
     pub cause: Option<String>,
     pub lag_seconds: Option<f64>,
+    #[serde(default)]
+    pub findings: Vec<SwitchFinding>,
     /// The age of the standby's last report; 0 once it is promoted.
     pub silent_seconds: f64,
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::api::{PromoteRequest, Refusal};
-use crate::standbys::StandbyState;
+use crate::standbys::{StandbyState, SwitchFinding};
 
 /// The first data format in which all members support shard phases and these calls.
 pub(super) const FORMAT_WITH_PHASES: u32 = 5;
@@ -67,6 +67,8 @@ pub(super) struct Summary {
     pub(super) complete_until: Option<Timestamp>,
     /// How far each source shard has been copied. Empty until the leader has loaded that progress from the logs.
     pub(super) positions: Vec<u64>,
+    #[serde(default)]
+    pub(super) findings: Vec<SwitchFinding>,
 }
 
 impl Summary {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::format::phase::{Origin, Phase};
 use phalanx_actors::request::Failure;
@@ -16,7 +17,8 @@ use super::Host;
 use super::api::{PromoteRequest, Refusal, not_ready};
 use super::calls::Summary;
 use super::lag::Lag;
-use crate::follower::Copied;
+use super::objections::Objection;
+use crate::follower::{Copied, FollowError};
 use crate::standbys::{SourceFolder, Successor};
 use crate::store::Store;
 
@@ -58,11 +60,15 @@ pub(super) struct Progress {
     /// Set once the source's backup names this cluster as the source's successor. The value is the number of the
     /// source's seal, which identifies the switch.
     pub(super) won_seal: Option<u64>,
+    /// Whether a step of the copy has succeeded, and so found the copied history in the backup.
+    pub(super) has_stepped: bool,
     pub(super) retrying_since: Option<Instant>,
     /// Why the driver is failing.
-    pub(super) error: Option<String>,
+    pub(super) error: Option<FollowError>,
     /// Why the monitor's last check failed.
     pub(super) monitor_error: Option<String>,
+    /// What the monitor found when it last reached the store.
+    pub(super) objections: Vec<Objection>,
 }
 
 /// The promotion that an operator has asked for.
@@ -75,16 +81,15 @@ pub(super) enum Goal {
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     goal: Option<(Goal, Instant)>,
+    /// The codes of the objections that the request for `goal` waives.
+    ignored: Vec<String>,
     refused: Option<(Goal, Refusal)>,
     fast_until: Option<Instant>,
 }
 
 impl Context {
     pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
-        let mut guard = self.progress.lock();
-        let progress = &mut *guard;
-        change(progress);
-        progress.lag.advance(&progress.copied);
+        change(&mut self.progress.lock());
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Progress) -> T) -> T {
@@ -119,24 +124,48 @@ impl Context {
     /// Summarizes a standby's progress. A new leader of shard 0 has not measured the lag yet, so it takes the lag and
     /// `has_caught_up` from the cached `ClusterRole`.
     pub(super) fn summary(&self, phase: Phase) -> Summary {
+        let objections = [self.known_objections(), self.code_objections()].concat();
         let (role, progress) = (self.timeline.role(), self.progress.lock());
-        let cached_us = role.has_caught_up.then_some(role.current_as_of_us);
+        let cached_us = Some(role.current_as_of_us).filter(|it| role.has_caught_up && *it > 0);
+        let complete_us = progress.lag.complete_until_us(&progress.copied);
+        let error = progress.error.as_ref().map(ToString::to_string);
         Summary {
             phase,
-            cause: progress
-                .monitor_error
-                .clone()
-                .or_else(|| progress.error.clone()),
+            cause: progress.monitor_error.clone().or(error),
             has_caught_up: progress.copied.has_caught_up || role.has_caught_up,
-            current_as_of_us: progress.lag.current_as_of_us().or(cached_us),
-            complete_until: progress.lag.complete_until(&progress.copied),
+            current_as_of_us: match progress.has_stepped {
+                true => complete_us.or(cached_us),
+                false => complete_us.max(cached_us),
+            },
+            complete_until: complete_us.and_then(|it| Timestamp::from_microsecond(it).ok()),
             positions: progress.copied.positions.clone(),
+            findings: objections.iter().map(Objection::finding).collect(),
         }
+    }
+
+    /// The objections that the monitor and the driver have last found in the source's backup.
+    pub(super) fn known_objections(&self) -> Vec<Objection> {
+        let progress = self.progress.lock();
+        let mut objections = progress.objections.clone();
+        if let Some(FollowError::Diverged(text)) = &progress.error {
+            objections.push(Objection::Diverged(text.clone()));
+        }
+        objections
+    }
+
+    pub(super) fn code_objections(&self) -> Vec<Objection> {
+        let faults = self.host.code_faults().into_iter();
+        faults.map(Objection::CodeUnusable).collect()
     }
 
     pub(super) fn goal(&self) -> Option<Goal> {
         let (goal, asked) = self.requests.lock().goal?;
         (asked.elapsed() < GOAL_LIFETIME).then_some(goal)
+    }
+
+    pub(super) fn is_waived(&self, objection: &Objection) -> bool {
+        let requests = self.requests.lock();
+        requests.ignored.iter().any(|it| it == objection.code())
     }
 
     pub(super) fn refuse(&self, goal: Goal, refusal: Refusal) {
@@ -162,6 +191,7 @@ impl Context {
             requests.fast_until = Some(deadline);
             if let Some(goal) = goal {
                 requests.goal = Some((goal, Instant::now()));
+                requests.ignored.clone_from(&request.ignore);
                 requests.refused = None;
             }
         }
@@ -172,7 +202,7 @@ impl Context {
                 return Ok(Some(refusal));
             }
             let summary = self.summary(Phase::Standby(origin));
-            if goal.is_none() && (summary.cause.is_some() || !summary.positions.is_empty()) {
+            if goal.is_none() && (summary.cause.is_some() || self.read(|it| it.has_stepped)) {
                 let refusal = summary.blocker().map(Refusal::NotReady);
                 let mut positions = summary.positions.iter().zip(&request.positions);
                 if refusal.is_some() || positions.all(|(applied, wanted)| applied >= wanted) {
@@ -180,8 +210,13 @@ impl Context {
                 }
             }
             if Instant::now() >= deadline {
-                let applying = "it has not applied all of its source's events yet";
-                let cause = summary.cause.as_deref().unwrap_or(applying);
+                let waiting = match goal {
+                    Some(Goal::SourceLost) => {
+                        "it is watching for signs of life of its source, or copying the rest of the backup"
+                    }
+                    _ => "it has not applied all of its source's events yet",
+                };
+                let cause = summary.cause.as_deref().unwrap_or(waiting);
                 return Err(not_ready(format!("the standby is not promoted: {cause}")));
             }
             tokio::time::sleep(FAST_INTERVAL).await;

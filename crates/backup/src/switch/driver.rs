@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::calls::{CHANGE_TIMEOUT, for_shards, push_role};
 use super::context::{Context, FAST_INTERVAL, Goal, IDLE_INTERVAL, Progress};
 use super::monitor::{self, MonitorError};
+use super::objections::{self, Objection};
 use super::succession::{self, failing};
 use crate::follower::{Ending, FollowError, Follower, FollowerDeps};
 use crate::manifest::Manifest;
@@ -67,7 +68,7 @@ async fn drive(context: &Context) -> Promotion {
         if throttle.should_log("failing") {
             phalanx_base::warn!(%error, "the standby is failing; retrying");
         }
-        context.update(|it| it.error = Some(error.to_string()));
+        context.update(|it| it.error = Some(error));
         pause(context, FAILURE_PAUSE).await;
     }
 }
@@ -101,7 +102,8 @@ async fn follow(context: &Context, term: u64, phase: Phase) -> Result<(), Follow
                 Box::pin(end_without_source(context, origin, &mut follower)).await?
             }
             (None, _) => {
-                let planned = succession::planned(context, origin, &copied, &mut next_unseal_check);
+                let planned =
+                    succession::planned(context, origin, &follower, &mut next_unseal_check);
                 Box::pin(planned).await?.then_some(Ending::Sealed)
             }
         };
@@ -129,7 +131,7 @@ async fn leads(context: &Context, term: u64) -> bool {
 
 /// Copies the next records from the source's backup. Returns whether there were any to apply.
 async fn step(context: &Context, follower: &mut Follower) -> Result<bool, FollowError> {
-    let began_us = context.router.now().as_microsecond();
+    let heartbeats = context.read(|it| it.lag.heartbeats.clone());
     let overdue = async {
         while context.goal() != Some(Goal::SourceLost) {
             sleep(IDLE_INTERVAL).await;
@@ -142,9 +144,8 @@ async fn step(context: &Context, follower: &mut Follower) -> Result<bool, Follow
     };
     context.update(|it| {
         (it.copied, it.error, it.retrying_since) = (follower.copied(), None, None);
-        if !has_applied {
-            it.lag.empty_step_us = began_us;
-        }
+        it.has_stepped = true;
+        it.lag.advance(&heartbeats, &it.copied);
     });
     Ok(has_applied)
 }
@@ -156,28 +157,39 @@ async fn end_without_source(
     origin: Origin,
     follower: &mut Follower,
 ) -> Result<Option<Ending>, FollowError> {
-    let has_caught_up = follower.copied().has_caught_up;
-    let seal = match Box::pin(succession::unplanned(context, origin, has_caught_up)).await {
+    let seal = match Box::pin(succession::unplanned(context, origin, follower)).await {
         Ok(Some(seal)) => seal,
         Ok(None) => return Ok(Some(Ending::Lost)),
         Err(refusal) => {
-            context.refuse(Goal::SourceLost, refusal);
+            // A sealed source does not count as alive, so decide again if its seal was still to be copied.
+            let seals = follower.copied().seals;
+            if context.read(|it| it.is_owner) {
+                drain(context, follower).await?;
+            }
+            if follower.copied().seals == seals {
+                context.refuse(Goal::SourceLost, refusal);
+            }
             return Ok(None);
         }
     };
-    loop {
-        match step(context, follower).await {
-            Ok(true) => {}
-            Ok(false) | Err(FollowError::Failing(_)) => break,
-            Err(error) => return Err(error),
-        }
-    }
+    drain(context, follower).await?;
     Ok(Some(
         match succession::is_drained(&follower.copied(), seal) {
             true => Ending::Sealed,
             false => Ending::Lost,
         },
     ))
+}
+
+/// Copies all that can be read of the backup.
+async fn drain(context: &Context, follower: &mut Follower) -> Result<(), FollowError> {
+    loop {
+        match step(context, follower).await {
+            Ok(true) => {}
+            Ok(false) | Err(FollowError::Failing(_) | FollowError::Diverged(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// Initializes shard 0, then the other shards with the same `Origin`.
@@ -211,7 +223,7 @@ async fn new_origin(context: &Context) -> Result<Origin, MonitorError> {
     let store = &context.store;
     for source in Manifest::list(store).await? {
         let folder = SourceFolder::new(store, source);
-        if monitor::registered(context, &folder).await?.is_some() {
+        if objections::registered(context, &folder).await?.is_some() {
             let source_shards = Manifest::read(store, source).await?.shards;
             return Ok(Origin {
                 source,
@@ -220,7 +232,7 @@ async fn new_origin(context: &Context) -> Result<Origin, MonitorError> {
             });
         }
     }
-    Err(MonitorError::Unregistered)
+    Err(Objection::Unregistered.into())
 }
 
 /// Promotes all shards. Shard 0 comes last, because the driver runs only until shard 0 is promoted.

@@ -1,56 +1,82 @@
 //! Finds the time up to which a standby has all of its source's commits.
+//!
+//! Invariant: only a copied record, or a heartbeat whose position is copied, moves that time. Silence never does.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
+use phalanx_actors::format::phase::Origin;
+use tokio::time::Instant;
 
+use super::calls::for_shards;
+use super::context::Context;
+use crate::error::BackupError;
 use crate::follower::Copied;
 use crate::standbys::Shipped;
 
+/// The last heartbeat of each source shard. A source writes none until it has seen a standby's registration.
+pub(super) type Heartbeats = Vec<Option<Shipped>>;
+
+pub(super) async fn read_heartbeats(
+    context: &Context,
+    origin: Origin,
+) -> Result<Heartbeats, BackupError> {
+    let folder = context.folder(origin);
+    let read = for_shards(0..origin.source_shards, |shard| folder.shipped(shard)).await;
+    read.into_iter().collect()
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Lag {
-    /// The shipping progress that each source shard has reported. Empty until the store has been read.
-    pub(super) shipped: Vec<Option<Shipped>>,
-    /// The start time of the last poll of the source's backup that found no new records.
-    pub(super) empty_step_us: i64,
-    /// For each source shard, the time up to which the standby has all of its commits, or 0 if unknown.
-    current_us: Vec<i64>,
+    /// Empty until the store has been read.
+    pub(super) heartbeats: Heartbeats,
+    /// When `heartbeats` was first read as it is.
+    heard: Option<Instant>,
+    pub(super) has_seen_change: bool,
+    /// For each source shard, the time of the last heartbeat that the copy has reached, or 0.
+    reached_us: Vec<i64>,
 }
 
 impl Lag {
-    pub(super) fn advance(&mut self, copied: &Copied) {
-        self.current_us.resize(self.shipped.len(), 0);
-        let shards = self.current_us.iter_mut().zip(&self.shipped);
-        let applied = copied.positions.iter().zip(&copied.times_us);
-        for ((current_us, shipped), (position, record_us)) in shards.zip(applied) {
-            *current_us = match shipped {
-                // Do not take the maximum with the old value: one timestamp in the future would then hide all lag.
-                Some(shipped) if shipped.position == *position => shipped.time_us,
-                Some(shipped) if shipped.position < *position => shipped.time_us.max(*record_us),
-                // The source reports no progress: it runs an older release, or has not seen this standby's registration
-                // yet.
-                None if copied.has_caught_up => self.empty_step_us.max(*record_us),
-                _ => (*current_us).max(*record_us),
-            };
+    pub(super) fn hear(&mut self, heartbeats: Heartbeats) {
+        if heartbeats != self.heartbeats {
+            self.has_seen_change = self.heard.is_some();
+            (self.heartbeats, self.heard) = (heartbeats, Some(Instant::now()));
         }
     }
 
-    /// The time up to which the standby is known to have all of the source's commits. Unlike
-    /// [`Self::current_as_of_us`], this does not assume that a source which reports no progress is idle.
-    pub(super) fn complete_until(&self, copied: &Copied) -> Option<Timestamp> {
-        let applied = copied.positions.iter().zip(&copied.times_us).enumerate();
-        let times_us =
-            applied.map(
-                |(shard, (position, record_us))| match self.shipped.get(shard) {
-                    Some(Some(shipped)) if shipped.position <= *position => shipped.time_us,
-                    _ => *record_us,
-                },
-            );
-        Timestamp::from_microsecond(times_us.min().filter(|it| *it > 0)?).ok()
+    /// For how long these are known to have been the newest heartbeats.
+    pub(super) fn silence(&self, newest: &Heartbeats) -> Duration {
+        let heard = self.heard.filter(|_| *newest == self.heartbeats);
+        heard.map_or(Duration::ZERO, |it| it.elapsed())
     }
 
-    pub(super) fn current_as_of_us(&self) -> Option<i64> {
-        self.current_us.iter().copied().filter(|it| *it > 0).min()
+    /// Call this after a successful step of the copy, with heartbeats that were read before it. The step has then shown
+    /// that they belong to the copied history.
+    pub(super) fn advance(&mut self, heartbeats: &Heartbeats, copied: &Copied) {
+        self.reached_us.resize(copied.positions.len(), 0);
+        let shards = self.reached_us.iter_mut().zip(&copied.positions);
+        for ((reached_us, position), heartbeat) in shards.zip(heartbeats) {
+            // Do not take the maximum with the old value: one timestamp in the future would then hide all lag.
+            if let Some(heartbeat) = heartbeat.filter(|it| it.position <= *position) {
+                *reached_us = heartbeat.time_us;
+            }
+        }
+    }
+
+    /// `None` while nothing is known of some shard.
+    pub(super) fn complete_until_us(&self, copied: &Copied) -> Option<i64> {
+        let of_shard = |(shard, record_us): (usize, &i64)| {
+            let reached_us = self.reached_us.get(shard).copied().unwrap_or(0);
+            let heartbeat = self.heartbeats.get(shard).copied().flatten();
+            // A heartbeat after the last record overrules that record's time, which a wrong clock may have given.
+            match heartbeat.map(|it| (it.position, it.time_us)) {
+                Some(last) if last == (copied.positions[shard], reached_us) => reached_us,
+                _ => reached_us.max(*record_us),
+            }
+        };
+        let times_us = copied.times_us.iter().enumerate().map(of_shard);
+        times_us.min().filter(|it| *it > 0)
     }
 }
 
@@ -64,27 +90,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_idle_source_causes_no_lag_and_a_dead_one_does() {
-        let copied = Copied {
+    fn only_a_record_or_a_reached_heartbeat_shortens_the_lag() {
+        let mut copied = Copied {
             positions: vec![5],
             times_us: vec![10],
-            has_caught_up: true,
             ..Copied::default()
         };
         let mut lag = Lag::default();
-        let mut after = |shipped: Option<(u64, i64)>, empty_step_us| {
-            lag.shipped = vec![shipped.map(|(position, time_us)| Shipped { position, time_us })];
-            lag.empty_step_us = empty_step_us;
-            lag.advance(&copied);
-            lag.current_as_of_us()
+        let mut after = |heartbeat: Option<(u64, i64)>| {
+            let heartbeats = vec![heartbeat.map(|(position, time_us)| Shipped {
+                position,
+                time_us,
+                interval_s: None,
+            })];
+            lag.hear(heartbeats.clone());
+            lag.advance(&heartbeats, &copied);
+            lag.complete_until_us(&copied)
         };
-        assert_eq!(after(None, 20), Some(20));
-        assert_eq!(after(Some((5, 30)), 40), Some(30));
-        assert_eq!(after(Some((5, 30)), 50), Some(30), "a dead source");
-        assert_eq!(after(Some((6, 60)), 70), Some(30), "not applied yet");
-        assert_eq!(after(Some((5, 9000)), 80), Some(9000));
-        assert_eq!(after(Some((5, 85)), 90), Some(85), "a corrected clock");
-        assert_eq!(after(None, 95), Some(95));
-        assert_eq!(lag.complete_until(&copied).unwrap().as_microsecond(), 10);
+        assert_eq!(after(None), Some(10));
+        assert_eq!(after(Some((5, 30))), Some(30), "an idle source");
+        assert_eq!(after(Some((6, 60))), Some(30), "not applied yet");
+        assert_eq!(after(Some((5, 9000))), Some(9000));
+        assert_eq!(after(Some((5, 8))), Some(8), "a corrected clock");
+        assert_eq!(after(Some((5, 85))), Some(85));
+        assert_eq!(after(None), Some(85));
+
+        copied.positions.push(0);
+        copied.times_us.push(0);
+        assert_eq!(lag.complete_until_us(&copied), None, "an unknown shard");
     }
 }

@@ -16,6 +16,7 @@ mod driver;
 mod gauges;
 mod lag;
 mod monitor;
+mod objections;
 mod registration;
 mod role;
 mod source;
@@ -56,12 +57,13 @@ use self::calls::{
 use self::context::{Context, IDLE_INTERVAL};
 use self::lag::seconds_since;
 use self::monitor::MonitorError;
+pub use self::objections::WAIVABLE;
 pub use self::registration::{StandbyError, register};
 use self::role::RoleCache;
 pub use self::role::load_role;
 use self::source::{Source, seal_of};
 use crate::service::Backup;
-pub use crate::standbys::StandbyState;
+pub use crate::standbys::{FindingKind, StandbyState, SwitchFinding};
 use crate::store::Store;
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,6 +79,9 @@ const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 pub trait Host: Debug + Send + Sync {
     /// Whether all members have completed every purge that is in the cluster's logs.
     fn is_purged(&self) -> BoxFuture<'_, bool>;
+
+    /// The reasons why this node's code cannot serve the copied data.
+    fn code_faults(&self) -> Vec<String>;
 
     /// The reasons why this node's code or views are not ready for the standby to be promoted.
     fn blockers(&self) -> Vec<String>;
@@ -201,6 +206,7 @@ impl Switch {
             source_timeline: source_of(&summary.phase).or(promotion.map(|it| it.origin.source)),
             positions: summary.positions,
             blockers,
+            findings: summary.findings,
             source_lost: promotion.is_some_and(|it| it.predecessors.is_empty()),
             left_out: promotion.map(|it| it.left_out.clone()).unwrap_or_default(),
             seal,

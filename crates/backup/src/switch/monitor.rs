@@ -1,5 +1,5 @@
-//! Monitors a standby while it copies its source cluster. Measures the lag, checks the standby's registration and the
-//! source's timeline, and reports progress to the source.
+//! Monitors a standby while it copies its source cluster. Reads the source's heartbeats, looks for objections to a
+//! promotion, and reports progress to the source.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use phalanx_base::settings::StandbySettings;
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::time::{sleep, timeout};
 
-use super::calls::for_shards;
 use super::context::{Context, IDLE_INTERVAL};
+use super::lag;
+use super::objections::{self, Inspection, Objection};
 use crate::error::BackupError;
-use crate::manifest::Manifest;
-use crate::standbys::{CurrentSeal, Report, Shipped, SourceFolder, Standby};
+use crate::standbys::Report;
 
 const POLLS_PER_REPORT: u32 = 5;
 /// The longest time between reports. It is well below the time after which the source considers a silent standby
@@ -29,26 +29,8 @@ pub(super) enum MonitorError {
     Store(#[from] BackupError),
     #[error("the store in standby.from is not responding")]
     Stalled,
-    #[error(
-        "the source's backup has no registration of this standby; check standby.from and standby.name. If the \
-         standby was removed with `phalanx standby forget`, empty its data directories and start it again"
-    )]
-    Unregistered,
-    #[error(
-        "another standby owns the name `{0}`. Empty this standby's data directories, and start it with another \
-         standby.name. If the other standby is gone, you can run `phalanx standby forget {0}` and reuse the name"
-    )]
-    NameTaken(String),
-    #[error(
-        "the source has another successor: the standby with timeline {0} has taken over from it. Start a new \
-         standby that follows the successor"
-    )]
-    Succeeded(u64),
-    #[error(
-        "timeline {0} has begun in the source's backup, so the source may have been restored or recovered. Start \
-         a new standby with standby.timeline set to that timeline, or delete the timeline if it is unused"
-    )]
-    NewTimeline(u64),
+    #[error(transparent)]
+    Objection(#[from] Objection),
     #[error(
         "shard {0} is not a standby shard: a standby must start from empty nodes that all have [standby]. Remove \
          that section, or start with empty data directories"
@@ -90,12 +72,9 @@ fn report_interval(context: &Context) -> Duration {
 async fn keep_reading_lag(context: &Context) {
     loop {
         let origin = wait_until_driver(context).await;
-        let folder = context.folder(origin);
-        let read = for_shards(0..origin.source_shards, |shard| folder.shipped(shard)).await;
-        let read: Result<Vec<Option<Shipped>>, BackupError> = read.into_iter().collect();
-        // A read error can be ignored: `shipped` then keeps its old values, so the reported lag grows.
-        if let Ok(shipped) = read {
-            context.update(|it| it.lag.shipped = shipped);
+        // A read error can be ignored: the old heartbeats then stay, so the reported lag grows.
+        if let Ok(heartbeats) = lag::read_heartbeats(context, origin).await {
+            context.update(|it| it.lag.hear(heartbeats));
         }
         sleep(context.poll_interval()).await;
     }
@@ -145,33 +124,28 @@ async fn keep_reporting(context: &Context) {
     }
 }
 
-/// Reads this standby's registration from the source cluster's backup folder.
-pub(super) async fn registered(
-    context: &Context,
-    folder: &SourceFolder,
-) -> Result<Option<Standby>, BackupError> {
-    let standby = folder.standby(&context.settings.name).await?;
-    Ok(standby.filter(|it| it.registration.timeline == context.timeline.start()))
-}
-
 async fn report(context: &Context, origin: Origin) -> Result<(), MonitorError> {
-    let (folder, name) = (context.folder(origin), &context.settings.name);
-    let standby = registered(context, &folder).await?;
-    let is_owner = standby.is_some() && folder.claim(name, origin.instance).await?;
-    if context.read(|it| it.is_owner) != is_owner {
-        context.update(|it| it.is_owner = is_owner);
+    let Inspection {
+        standby,
+        seal,
+        objections,
+    } = objections::inspect(context, origin).await?;
+    let first = objections.first().cloned();
+    let is_owner = standby.is_some();
+    let has_won = is_owner && seal.successor == Some(context.as_successor(origin));
+    if has_won || context.read(|it| it.is_owner) != is_owner {
         context.wake.notify_one();
     }
-    let standby = standby.ok_or(MonitorError::Unregistered)?;
-    if !is_owner {
-        return Err(MonitorError::NameTaken(name.clone()));
-    }
-    let checked = Box::pin(check_source(context, origin, &standby)).await;
-    let mut summary = context.summary(Phase::Standby(origin));
-    summary.cause = match &checked {
-        Ok(()) => context.read(|it| it.error.clone()),
-        Err(monitor_error) => Some(monitor_error.to_string()),
+    context.update(|it| {
+        (it.is_owner, it.objections) = (is_owner, objections);
+        it.won_seal = has_won.then_some(seal.number).or(it.won_seal);
+        it.monitor_error = first.as_ref().map(ToString::to_string);
+    });
+    let checked = first.map_or(Ok(()), |it| Err(it.into()));
+    let Some(standby) = standby else {
+        return checked;
     };
+    let summary = context.summary(Phase::Standby(origin));
     // Never report less purge progress than an earlier leader did.
     let mut purged = context.read(|it| it.purged.clone());
     purged.resize(origin.source_shards as usize, 0);
@@ -185,35 +159,11 @@ async fn report(context: &Context, origin: Origin) -> Result<(), MonitorError> {
         time: context.router.now(),
         current_as_of_us: summary.current_as_of_us,
         purged,
+        findings: summary.findings,
     };
     if is_driver(context) {
-        folder.report(name, &report).await?;
+        let folder = context.folder(origin);
+        folder.report(&standby.name, &report).await?;
     }
     checked
-}
-
-/// Fails if the source was restored or recovered into a new timeline, or if another standby has taken over from it.
-async fn check_source(
-    context: &Context,
-    origin: Origin,
-    standby: &Standby,
-) -> Result<(), MonitorError> {
-    let CurrentSeal { number, successor } = context.folder(origin).current_seal().await?;
-    if let Some(successor) = successor {
-        if successor != context.as_successor(origin) {
-            return Err(MonitorError::Succeeded(successor.timeline));
-        }
-        context.update(|it| it.won_seal = Some(number));
-        context.wake.notify_one();
-    }
-    let registration = standby.registration;
-    for timeline in Manifest::list(&context.store).await? {
-        if ![origin.source, registration.timeline].contains(&timeline)
-            && let Ok(manifest) = Manifest::read(&context.store, timeline).await
-            && manifest.started > Some(registration.time)
-        {
-            return Err(MonitorError::NewTimeline(timeline));
-        }
-    }
-    Ok(())
 }

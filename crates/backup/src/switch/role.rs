@@ -5,7 +5,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use jiff::Timestamp;
 use phalanx_actors::format::phase::Phase;
 use phalanx_actors::request::Failure;
 use phalanx_base::timeline::{ClusterRole, Mode, Timeline};
@@ -35,7 +34,6 @@ pub fn load_role(data_dir: &Path, timeline: &Timeline, may_be_standby: bool) {
         Ok(saved) if saved.timeline == timeline.start() => timeline.set_role(saved.role),
         _ if may_be_standby => timeline.set_role(ClusterRole {
             mode: Mode::Standby,
-            current_as_of_us: Timestamp::now().as_microsecond(),
             ..ClusterRole::default()
         }),
         _ => {}

@@ -215,7 +215,8 @@ impl Source {
         let (current, standbys) = Box::pin(join(folder.current_seal(), folder.standbys())).await;
         let current = current.map(|it| *self.current.lock() = Some(it));
         let standbys = standbys.map(|it| {
-            self.backup.set_has_standbys(!it.is_empty());
+            // A source with a successor writes no heartbeats, so that its other standbys see their lag grow.
+            (self.backup).set_has_standbys(!it.is_empty() && self.successor().is_none());
             *self.standbys.lock() = it;
         });
         // Log only damaged objects. The tasks that upload the backup already report store outages.
@@ -335,6 +336,7 @@ fn describe(standby: &Standby, now: Timestamp) -> Registered {
         timeline: standby.registration.timeline,
         state,
         cause: report.and_then(|it| it.cause.clone()),
+        findings: report.map(|it| it.findings.clone()).unwrap_or_default(),
         lag_seconds: current_us.map(|it| seconds_since(it, now)),
         silent_seconds: seconds_since(heard.as_microsecond(), now),
     }

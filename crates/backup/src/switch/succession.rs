@@ -15,10 +15,10 @@ use super::TICK_INTERVAL;
 use super::api::Refusal;
 use super::calls::FIRST_COPY;
 use super::context::{Context, Goal};
-use super::monitor::{self, MonitorError};
+use super::monitor::MonitorError;
+use super::objections::{self, Inspection, Objection, WAIVABLE};
 use crate::error::BackupError;
-use crate::follower::{Copied, FollowError};
-use crate::manifest::Manifest;
+use crate::follower::{Copied, FollowError, Follower};
 use crate::standbys::{CurrentSeal, Report, StandbyState, Successor};
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,9 +38,10 @@ pub(super) fn is_drained(copied: &Copied, seal: u64) -> bool {
 pub(super) async fn planned(
     context: &Context,
     origin: Origin,
-    copied: &Copied,
+    follower: &Follower,
     next_unseal_check: &mut Instant,
 ) -> Result<bool, FollowError> {
+    let copied = &follower.copied();
     // If the backup store already names this standby as the successor, the source cluster can never resume serving. So
     // promote the standby without waiting for a request.
     if context.read(|it| it.won_seal.is_some_and(|seal| is_drained(copied, seal))) {
@@ -51,6 +52,16 @@ pub(super) async fn planned(
     };
     let (folder, me) = (context.folder(origin), context.as_successor(origin));
     let has_seal = is_drained(copied, seal);
+    let mut objections = match has_seal {
+        true => inspect(context, origin, follower).await?.objections,
+        false => context.known_objections(),
+    };
+    // Another successor has a refusal of its own, below.
+    objections.retain(|it| !matches!(it, Objection::Succeeded(_)));
+    if let Some(refusal) = objection_refusal(&objections, false) {
+        context.refuse(Goal::Seal(seal), refusal);
+        return Ok(false);
+    }
     let current = if has_seal {
         crash_point!("switch::drained");
         in_time(Box::pin(folder.succeed(seal, &me))).await
@@ -77,23 +88,77 @@ fn refusal(current: CurrentSeal, seal: u64, me: &Successor) -> Option<Refusal> {
     }
 }
 
+/// The refusal that lists these objections, if there are any.
+fn objection_refusal(objections: &[Objection], may_waive: bool) -> Option<Refusal> {
+    let describe = |it: &Objection| match may_waive && WAIVABLE.contains(&it.code()) {
+        true => format!("{it} (`--ignore {}` waives this objection)", it.code()),
+        false => it.to_string(),
+    };
+    let lines: Vec<String> = objections.iter().map(describe).collect();
+    (!lines.is_empty()).then(|| Refusal::NotReady(lines.join("; ")))
+}
+
+async fn inspect(
+    context: &Context,
+    origin: Origin,
+    follower: &Follower,
+) -> Result<Inspection, FollowError> {
+    let inspection = Box::pin(objections::inspect_with_history(context, origin, follower));
+    let stalled = |_| Err(failing(MonitorError::Stalled));
+    (timeout(STORE_TIMEOUT, inspection).await).unwrap_or_else(stalled)
+}
+
+/// Refuses to replace a source that is said to be lost if there is an objection that the request does not waive.
+/// Returns whether the backup is within reach and has this standby's registration.
+async fn check_loss(
+    context: &Context,
+    origin: Origin,
+    follower: &Follower,
+) -> Result<bool, Refusal> {
+    let check = |mut objections: Vec<Objection>| {
+        objections.retain(|it| !context.is_waived(it));
+        objection_refusal(&objections, true).map_or(Ok(()), Err)
+    };
+    let found = match inspect(context, origin, follower).await {
+        Ok(found) => found,
+        Err(error) => {
+            phalanx_base::warn!(%error, "failed to read the source's backup; if the promotion goes on, keep the source stopped");
+            check([context.known_objections(), context.code_objections()].concat())?;
+            return Ok(false);
+        }
+    };
+    let is_registered = found.standby.is_some();
+    if is_registered && found.seal.successor.is_some() {
+        // The succession is decided, for this standby or against it.
+        return Ok(true);
+    }
+    check([found.objections, context.code_objections()].concat())?;
+    if is_registered
+        && !context.is_waived(&Objection::SourceAlive)
+        && !is_drained(&follower.copied(), found.seal.number)
+        && Box::pin(objections::is_source_alive(context, origin)).await
+    {
+        check(vec![Objection::SourceAlive])?;
+    }
+    Ok(is_registered)
+}
+
 /// Takes over from a source cluster that was lost. Returns the seal number under which the backup records the
-/// takeover, or `None` if recording it failed.
+/// takeover, or `None` if it is not recorded. A folder without this standby's registration may be a stranger's, so
+/// nothing is written there.
 pub(super) async fn unplanned(
     context: &Context,
     origin: Origin,
-    has_caught_up: bool,
+    follower: &Follower,
 ) -> Result<Option<u64>, Refusal> {
-    if !has_caught_up {
+    if !follower.copied().has_caught_up {
         return Err(Refusal::NotReady(FIRST_COPY.to_owned()));
     }
+    if !Box::pin(check_loss(context, origin, follower)).await? {
+        return Ok(None);
+    }
     let (folder, me) = (context.folder(origin), context.as_successor(origin));
-    let named = async {
-        // Check that the backup is still there. If the store was emptied or unmounted, the source would not see that
-        // this standby has taken over, and would keep serving.
-        Manifest::read(&folder.store, folder.timeline).await?;
-        folder.take_over(&me).await
-    };
+    let named = folder.take_over(&me);
     let current = match in_time(Box::pin(named)).await {
         Ok(current) => current,
         Err(error) => {
@@ -132,7 +197,7 @@ async fn try_announce(context: &Context, promotion: &Promotion) -> Result<bool, 
     let folder = context.folder(promotion.origin);
     // If this standby is no longer registered in the source's backup folder, the folder was deleted or reused by
     // another cluster. If the source was sealed, there is nothing more to do. If it was lost, keep trying.
-    let Some(standby) = monitor::registered(context, &folder).await? else {
+    let Some(standby) = objections::registered(context, &folder).await? else {
         return Ok(!promotion.predecessors.is_empty());
     };
     let me = context.as_successor(promotion.origin);
@@ -150,6 +215,7 @@ async fn try_announce(context: &Context, promotion: &Promotion) -> Result<bool, 
         time: context.router.now(),
         current_as_of_us: None,
         purged: standby.report.map(|it| it.purged).unwrap_or_default(),
+        findings: Vec::new(),
     };
     folder.report(&me.name, &report).await?;
     Ok(true)

@@ -289,8 +289,8 @@ codes! {
         "`rejection` says why. `backup-off`, `backup-failing`: the source has no working backup. \
          `unknown-standby`: no such standby is registered in the source's backup. `old-member`: a member of the \
          source runs an earlier release. `has-successor`: a standby has already taken over. `not-a-standby`: this \
-         cluster is not a standby. `standby-not-ready`: the standby lacks events, replicas or views. `unsealed`: \
-         the switch was cancelled at the source."
+         cluster is not a standby. `standby-not-ready`: the standby lacks events, replicas or views, or there is \
+         an objection to its promotion. `unsealed`: the switch was cancelled at the source."
         "Remove the cause that `detail` names, and repeat the step. GET /v1/standby shows the state of either \
          cluster.";
     ErasureRefused "erasure-refused" CONFLICT false NotApplied

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use phalanx_backup::switch::{
-    PromoteRequest, Seal, SealRequest, Switch, SwitchError, SwitchStatus,
+    PromoteRequest, Seal, SealRequest, Switch, SwitchError, SwitchStatus, WAIVABLE,
 };
 
 use crate::api::Endpoint;
@@ -129,6 +129,11 @@ fn validate(request: &PromoteRequest) -> Result<(), Problem> {
         )
     } else if request.seal == Some(0) {
         ("/seal", "`seal` must be at least 1")
+    } else if !request.ignore.is_empty() && !request.source_lost {
+        ("/ignore", "`ignore` needs `source_lost`")
+    } else if (request.ignore.iter()).any(|it| !WAIVABLE.contains(&it.as_str())) {
+        let detail = format!("`ignore` takes only {}", WAIVABLE.join(", "));
+        return Err(Problem::new(Code::MalformedBody, detail).with("pointer", "/ignore"));
     } else {
         return Ok(());
     };

@@ -1,0 +1,207 @@
+//! Steps of an operator after which a promotion would give a wrong result, and the objections that refuse it.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use harness::backup::{Ran, point, restore};
+use harness::http::Request;
+use harness::inbox::amounts;
+use harness::standby::{Site, promote};
+use harness::{build, client, tools};
+use serde_json::Value;
+
+use super::{balance, fund};
+
+fn take_over(standby: &Site, ignored: &[&str]) -> Ran {
+    let mut arguments = vec!["standby", "promote", "--source-lost", "--timeout", "90s"];
+    arguments.extend(ignored.iter().flat_map(|code| ["--ignore", code]));
+    standby.cli(&arguments)
+}
+
+fn has_finding(status: &Value, code: &str) -> bool {
+    let mut findings = status["findings"].as_array().into_iter().flatten();
+    findings.any(|it| it["code"] == code && it["kind"] == "objection")
+}
+
+fn replace(directory: &Path, by: &Path) {
+    fs::remove_dir_all(directory).unwrap();
+    fs::rename(by, directory).unwrap();
+}
+
+#[test]
+fn a_live_source_is_replaced_only_with_a_waiver() {
+    let source = Site::source(1);
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    take_over(&standby, &[]).fails(1, "--ignore source-alive");
+    take_over(&standby, &["diverged"]).fails(1, "--ignore source-alive");
+    take_over(&standby, &["everything"]).fails(2, "source-alive");
+    for body in [
+        r#"{"source_lost": true, "ignore": ["has-successor"]}"#,
+        r#"{"seal": 1, "ignore": ["diverged"]}"#,
+    ] {
+        let refused = standby.send(&Request::post("/v1/standby/promote", body));
+        assert_eq!(refused.json()["pointer"], "/ignore", "{}", refused.text());
+    }
+    source.ok(&client::deposit("a", 2));
+    standby.wait_for("/v1/views/accounts/a", "/balance_cents", 7);
+
+    take_over(&standby, &["source-alive"]).ok();
+    source.wait_for("/v1/views/accounts/a", "/code", "sealed");
+}
+
+#[test]
+fn a_sealed_source_does_not_count_as_alive() {
+    let source = Site::source(1);
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    source.seal_for(&standby);
+    take_over(&standby, &[]).ok();
+    assert_eq!(standby.get("/v1/standby")["source_lost"], false);
+}
+
+#[test]
+fn a_forgotten_standby_needs_a_waiver_and_does_not_seal_the_source() {
+    let source = Site::source(1);
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    source.cli(&["standby", "forget", "standby"]).ok();
+    take_over(&standby, &[]).fails(1, "--ignore unregistered");
+    take_over(&standby, &["unregistered"]).ok();
+    assert!(source.get("/v1/standby")["successor"].is_null());
+    source.ok(&client::deposit("a", 2));
+}
+
+#[test]
+fn a_standby_does_not_replace_a_source_that_was_restored_and_then_lost() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    point(&mut source.http(), "good");
+    source.ok(&client::deposit("a", 1000));
+    let standby = source.standby(1);
+    standby.catch_up_with(&source);
+    source.kill();
+    let setup = &source.cluster.setups[0];
+    fs::remove_dir_all(&setup.data_dir).unwrap();
+    restore(setup, &source.store_url(), &["--point", "good"]).ok();
+    let mut source = source.serving();
+    point(&mut source.http(), "restored");
+    source.kill();
+    take_over(&standby, &[]).fails(1, "--ignore source-restored");
+    standby.assert_unavailable(&client::deposit("a", 1), "standby");
+}
+
+/// The source's new history has records and segments at the same positions as the one that the standby has copied.
+#[test]
+fn a_standby_copies_nothing_more_from_a_source_that_is_put_back_from_a_snapshot() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 1);
+    let mut standby = source.standby(2);
+    standby.catch_up_with(&source);
+    standby.kill();
+    source.kill();
+    let disk = [source.cluster.setups[0].data_dir.clone(), source.store()];
+    for path in &disk {
+        let snapshot = path.with_extension("snapshot");
+        tools::run(Command::new("cp").arg("-a").arg(path).arg(snapshot));
+    }
+    let mut source = source.serving();
+    source.ok(&client::deposit("a", 1000));
+    let mut standby = standby.following();
+    standby.catch_up_with(&source);
+    standby.kill();
+    source.kill();
+    for path in &disk {
+        replace(path, &path.with_extension("snapshot"));
+    }
+    let mut source = source.serving();
+    for (amount, name) in [(2, "first"), (3, "second")] {
+        source.ok(&client::deposit("a", amount));
+        point(&mut source.http(), name);
+    }
+
+    standby.restart();
+    standby.status_when(|it| it["state"] == "failing" && has_finding(it, "diverged"));
+    source.status_when(|it| has_finding(&it["standbys"][0], "diverged"));
+    for site in [&source, &standby] {
+        (site.cli(&["standby", "status"])).fails(3, "objection `diverged`");
+    }
+    promote(standby.address(), source.address()).fails(1, "different histories");
+    assert_eq!(balance(&source, "a"), 6);
+    source.kill();
+    take_over(&standby, &[]).fails(1, "--ignore diverged");
+    take_over(&standby, &["diverged"]).fails(3, "held another history");
+    assert_eq!(amounts(&mut standby.http(), "a"), [1, 1000]);
+}
+
+#[test]
+fn a_standby_rescues_a_deleted_source_and_leaves_the_stranger_in_its_folder_alone() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    let mut standby = source.standby(1);
+    standby.catch_up_with(&source);
+    standby.kill();
+    source.kill();
+    fs::remove_dir_all(&source.cluster.setups[0].data_dir).unwrap();
+    fs::remove_dir_all(source.store().join("timeline-0")).unwrap();
+    let stranger = source.serving();
+    fund(&stranger, "a", 70);
+    point(&mut stranger.http(), "founded");
+    stranger.ok(&client::deposit("a", 800));
+    point(&mut stranger.http(), "used");
+
+    standby.restart();
+    standby.status_when(|it| has_finding(it, "unregistered"));
+    take_over(&standby, &["unregistered"]).fails(1, "--ignore diverged");
+    take_over(&standby, &["unregistered", "diverged"]).fails(3, "held another history");
+    assert_eq!(amounts(&mut standby.http(), "a"), [5]);
+    assert!(stranger.get("/v1/standby")["successor"].is_null());
+}
+
+#[test]
+fn a_standby_behind_a_copy_of_the_backup_does_not_take_its_silence_for_idleness() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    point(&mut source.http(), "copied");
+    source
+        .cluster
+        .node(1)
+        .let_run(std::time::Duration::from_secs(2));
+    // No source writes to this backup any more.
+    source.kill();
+    let standby = source.standby(1);
+    let status = standby.get("/v1/standby");
+    assert!(status["lag_seconds"].as_f64() >= Some(2.0), "{status}");
+    let bounded = Request::get("/v1/views/accounts/a").header("Phalanx-Max-Lag", "1s");
+    assert_eq!(standby.http().send_once(&bounded).code(), "view-behind");
+
+    // An idle source causes little lag.
+    source.restart();
+    standby.status_when(|it| it["lag_seconds"].as_f64().is_some_and(|it| it < 1.0));
+}
+
+#[test]
+#[ignore = "needs PHALANX_RELEASE_0_5, a build of that release"]
+fn a_standby_takes_over_from_a_source_of_release_0_5_in_both_ways() {
+    let release = build::named_by("PHALANX_RELEASE_0_5").expect("PHALANX_RELEASE_0_5");
+    for is_planned in [true, false] {
+        let source = Site::new(1, 2).with(|setup| setup.built_as(&release));
+        let mut source = source.serving();
+        fund(&source, "a", 5);
+        let standby = source.standby(4);
+        source.ok(&client::deposit("a", 2));
+        take_over(&standby, &[]).fails(1, "--ignore source-alive");
+        if is_planned {
+            standby.take_over_from(&source);
+        } else {
+            point(&mut source.http(), "last");
+            source.kill();
+            take_over(&standby, &[]).ok();
+            source.restart();
+        }
+        source.wait_for("/v1/views/accounts/a", "/code", "sealed");
+        standby.ok(&client::deposit("a", 1).key("after"));
+        assert_eq!(amounts(&mut standby.http(), "a"), [5, 2, 1]);
+    }
+}
