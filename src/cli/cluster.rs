@@ -61,7 +61,7 @@ enum Command {
     /// Let a drained member lead shards again
     Undrain(leaders::Undrain),
     /// Cancel a switch to a standby: let the sealed cluster serve again, unless the standby has taken over
-    Unseal(standby::Target),
+    Unseal(standby::Unseal),
     /// Transfer a shard's leadership to another member
     Transfer(leaders::Transfer),
     /// Start three local nodes, send commands, kill a leader, continue, and stop them
@@ -92,7 +92,7 @@ impl Arguments {
             Command::Leave(arguments) => arguments.run(),
             Command::Drain(arguments) => arguments.run(),
             Command::Undrain(arguments) => arguments.run(),
-            Command::Unseal(target) => target.unseal(),
+            Command::Unseal(arguments) => arguments.run(),
             Command::Transfer(arguments) => arguments.run(),
             Command::Tour(arguments) => arguments.run(),
         }

@@ -35,11 +35,12 @@ pub(super) struct Prepared {
 }
 
 /// Opens the timeline and loads the cluster's role. If this node is bootstrapping a standby cluster, it first
-/// registers that standby in the source cluster's backup.
+/// registers that standby in the source cluster's backup. A node with data looks for its cluster's successor.
 pub(super) async fn prepare(
     settings: &Settings,
     standby: &StandbySettings,
     journal: &Journal,
+    backup_store: Option<&Store>,
 ) -> Result<Prepared, NodeFailure> {
     let data_dir = &settings.node.data_dir;
     let source_store = Store::configured(&standby.store()).map_err(StandbyError::Store)?;
@@ -57,6 +58,16 @@ pub(super) async fn prepare(
     }
     let may_be_standby = standby.is_on() && (is_blank || timeline.start() >= STANDBY_GAP);
     switch::load_role(data_dir, &timeline, may_be_standby);
+    if !is_blank {
+        let followed = source_store.as_ref();
+        Box::pin(switch::look_for_successor(
+            backup_store,
+            followed,
+            &timeline,
+            journal,
+        ))
+        .await;
+    }
     Ok(Prepared {
         timeline,
         source_store,

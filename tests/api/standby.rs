@@ -8,6 +8,7 @@ mod erasure;
 mod following;
 mod lost;
 mod objections;
+mod retirement;
 mod seals;
 mod shared_rows;
 

@@ -95,6 +95,7 @@ pub struct Services {
     pub(crate) max_effects: AtomicUsize,
     pub(crate) restricts_replays: AtomicBool,
     is_standby: Arc<AtomicBool>,
+    has_successor: bool,
 }
 
 impl Services {
@@ -148,6 +149,7 @@ impl Services {
             max_effects: AtomicUsize::new(usize::MAX),
             restricts_replays: AtomicBool::new(false),
             is_standby: Arc::default(),
+            has_successor: false,
         }
     }
 
@@ -164,6 +166,14 @@ impl Services {
     #[must_use]
     pub fn with_standby(mut self, is_standby: Arc<AtomicBool>) -> Self {
         self.is_standby = is_standby;
+        self
+    }
+
+    /// Sets whether a shard acts as sealed although its log says that it serves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_successor(mut self, has_successor: bool) -> Self {
+        self.has_successor = has_successor;
         self
     }
 

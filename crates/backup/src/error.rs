@@ -66,6 +66,8 @@ pub enum BackupError {
     Leader { shard: u32, reason: String },
     #[error("there is no backup in {url}")]
     Empty { url: String },
+    #[error("{url} does not have this cluster's backup, and a sealed cluster begins no new one")]
+    Sealed { url: String },
     #[error("the backup has no timeline {timeline}; it has {}", list(known))]
     UnknownTimeline { timeline: u64, known: Vec<String> },
     #[error("the backup has no restore point `{name}`; it has {}", list(known))]

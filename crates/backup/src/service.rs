@@ -44,6 +44,7 @@ use self::slot::Slot;
 use self::used_directory::UsedDirectory;
 use self::worker::Worker;
 use super::error::BackupError;
+use super::manifest::Manifest;
 use super::objects::Point;
 use super::standbys::SourceFolder;
 use super::status::{Lag, ShardStatus, State, Status};
@@ -150,6 +151,20 @@ impl Backup {
         match self.worker() {
             Some(worker) => worker.store.check_writable().await,
             None => Ok(()),
+        }
+    }
+
+    /// Whether the store has a backup of this cluster, as opposed to none or another cluster's.
+    pub(crate) async fn is_own(&self) -> Result<bool, BackupError> {
+        let (Some(worker), Some(slot)) = (self.active_worker(), self.slots.first()) else {
+            return Ok(false);
+        };
+        if !(worker.store.exists(&Manifest::name(self.timeline.start()))).await? {
+            return Ok(false);
+        }
+        match Box::pin(worker.check_other_shards(slot)).await {
+            Err(BackupError::Foreign { .. }) => Ok(false),
+            checked => checked.map(|()| true),
         }
     }
 
@@ -278,6 +293,7 @@ impl Backup {
         // If the shard is sealed, a standby is waiting for the record that sealed it. Wait until the feed has that
         // record, so that the first upload includes it.
         let head = slot.committed();
+        slot.is_sealed.store(!phase.is_serving(), Ordering::Relaxed);
         if !phase.is_serving() && slot.feed.committed_position(shard) < head {
             slot.feed.wait_committed(shard, head - 1).await;
         }

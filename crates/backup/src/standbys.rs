@@ -24,6 +24,10 @@ use crate::error::BackupError;
 use crate::objects::{self, TIMELINE_PREFIX};
 use crate::store::Store;
 
+/// A source that has seen its successor adds this to the number of its seal. An unseal lifts only the seals up to its
+/// own number, so no release lifts that one.
+pub(crate) const RETIRED: u64 = 1 << 40;
+
 const REGISTRATION: &str = "registration";
 const OWNER: &str = "owner";
 const REPORT: &str = "report";

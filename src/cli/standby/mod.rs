@@ -48,12 +48,31 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Target {
+struct Target {
     #[arg(from_global)]
     url: String,
     /// Print the node's response as JSON
     #[arg(long)]
     json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Unseal {
+    /// Unseal although the backup is gone, and cannot show whether a standby has taken over; make sure that none serves
+    #[arg(long)]
+    standby_lost: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Unseal {
+    pub(super) fn run(&self) -> ExitCode {
+        let target = &self.target;
+        match Node::new(&target.url).unseal(self.standby_lost) {
+            Ok(found) => target.print(&found, "done: the cluster is unsealed\n", false),
+            Err(error) => target.refused(&target.url, &error),
+        }
+    }
 }
 
 impl Arguments {
@@ -86,13 +105,6 @@ impl Target {
         }
         match Node::new(&self.url).forget(name) {
             Ok(found) => self.print(&found, &format!("the standby {name} is forgotten\n"), false),
-            Err(error) => self.refused(&self.url, &error),
-        }
-    }
-
-    pub(super) fn unseal(&self) -> ExitCode {
-        match Node::new(&self.url).unseal() {
-            Ok(found) => self.print(&found, "done: the cluster is unsealed\n", false),
             Err(error) => self.refused(&self.url, &error),
         }
     }

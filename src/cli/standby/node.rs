@@ -59,8 +59,12 @@ impl<'a> Node<'a> {
         self.post("/v1/cluster/seal", &json!(request))
     }
 
-    pub(super) fn unseal(&self) -> Result<SwitchStatus, RequestError> {
-        self.post("/v1/cluster/unseal", &json!({}))
+    pub(super) fn unseal(&self, is_standby_lost: bool) -> Result<SwitchStatus, RequestError> {
+        let path = match is_standby_lost {
+            true => "/v1/cluster/unseal?standby_lost=true",
+            false => "/v1/cluster/unseal",
+        };
+        self.post(path, &json!({}))
     }
 
     pub(super) fn promote(&self, request: &PromoteRequest) -> Result<SwitchStatus, RequestError> {

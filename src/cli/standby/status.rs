@@ -36,7 +36,9 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
     text += &lines("not ready for a switch", &status.blockers);
     text += &findings("", &status.findings);
     text += &lines("left out", &status.left_out);
-    if let Some(seal) = status.seal {
+    if status.retired {
+        text += "this cluster is sealed for good, because a standby has taken over\n";
+    } else if let Some(seal) = status.seal {
         text += &format!(
             "this cluster is sealed (seal {seal}): it serves no clients, so that a standby can take \
             over\n"

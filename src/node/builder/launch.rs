@@ -237,7 +237,13 @@ impl<'a> Launch<'a> {
             timeline,
             source_store,
             may_be_standby,
-        } = Box::pin(standby::prepare(settings, &extra.standby, &journal)).await?;
+        } = Box::pin(standby::prepare(
+            settings,
+            &extra.standby,
+            &journal,
+            backup_store,
+        ))
+        .await?;
         let has_own_shapes = is_alone && !may_be_standby;
         let shapes = ShapeCheck::begin(settings, types.shapes(), &journal, has_own_shapes)?;
         if !is_alone {

@@ -40,6 +40,16 @@ const PROMOTIONS: &[&[Action]] = &[
     &[Action::Kill, Action::TakeOver],
     &[Action::Kill, Action::TakeOverAnyway],
 ];
+/// A source that is restored, founded again or rolled back with its backup is left out: nothing tells it of a successor.
+const AFTER_PROMOTION: &[Action] = &[
+    Action::Start,
+    Action::Start,
+    Action::Kill,
+    Action::StartStandby,
+    Action::DeleteBackup,
+    Action::ChangeUrl,
+    Action::Unseal,
+];
 
 fn run(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
@@ -54,6 +64,13 @@ fn run(seed: u64) {
         for action in *PROMOTIONS.choose(&mut random).expect("a promotion") {
             world.act(*action);
         }
+    }
+    if world.is_promoted() {
+        for _ in 0..4 {
+            world.act(*AFTER_PROMOTION.choose(&mut random).expect("an action"));
+        }
+        world.act(Action::Start);
+        world.act(Action::Unseal);
     }
 }
 

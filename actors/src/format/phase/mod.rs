@@ -211,7 +211,11 @@ pub fn phase_of(record: &Record) -> Result<Option<Phase>, CodecError> {
     Ok(Some(phase))
 }
 
-pub(crate) fn mark_of(record: &Record) -> Result<Mark, CodecError> {
+/// The `Mark` in a record of [`PHASE_TYPE`].
+///
+/// # Errors
+/// When the record is damaged, or is no mark.
+pub fn mark_of(record: &Record) -> Result<Mark, CodecError> {
     let PhaseEvent::Marked { content } = event_of(record)? else {
         return Err(CodecError::decoding("not a standby progress record"));
     };

@@ -46,6 +46,13 @@ impl TermPhase {
             }
             None => Phase::default(),
         };
+        let current = match current {
+            Phase::Serving { seal, promotion } if services.has_successor => Phase::Sealed {
+                seal: seal + 1,
+                promotion,
+            },
+            other => other,
+        };
         let sequence = record.map_or(0, |it| it.first_sequence);
         Ok(Self { current, sequence })
     }

@@ -19,6 +19,7 @@ use super::mark::{Move, Seal, State};
 use super::plan::Plan;
 use crate::cut::visible_events;
 use crate::rewrite::{self, Placement};
+use crate::standbys::RETIRED;
 
 #[derive(Debug)]
 pub(super) struct Batch {
@@ -195,7 +196,12 @@ impl Batch {
         };
         let position = record.last_position();
         self.state.seal = match phase {
-            Phase::Sealed { seal: number, .. } => Some(Seal { number, position }),
+            Phase::Sealed { seal, .. } => {
+                // A source that retires repeats its seal.
+                let number = seal % RETIRED;
+                let earlier = self.state.seal.filter(|it| it.number == number);
+                earlier.or(Some(Seal { number, position }))
+            }
             _ => None,
         };
         if let Some(promotion) = phase.promotion() {

@@ -4,21 +4,24 @@
 //! id of the whole history would not do, because a disk snapshot keeps it.
 
 use futures_util::future::try_join_all;
+use phalanx_actors::format::phase::{self, Origin, PHASE_TYPE, Phase};
 use phalanx_actors::names::{Position, ShardId};
+use phalanx_base::timeline::is_gap;
 
 use super::error::CopyError;
-use super::mark::State;
+use super::mark::{self, State};
 use super::plan::Plan;
 use crate::error::BackupError;
 use crate::objects::ShardFolder;
-use crate::reader::SEARCHED_SEGMENTS;
+use crate::reader::{ReadAhead, SEARCHED_SEGMENTS, ShardReader};
+use crate::store::Store;
 
 /// The newest record that the standby has copied from a source shard.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LastCopied {
+pub(crate) struct LastCopied {
     pub(super) shard: ShardId,
-    pub(super) position: u64,
-    time_us: i64,
+    pub(crate) position: u64,
+    pub(crate) time_us: i64,
 }
 
 /// Omits the source shards of which nothing is copied.
@@ -35,6 +38,41 @@ pub(super) fn last_copied(plan: &Plan, states: &[State]) -> Vec<LastCopied> {
     };
     let all = (0..parents).filter_map(of_parent);
     all.filter(|it| it.position > 0).collect()
+}
+
+/// Reads the backup of a promoted standby. Returns its source, and where its first batch from that source's shard 0
+/// ended. `None` if the timeline did not begin as a standby.
+pub(crate) async fn first_copied(
+    store: &Store,
+    timeline: u64,
+) -> Result<Option<(Origin, LastCopied)>, BackupError> {
+    let folder = ShardFolder {
+        store: store.clone(),
+        timeline,
+        shard: 0,
+    };
+    let mut reader = ShardReader::open(folder, ReadAhead::shared_by(u32::MAX)).await?;
+    let mut origin = None;
+    while let Some(record) = reader.peek(0).await?.cloned() {
+        reader.take();
+        if let Some(Phase::Standby(found)) = phase::phase_of(&record)? {
+            origin = Some(found);
+        } else if origin.is_none() && !is_gap(&record) {
+            break;
+        } else if record.stream.aggregate_type() == PHASE_TYPE
+            && let Ok(mark) = phase::mark_of(&record)
+            && let Ok((state, _)) = mark::decode(&mark.content)
+            && state.position(0) > 0
+        {
+            let copied = LastCopied {
+                shard: 0,
+                position: state.position(0),
+                time_us: state.time_us,
+            };
+            return Ok(origin.zip(Some(copied)));
+        }
+    }
+    Ok(None)
 }
 
 /// Fails if the backup has another record in the place of one of these, or ends before it.

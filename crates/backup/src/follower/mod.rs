@@ -31,6 +31,7 @@ use phalanx_cluster::routing::Router;
 use self::batch::Batch;
 use self::error::CopyError;
 pub(crate) use self::error::FollowError;
+pub(crate) use self::history::{LastCopied, first_copied};
 use self::logs::Logs;
 pub(crate) use self::mark::Ending;
 use self::plan::Plan;

@@ -1,6 +1,7 @@
 //! This node's progress and status for one shard's backup.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use phalanx_actors::format::record::Record;
@@ -52,6 +53,8 @@ pub(super) struct Slot {
     pub(super) shard: ShardId,
     /// A feed of the local journal that does not hide erased aggregates.
     pub(super) feed: Arc<dyn Feed>,
+    /// Whether the shard is sealed in the current or last term.
+    pub(super) is_sealed: AtomicBool,
     router: Router,
     progress: watch::Sender<Progress>,
     /// Wakes the upload task before its next scheduled upload.
@@ -76,6 +79,7 @@ impl Slot {
         Self {
             shard,
             feed,
+            is_sealed: AtomicBool::new(false),
             router,
             progress: watch::Sender::new(Progress::default()),
             ship: Notify::new(),

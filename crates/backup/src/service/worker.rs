@@ -191,6 +191,14 @@ impl Worker {
         {
             return Ok(shipper);
         }
+        // A sealed cluster begins no backup. So an unseal can take the manifest as proof that this is the store in which
+        // a successor would be named.
+        let manifest = Manifest::name(self.timeline.start());
+        if slot.is_sealed.load(Ordering::Relaxed) && !self.store.exists(&manifest).await? {
+            return Err(BackupError::Sealed {
+                url: self.store.url().to_owned(),
+            });
+        }
         self.choose_encoding().await;
         let (folder, feed) = (self.folder(slot.shard), Arc::clone(&slot.feed));
         let layout = self.leaders.router.layout();
@@ -241,7 +249,7 @@ impl Worker {
 
     /// Checks that the backup belongs to this cluster, and not to an earlier one with the same name. This shard's
     /// folder is empty, so the check uses another shard: its first record must be the same in the backup and the log.
-    async fn check_other_shards(&self, slot: &Slot) -> Result<(), BackupError> {
+    pub(super) async fn check_other_shards(&self, slot: &Slot) -> Result<(), BackupError> {
         for shard in 0..self.leaders.router.shards() {
             let oldest = match self.folder(shard).oldest().await {
                 Ok(None) | Err(BackupError::Missing { .. } | BackupError::Damaged { .. }) => {

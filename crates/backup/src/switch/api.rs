@@ -80,6 +80,9 @@ pub struct SwitchStatus {
     pub left_out: Vec<String>,
     /// The seal's number, if any shard of this cluster is sealed.
     pub seal: Option<u64>,
+    /// Whether every shard has recorded that a standby has taken over. Nothing unseals such a cluster.
+    #[serde(default)]
+    pub retired: bool,
     /// The timeline of the standby that has taken over from this cluster, as last read from the backup.
     pub successor: Option<u64>,
     /// The standbys of this cluster, as last read from the backup.
@@ -144,6 +147,13 @@ pub(super) enum Refusal {
     OldMember(NodeId),
     #[error("the standby `{}` with timeline {} was already chosen to replace the source", .0.name, .0.timeline)]
     HasSuccessor(Successor),
+    #[error("a standby has taken over from this cluster, which therefore stays sealed")]
+    Retired,
+    #[error(
+        "the backup in which a successor would be named is not at backup.url, so a standby may have taken over. Put \
+         that backup back. If you are sure that no standby serves in this cluster's place, pass --standby-lost"
+    )]
+    BackupLost,
     #[error("this cluster is not a standby")]
     NotAStandby,
     #[error("the standby is not ready: {0}")]
@@ -162,7 +172,8 @@ impl From<Refusal> for SwitchError {
             Refusal::BackupFailing(_) => "backup-failing",
             Refusal::UnknownStandby => "unknown-standby",
             Refusal::OldMember(_) => "old-member",
-            Refusal::HasSuccessor(_) => "has-successor",
+            Refusal::HasSuccessor(_) | Refusal::Retired => "has-successor",
+            Refusal::BackupLost => "backup-lost",
             Refusal::NotAStandby => "not-a-standby",
             Refusal::NotReady(_) => "standby-not-ready",
             Refusal::Unsealed(_) => "unsealed",

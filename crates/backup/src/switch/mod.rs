@@ -18,6 +18,7 @@ mod lag;
 mod monitor;
 mod objections;
 mod registration;
+mod retirement;
 mod role;
 mod source;
 mod succession;
@@ -59,9 +60,11 @@ use self::lag::seconds_since;
 use self::monitor::MonitorError;
 pub use self::objections::WAIVABLE;
 pub use self::registration::{StandbyError, register};
+pub use self::retirement::look_for_successor;
+use self::retirement::{is_retired, seal_of};
 use self::role::RoleCache;
 pub use self::role::load_role;
-use self::source::{Source, seal_of};
+use self::source::Source;
 use crate::service::Backup;
 pub use crate::standbys::{FindingKind, StandbyState, SwitchFinding};
 use crate::store::Store;
@@ -184,13 +187,18 @@ impl Switch {
         }
         let within = ANSWER_TIMEOUT.min(left(deadline) / 2);
         let (mut blockers, mut seal) = (Vec::new(), seal_of(&summary.phase));
+        let mut retired = false;
         if summary.phase.is_standby() {
             blockers.extend(summary.blocker());
             blockers.extend(self.blockers(within).await);
         } else {
             let of_shards = async {
                 if has_phases {
-                    seal = seal.max(self.source.known_seal(Instant::now() + within).await);
+                    let shards = self.source.ask_phases(Instant::now() + within).await;
+                    let known = shards.iter().flatten();
+                    seal = seal.max(known.filter_map(|it| seal_of(&it.phase)).max());
+                    retired =
+                        (shards.iter()).all(|it| it.as_ref().is_ok_and(|it| is_retired(&it.phase)));
                 }
             };
             let of_store = timeout(within, self.source.read_store());
@@ -210,6 +218,7 @@ impl Switch {
             source_lost: promotion.is_some_and(|it| it.predecessors.is_empty()),
             left_out: promotion.map(|it| it.left_out.clone()).unwrap_or_default(),
             seal,
+            retired,
             successor: self.source.successor(),
             standbys: self.source.standbys(),
             node: NodeFacts {
@@ -225,10 +234,15 @@ impl Switch {
         limited(within, Box::pin(self.source.seal(request, deadline))).await
     }
 
-    /// Lets a sealed cluster serve again, unless a standby has taken over.
-    pub async fn unseal(&self, within: Duration) -> Result<(), SwitchError> {
+    /// Lets a sealed cluster serve again, unless a standby has taken over. Without `is_standby_lost`, the backup must
+    /// prove that none has.
+    pub async fn unseal(&self, is_standby_lost: bool, within: Duration) -> Result<(), SwitchError> {
         let deadline = Instant::now() + within;
-        limited(within, Box::pin(self.source.unseal(deadline))).await
+        limited(
+            within,
+            Box::pin(self.source.unseal(is_standby_lost, deadline)),
+        )
+        .await
     }
 
     /// Removes a standby's registration from this cluster's backup, so that purges no longer wait for it.
@@ -347,6 +361,11 @@ impl Switch {
     fn summary(&self, phase: &Phase) -> Summary {
         let cause = match (&self.standby, phase.is_standby()) {
             (Some(context), true) => return context.summary(phase.clone()),
+            (Some(_), false) if self.backup.timeline().successor().is_some() => Some(
+                "a standby has taken over from this cluster. To make it a standby in turn, start its nodes with empty \
+                 data directories"
+                    .to_owned(),
+            ),
             (Some(_), false) if phase.promotion().is_none() => {
                 Some(MonitorError::Serving(0).to_string())
             }

@@ -17,11 +17,12 @@ use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_cluster::phase::{self, ShardPhase};
 use phalanx_cluster::routing::Router;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::api::{Refusal, Registered, Seal, SealRequest, SwitchError};
 use super::calls::{CHANGE_TIMEOUT, FORMAT_WITH_PHASES, for_shards, left, push_role};
 use super::lag::seconds_since;
+use super::retirement::{due_change, is_retired, next_seal, seal_of};
 use super::{Host, TICK_INTERVAL, gauges};
 use crate::catalog::is_point_name;
 use crate::service::Backup;
@@ -29,6 +30,8 @@ use crate::standbys::{CurrentSeal, SourceFolder, Standby, StandbyState};
 
 /// The store is read every `backup.interval_s`, but at least this often.
 const MAX_POLL_INTERVAL_S: u64 = 60;
+/// How long a seal waits to learn whether the backup that names a successor is this cluster's own.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 const SHIPPING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -83,6 +86,7 @@ impl Source {
         match current.successor {
             Some(successor) if successor.timeline == request.standby => {}
             Some(other) => return Err(Refusal::HasSuccessor(other).into()),
+            None if self.is_replaced(&shards) => return Err(Refusal::Retired.into()),
             None => {
                 let standbys = folder.standbys().await?;
                 let is_meant = |it: &Standby| it.registration.timeline == request.standby;
@@ -108,18 +112,35 @@ impl Source {
         })
     }
 
-    pub(super) async fn unseal(&self, deadline: Instant) -> Result<(), SwitchError> {
+    pub(super) async fn unseal(
+        &self,
+        is_standby_lost: bool,
+        deadline: Instant,
+    ) -> Result<(), SwitchError> {
         let gate = self.router.require_format(FORMAT_WITH_PHASES, "an unseal");
         if let Err(failure) = gate.await {
             // If a member runs an old release, the cluster cannot have been sealed, so there is nothing to undo.
             // Otherwise fail: the cluster may be sealed, and this node may not have learned the current data format.
             return self.host.old_member().map(drop).ok_or(failure.into());
         }
-        let Some(seal) = highest_seal(&self.phases(deadline).await?) else {
+        let shards = self.phases(deadline).await?;
+        let Some(seal) = highest_seal(&shards) else {
             return Ok(());
         };
-        if let Some(successor) = self.folder()?.unseal(seal).await?.successor {
-            return Err(Refusal::HasSuccessor(successor).into());
+        if self.is_replaced(&shards) {
+            return Err(Refusal::Retired.into());
+        }
+        match self.folder() {
+            Err(_) if is_standby_lost => {}
+            folder => {
+                let folder = folder?;
+                if !is_standby_lost && !self.backup.is_own().await? {
+                    return Err(Refusal::BackupLost.into());
+                }
+                if let Some(successor) = folder.unseal(seal).await?.successor {
+                    return Err(Refusal::HasSuccessor(successor).into());
+                }
+            }
         }
         crash_point!("switch::unseal_named");
         self.change_all(PhaseChange::Unseal(seal), deadline).await?;
@@ -139,17 +160,17 @@ impl Source {
         Ok(())
     }
 
-    /// The highest seal number among the shards that answer in time.
-    pub(super) async fn known_seal(&self, deadline: Instant) -> Option<u64> {
-        let shards = self.ask_phases(deadline).await;
-        highest_seal(&Vec::from_iter(shards.into_iter().flatten()))
+    /// Whether a successor is known without asking the store.
+    fn is_replaced(&self, shards: &[ShardPhase]) -> bool {
+        let is_recorded = shards.iter().any(|it| is_retired(&it.phase));
+        is_recorded || self.backup.timeline().successor().is_some()
     }
 
     async fn phases(&self, deadline: Instant) -> Result<Vec<ShardPhase>, Failure> {
         self.ask_phases(deadline).await.into_iter().collect()
     }
 
-    async fn ask_phases(&self, deadline: Instant) -> Vec<Result<ShardPhase, Failure>> {
+    pub(super) async fn ask_phases(&self, deadline: Instant) -> Vec<Result<ShardPhase, Failure>> {
         let read = |shard| phase::read(&self.router, shard, left(deadline));
         for_shards(0..self.router.shards(), read).await
     }
@@ -229,8 +250,8 @@ impl Source {
     }
 
     pub(super) fn successor(&self) -> Option<u64> {
-        let current = self.current.lock().clone()?;
-        current.successor.map(|it| it.timeline)
+        let named = self.current.lock().clone().and_then(|it| it.successor);
+        (named.map(|it| it.timeline)).or(self.backup.timeline().successor())
     }
 
     pub(super) fn standbys(&self) -> Vec<Registered> {
@@ -245,25 +266,41 @@ impl Source {
         let mut ticks_led: u64 = 0;
         loop {
             ticks.next().await;
-            if (0..router.shards()).all(|shard| router.local_leadership(shard).is_none()) {
+            let led = (0..router.shards()).filter_map(|shard| router.local_leadership(shard));
+            let led: Vec<Phase> = led.map(|it| it.phase().clone()).collect();
+            if led.is_empty() {
                 ticks_led = 0;
                 continue;
             }
-            if ticks_led.is_multiple_of(interval_s.min(MAX_POLL_INTERVAL_S)) {
+            // During a switch, look at every tick: the operator may delete the backup soon after it.
+            let is_switching = led
+                .iter()
+                .any(|it| seal_of(it).is_some() && !is_retired(it));
+            if is_switching || ticks_led.is_multiple_of(interval_s.min(MAX_POLL_INTERVAL_S)) {
                 self.read_store().await;
             }
             ticks_led += 1;
-            for_shards(0..router.shards(), |shard| self.apply_decision(shard)).await;
+            let is_own = self.successor().is_some()
+                && !led.iter().all(is_retired)
+                && matches!(
+                    timeout(PROOF_TIMEOUT, self.backup.is_own()).await,
+                    Ok(Ok(true))
+                );
+            for_shards(0..router.shards(), |shard| {
+                self.apply_decision(shard, is_own)
+            })
+            .await;
         }
     }
 
-    async fn apply_decision(&self, shard: ShardId) {
+    async fn apply_decision(&self, shard: ShardId, is_own: bool) {
         let (leadership, current) = (
             self.router.local_leadership(shard),
             self.current.lock().clone(),
         );
         let known = leadership.zip(current);
-        let Some(change) = known.and_then(|(it, current)| due_change(it.phase(), &current)) else {
+        let Some(change) = known.and_then(|(it, current)| due_change(it.phase(), &current, is_own))
+        else {
             return;
         };
         if let Some(successor) = self.successor()
@@ -291,36 +328,8 @@ impl Source {
     }
 }
 
-/// Returns the seal or unseal operation, if any, that makes a shard's phase match the seal recorded in the backup
-/// store.
-fn due_change(phase: &Phase, current: &CurrentSeal) -> Option<PhaseChange> {
-    let is_undone = seal_of(phase).is_some_and(|seal| seal < current.number);
-    match current.successor {
-        Some(_) if phase.is_serving() || is_undone => {
-            Some(PhaseChange::Seal(current.number.max(next_seal(phase))))
-        }
-        None if is_undone => Some(PhaseChange::Unseal(current.number - 1)),
-        _ => None,
-    }
-}
-
-pub(super) fn seal_of(phase: &Phase) -> Option<u64> {
-    match phase {
-        Phase::Sealed { seal, .. } => Some(*seal),
-        _ => None,
-    }
-}
-
 fn highest_seal(shards: &[ShardPhase]) -> Option<u64> {
     shards.iter().filter_map(|it| seal_of(&it.phase)).max()
-}
-
-/// Returns the shard's seal number if it is sealed, and otherwise the lowest seal number that it has not used.
-fn next_seal(phase: &Phase) -> u64 {
-    match phase {
-        Phase::Serving { seal, .. } => seal + 1,
-        _ => seal_of(phase).unwrap_or(1),
-    }
 }
 
 fn describe(standby: &Standby, now: Timestamp) -> Registered {
@@ -339,39 +348,5 @@ fn describe(standby: &Standby, now: Timestamp) -> Registered {
         findings: report.map(|it| it.findings.clone()).unwrap_or_default(),
         lag_seconds: current_us.map(|it| seconds_since(it, now)),
         silent_seconds: seconds_since(heard.as_microsecond(), now),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::standbys::Successor;
-
-    #[test]
-    fn a_successor_seals_every_shard_and_only_an_undone_seal_is_lifted() {
-        let serving = |seal| Phase::Serving {
-            seal,
-            promotion: None,
-        };
-        let sealed = |seal| Phase::Sealed {
-            seal,
-            promotion: None,
-        };
-        let mut current = CurrentSeal {
-            number: 2,
-            successor: None,
-        };
-        let phases = [serving(0), serving(4), sealed(1), sealed(2), sealed(5)];
-        let changes = |current: &CurrentSeal| phases.each_ref().map(|it| due_change(it, current));
-        let unseal = Some(PhaseChange::Unseal(1));
-        assert_eq!(changes(&current), [None, None, unseal, None, None]);
-
-        current.successor = Some(Successor {
-            name: "a".to_owned(),
-            timeline: 7,
-            instance: 1,
-        });
-        let seal = |number| Some(PhaseChange::Seal(number));
-        assert_eq!(changes(&current), [seal(2), seal(5), seal(2), None, None]);
     }
 }

@@ -3,8 +3,8 @@
 //! The cache may be stale, so it only affects how requests are answered. Whether a write is accepted depends on
 //! the phase records in the shard's log, not on this cache.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
@@ -49,6 +49,7 @@ pub(super) struct SharedRole {
     mode: AtomicU8,
     changes: watch::Sender<Mode>,
     reads_paused_until: RwLock<Option<Instant>>,
+    successor: OnceLock<u64>,
 }
 
 impl Default for SharedRole {
@@ -58,6 +59,7 @@ impl Default for SharedRole {
             mode: AtomicU8::new(Mode::Serving as u8),
             changes: watch::Sender::new(Mode::Serving),
             reads_paused_until: RwLock::default(),
+            successor: OnceLock::new(),
         }
     }
 }
@@ -88,6 +90,22 @@ impl Timeline {
         if shared.mode.swap(mode as u8, Ordering::AcqRel) != mode as u8 {
             shared.changes.send_replace(mode);
         }
+    }
+
+    /// Notes the timeline of a standby that has taken over. Call it before the shards start.
+    #[doc(hidden)]
+    pub fn set_successor(&self, successor: u64) {
+        self.0.role.successor.get_or_init(|| successor);
+        self.set_role(ClusterRole {
+            mode: Mode::Sealed,
+            ..ClusterRole::clone(&self.role())
+        });
+    }
+
+    /// The successor that this node found when it started.
+    #[doc(hidden)]
+    pub fn successor(&self) -> Option<u64> {
+        self.0.role.successor.get().copied()
     }
 
     /// A receiver that is notified only when the mode changes.

@@ -288,7 +288,8 @@ codes! {
         "This step of a switch to a standby is refused"
         "`rejection` says why. `backup-off`, `backup-failing`: the source has no working backup. \
          `unknown-standby`: no such standby is registered in the source's backup. `old-member`: a member of the \
-         source runs an earlier release. `has-successor`: a standby has already taken over. `not-a-standby`: this \
+         source runs an earlier release. `has-successor`: a standby has already taken over. \
+         `backup-lost`: the backup that would name a successor is gone. `not-a-standby`: this \
          cluster is not a standby. `standby-not-ready`: the standby lacks events, replicas or views, or there is \
          an objection to its promotion. `unsealed`: the switch was cancelled at the source."
         "Remove the cause that `detail` names, and repeat the step. GET /v1/standby shows the state of either \

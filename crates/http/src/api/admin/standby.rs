@@ -1,18 +1,21 @@
 //! The routes of a standby and of the switch to it: status, seal, unseal, promote and forget. Each is safe to repeat.
 
 use axum::extract::State;
+use http::Uri;
 use phalanx_backup::switch::{
     PromoteRequest, Seal, SealRequest, Switch, SwitchError, SwitchStatus, WAIVABLE,
 };
+use serde_json::json;
 
 use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
 use crate::api::segments::decode;
+use crate::request::query;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::response::{Answered, rendered};
-use crate::routes::operation::Tag;
+use crate::routes::operation::{self, Tag};
 use crate::routes::{NodeRole, Permission};
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
@@ -59,6 +62,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::OPERATION,
                 "Resume serving clients, unless a standby has taken over",
             )
+            .parameters([operation::query(
+                "standby_lost",
+                "No standby serves in this cluster's place, although its backup can no longer prove that.",
+                json!({"type": "boolean", "default": false}),
+            )])
             .reply::<SwitchStatus>(200, "No shard is sealed.")
             .problems(&[400, 409, 503, 504]),
         Endpoint::delete("/v1/backup/standbys/{name}", forget)
@@ -107,8 +115,10 @@ async fn seal(
     rendered(&sealed.map_err(|error| refusal(error, is_change))?)
 }
 
-async fn unseal(State(app): AppState, _: NoQuery) -> Answered {
-    let unsealed = Box::pin(find(&app)?.unseal(app.limits.answer_within()));
+async fn unseal(State(app): AppState, uri: Uri) -> Answered {
+    let [is_lost] = query::parse(uri.query(), ["standby_lost"])?;
+    let is_lost = is_lost.map_or(Ok(false), |it| query::boolean("standby_lost", &it))?;
+    let unsealed = Box::pin(find(&app)?.unseal(is_lost, app.limits.answer_within()));
     unsealed.await.map_err(|error| refusal(error, true))?;
     status_after(&app, true).await
 }

@@ -80,6 +80,9 @@ fn of_switch(status: &SwitchStatus) -> Option<Finding> {
                 "a standby (timeline {timeline}) has taken over from this cluster, which {state}"
             )
         }
+        None if status.retired => {
+            format!("a standby has taken over from this cluster, which {state}")
+        }
         None => format!("this cluster {state}, and knows of no standby that has taken over"),
     }))
 }

@@ -12,7 +12,7 @@ import { badge, card, empty, heading, notice, stats, table } from "../lib/widget
 
 /** @typedef {{state: "off" | "copying" | "following" | "failing" | "promoted", cause: string | null, lag_seconds: number | null}} Progress */
 /**
- * @typedef {Progress & {source_timeline: number | null, blockers: string[], source_lost: boolean, left_out: string[], seal: number | null,
+ * @typedef {Progress & {source_timeline: number | null, blockers: string[], source_lost: boolean, left_out: string[], seal: number | null, retired?: boolean,
  *   successor: number | null, standbys: (Progress & {name: string, silent_seconds: number})[]}} Switch
  */
 
@@ -46,7 +46,8 @@ async function drawStandby() {
       status.left_out.map((text) => notice("warn", `Left out: ${text}`)),
     ],
     successor !== null && notice("warn", `A standby (timeline ${successor}) has taken over from this cluster.`),
-    successor === null && seal !== null && notice("warn", "A switch to a standby has begun. Finish it with ", h("code", {}, "phalanx standby promote"),
+    successor === null && status.retired && notice("warn", "A standby has taken over from this cluster."),
+    successor === null && seal !== null && !status.retired && notice("warn", "A switch to a standby has begun. Finish it with ", h("code", {}, "phalanx standby promote"),
       ", or cancel the switch with ", h("code", {}, "phalanx cluster unseal"), "."),
     standbys.length > 0 && table(["Name", "State", "Lag", "Last report"], standbys.map((one) => [
       one.name, successor === null && one.silent_seconds > MAX_SILENCE_S ? badge("bad", "silent") : stateOf(one), lagOf(one), `${duration(one.silent_seconds)} ago`])),

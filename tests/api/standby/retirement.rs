@@ -1,0 +1,141 @@
+//! A source that has a successor serves no more, whatever is deleted or restarted.
+
+use std::fs;
+use std::time::Duration;
+
+use harness::backup::{file_url, point};
+use harness::client;
+use harness::http::Request;
+use harness::standby::{Site, assert_refused, promote_request, unseal_request};
+use harness::store::{Fault, TestStore};
+
+use super::{balance, fund};
+
+/// Kills the source, and promotes its standby without the wait for a heartbeat.
+fn lose(source: &mut Site, standby: &Site) {
+    standby.catch_up_with(source);
+    source.kill();
+    let promote = [
+        "standby",
+        "promote",
+        "--source-lost",
+        "--ignore",
+        "source-alive",
+    ];
+    standby.cli(&promote).ok();
+}
+
+/// Moves the folder away in one step, because the standby may be writing to it.
+fn delete_backup(source: &Site) {
+    let folder = source.store().join("timeline-0");
+    fs::rename(folder, source.directory().join("deleted")).unwrap();
+}
+
+#[test]
+fn a_lost_source_takes_no_command_while_it_asks_a_distant_store() {
+    let source = Site::new(1, 1);
+    let store = TestStore::serve(&source.store());
+    let mut source = source
+        .with(|setup| store.reached_by(setup).set("BACKUP__URL", store.url()))
+        .serving();
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    lose(&mut source, &standby);
+
+    // An outage of the store stops no cluster.
+    store.set_fault(Some(Fault::Hang));
+    source.restart();
+    source.ok(&client::deposit("a", 1).key("during-the-outage"));
+    source.kill();
+    store.set_fault(None);
+
+    store.set_latency(Duration::from_millis(300));
+    source.restart();
+    source.assert_unavailable(&client::deposit("a", 1), "sealed");
+    source.status_when(|it| it["retired"] == true);
+}
+
+#[test]
+fn nothing_unseals_a_source_that_has_seen_its_successor() {
+    let mut source = Site::source(2);
+    fund(&source, "a", 5);
+    let standby = source.standby(2);
+    standby.take_over_from(&source);
+    source.status_when(|it| it["retired"] != false);
+    source.kill();
+    delete_backup(&source);
+    source.restart();
+    assert_refused(&source.send(&unseal_request()), "has-successor");
+    (source.cli(&["cluster", "unseal", "--standby-lost"])).fails(1, "has taken over");
+    source.assert_unavailable(&client::deposit("a", 1), "sealed");
+    assert!(source.cli(&["standby", "status"]).ok().contains("for good"));
+}
+
+#[test]
+fn an_unseal_without_the_backup_needs_a_flag() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    let seal = source.seal_for(&standby);
+    standby.catch_up_with(&source);
+    source.kill();
+    standby.ok(&promote_request(seal));
+    drop(standby);
+    delete_backup(&source);
+    source.restart();
+    source.wait_for("/v1/backup", "/state", "failing");
+    assert!(!source.store().join("timeline-0/manifest").exists());
+    assert_refused(&source.send(&unseal_request()), "backup-lost");
+    (source.cli(&["cluster", "unseal"])).fails(1, "--standby-lost");
+
+    source.cli(&["cluster", "unseal", "--standby-lost"]).ok();
+    source.ok(&client::deposit("a", 2));
+    point(&mut source.http(), "again");
+}
+
+#[test]
+fn an_old_source_that_keeps_its_data_takes_no_command_as_a_standby_of_its_successor() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    let successor = source.standby(2);
+    lose(&mut source, &successor);
+    point(&mut successor.http(), "promoted");
+    let elsewhere = file_url(&source.directory().join("new-backup"));
+    let mut source = (source.standby_of(&successor)).with(|it| it.set("BACKUP__URL", &elsewhere));
+    source.restart();
+    source.assert_unavailable(&client::deposit("a", 1), "sealed");
+    (source.cli(&["standby", "status"])).fails(3, "empty data directories");
+    assert_refused(&source.send(&unseal_request()), "has-successor");
+
+    // Any other cluster goes on serving.
+    let mut other = Site::source(1);
+    fund(&other, "a", 70);
+    other.kill();
+    let other = other.standby_of(&successor).serving();
+    other.ok(&client::deposit("a", 1));
+    other.wait_finding("standby-failing");
+}
+
+#[test]
+fn the_successor_in_another_clusters_backup_retires_nobody() {
+    let source = Site::source(1);
+    fund(&source, "a", 5);
+    source.standby(1).take_over_from(&source);
+    let mut other = Site::source(1);
+    fund(&other, "a", 70);
+    point(&mut other.http(), "own");
+    let own = other.store_url();
+    other.kill();
+    let mut other = other.with(|it| it.set("BACKUP__URL", source.store_url()));
+    other.restart();
+    other.wait_for("/v1/backup", "/state", "failing");
+    other.cluster.node(1).let_run(Duration::from_secs(2));
+    assert_eq!(
+        other.send(&Request::get("/v1/standby")).json()["retired"],
+        false
+    );
+
+    let other = other.with(|it| it.set("BACKUP__URL", &own)).serving();
+    other.ok(&client::deposit("a", 1));
+    assert_eq!(balance(&other, "a"), 71);
+}
