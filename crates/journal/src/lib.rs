@@ -557,6 +557,13 @@ impl Journal {
         self.0.shared.clock.time_of_day()
     }
 
+    /// The monotonic time of the journal's clock. On a node, it also counts the time for which the machine is suspended.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn monotonic_ns(&self) -> u64 {
+        self.0.shared.clock.monotonic_ns()
+    }
+
     /// Sets how far the local clock is ahead of the slowest member's clock. Idempotency keys expire by that slowest
     /// clock. Pass `awaits = true` to suspend expiry while some member's time is unknown.
     pub fn set_clock_lead(&self, lead: Duration, awaits: bool) {

@@ -41,7 +41,7 @@ use tokio::time::Instant;
 use self::candidacy::Candidacy;
 use self::service::RaftCallError;
 use self::vote_floor::VoteFloor;
-use super::election::lease::{LeaderLease, LeaseGrant};
+use super::election::lease::{LeaderLease, LeaseGrant, LeaseTime};
 use super::election::tie_break::TieBreak;
 use super::election::vote_guard::VoteGuard;
 use super::network::follower_batching::FollowerBatching;
@@ -504,16 +504,16 @@ impl Group {
     /// Whether the followers' lease grants prove that no other leader existed at the time `began`. Reads need both
     /// this check and openraft's. openraft may credit a response to the wrong request (see [`LeaderLease`]), but only
     /// openraft knows whether a leadership transfer has released the grants.
-    fn has_quorum_of_grants(&self, term: u64, began: Instant) -> bool {
+    fn has_quorum_of_grants(&self, term: u64, began: LeaseTime) -> bool {
         let metrics = self.raft.server_metrics();
         let voters = metrics.borrow_watched();
         let voters = voters.membership_config.membership().get_joint_config();
-        let now = Instant::now();
+        let now = LeaseTime::now(&self.journal);
         let own = Duration::from_millis(self.options.election_timeout_max_ms);
         let holds = |promise: &LeaseGrant| match self.options.reads {
             ReadMode::ReadIndex => promise.sent >= began,
             // Use the shorter lease: nodes' settings may differ during a configuration change.
-            ReadMode::Lease => now - promise.sent <= promise.lease.min(own),
+            ReadMode::Lease => now.since(promise.sent) <= promise.lease.min(own),
         };
         self.leader_lease
             .hold(term, self.options.node_id, voters, holds)
@@ -549,7 +549,7 @@ impl Replicator for Group {
 
     fn confirm_leadership(&self, term: u64) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let began = Instant::now();
+            let began = LeaseTime::now(&self.journal);
             let lease = Duration::from_millis(self.options.election_timeout_max_ms);
             while self.passes_read_gate(term).await {
                 if self.has_quorum_of_grants(term, began) {
@@ -557,7 +557,8 @@ impl Replicator for Group {
                 }
                 // openraft's check passed on a response to an earlier request. In read-index mode, retry until the
                 // response to this check's own request arrives.
-                if self.options.reads == ReadMode::Lease || began.elapsed() >= lease {
+                let waited = LeaseTime::now(&self.journal).since(began);
+                if self.options.reads == ReadMode::Lease || waited >= lease {
                     break;
                 }
                 tokio::time::sleep(READ_GATE_BACKOFF).await;
@@ -575,7 +576,7 @@ impl Replicator for Group {
         // Check revocation last, to catch one that happens during the other checks.
         self.options.reads == ReadMode::Lease
             && leads()
-            && self.has_quorum_of_grants(term, Instant::now())
+            && self.has_quorum_of_grants(term, LeaseTime::now(&self.journal))
             && !self.leader_lease.is_revoked(term)
     }
 }

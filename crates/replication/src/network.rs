@@ -29,16 +29,16 @@ use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use phalanx_actors::format::codec::CodecError;
 use phalanx_actors::names::ShardId;
+use phalanx_journal::Journal;
 use phalanx_net::NodeId;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
-use tokio::time::Instant;
 
 use self::follower_batching::FollowerBatching;
 use self::log_probe::LogProbe;
 use self::log_reversion::LogReversion;
 use self::pipeline::Pipeline;
-use super::election::lease::{LeaderLease, LeaseGrant};
+use super::election::lease::{LeaderLease, LeaseGrant, LeaseTime};
 use super::election::tie_break::TieBreak;
 use super::election::vote_guard::VoteGuard;
 use super::storage::log_store::ShardLog;
@@ -94,6 +94,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         let link = PeerLink {
             shard: self.shard,
             target,
+            journal: self.log.journal.clone(),
             peers: Arc::clone(&self.peers),
             leader_lease: Arc::clone(&self.leader_lease),
             batching: Arc::clone(&self.batching),
@@ -162,6 +163,7 @@ impl Client {
 pub(crate) struct PeerLink {
     pub(crate) shard: ShardId,
     pub(crate) target: NodeId,
+    pub(crate) journal: Journal,
     pub(crate) peers: Arc<dyn Peers>,
     leader_lease: Arc<LeaderLease>,
     pub(crate) batching: Arc<FollowerBatching>,
@@ -174,7 +176,7 @@ impl PeerLink {
     pub(crate) fn record_grant(
         &self,
         term: u64,
-        sent: Instant,
+        sent: LeaseTime,
         answer: &AppendEntriesResponse<TypeConfig>,
     ) {
         match answer {
@@ -197,7 +199,7 @@ impl PeerLink {
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let request = wire::append_to_bytes(self.shard, &rpc);
-        let (term, sent) = (rpc.vote.leader_id.term, Instant::now());
+        let (term, sent) = (rpc.vote.leader_id.term, LeaseTime::now(&self.journal));
         let answer = self
             .ask(CallKind::Append, request, self.response_timeout)
             .await?;

@@ -13,14 +13,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use phalanx_journal::Journal;
 use phalanx_net::NodeId;
-use tokio::time::Instant;
+
+/// A time by the clock that leases use. An `Instant` would not do: it stands still while the machine is suspended, and
+/// the followers' clocks go on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LeaseTime(Duration);
+
+impl LeaseTime {
+    pub(crate) fn now(journal: &Journal) -> Self {
+        Self(Duration::from_nanos(journal.monotonic_ns()))
+    }
+
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        self.0.saturating_sub(earlier.0)
+    }
+}
 
 /// One follower's newest lease grant: its promise to vote for no other leader.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LeaseGrant {
     /// When the acknowledged request was sent. The lease counts from here.
-    pub(crate) sent: Instant,
+    pub(crate) sent: LeaseTime,
     /// The lease's length, by the follower's own setting.
     pub(crate) lease: Duration,
 }
@@ -91,7 +106,7 @@ impl LeaderLease {
 mod tests {
     use super::*;
 
-    fn promise(sent: Instant) -> LeaseGrant {
+    fn promise(sent: LeaseTime) -> LeaseGrant {
         let lease = Duration::from_millis(600);
         LeaseGrant { sent, lease }
     }
@@ -107,8 +122,8 @@ mod tests {
 
     #[test]
     fn a_majority_of_every_set_of_voters_is_needed() {
-        let (leader_lease, start) = (LeaderLease::default(), Instant::now());
-        let at = |ms: u64| start + Duration::from_millis(ms);
+        let leader_lease = LeaderLease::default();
+        let at = |ms: u64| LeaseTime(Duration::from_millis(ms));
         let hold = |voters: &[&[NodeId]], ms: u64| {
             let voters: Vec<BTreeSet<NodeId>> = voters
                 .iter()
@@ -132,7 +147,7 @@ mod tests {
 
     #[test]
     fn promises_are_of_one_term() {
-        let (leader_lease, now) = (LeaderLease::default(), Instant::now());
+        let (leader_lease, now) = (LeaderLease::default(), LeaseTime(Duration::ZERO));
         let voters = [BTreeSet::from([1, 2, 3])];
         leader_lease.record_grant(7, 2, promise(now));
         assert!(leader_lease.hold(7, 1, &voters, |promise| promise.sent >= now));

@@ -5,6 +5,7 @@ mod late;
 mod probes;
 mod races;
 mod rests;
+mod suspend;
 mod thrown;
 mod ties;
 

@@ -26,6 +26,7 @@ use phalanx_net::rpc::transport::{CallError, CallKind, Lane, Pending};
 use tokio::time::Instant;
 
 use super::{PeerLink, failed, unreadable, wire};
+use crate::election::lease::LeaseTime;
 use crate::storage::types::{RaftLogId, TypeConfig};
 
 /// Requests in flight per follower and shard.
@@ -70,7 +71,7 @@ struct Ready {
 struct Sent {
     pending: Pending,
     term: u64,
-    at: Instant,
+    at: LeaseTime,
     bytes: usize,
     prev: Option<RaftLogId>,
     last: Option<RaftLogId>,
@@ -278,7 +279,7 @@ where
             Lane::Raft | Lane::Command => self.link.response_timeout,
         };
         let kind = CallKind::Append;
-        let (bytes, at) = (held.bytes.len(), Instant::now());
+        let (bytes, at) = (held.bytes.len(), LeaseTime::now(&self.link.journal));
         let pending = self
             .link
             .peers

@@ -34,7 +34,7 @@ const MAX_DAMAGE_BACKOFFS: u32 = 24;
 /// One shard's Raft log and vote. Cheap to clone; clones read the same log.
 #[derive(Debug, Clone)]
 pub struct ShardLog {
-    journal: Journal,
+    pub(crate) journal: Journal,
     shard: ShardId,
     /// The log index at which the last read for a follower ended. Each follower has its own clone of this `ShardLog`.
     read_to: u64,

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicUsize;
 
 use futures_util::StreamExt as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
+use phalanx_actors::replay::ports::Clock;
 use phalanx_net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
 
 use super::*;
@@ -170,6 +171,10 @@ impl Peers for Script {
 
 /// A journal of the first of three nodes, on this disk.
 pub(crate) fn journal_on(disk: &MemoryDisk, dir: &Path) -> Journal {
+    journal_with_clock(disk, dir, Arc::new(SystemClock::default()))
+}
+
+pub(super) fn journal_with_clock(disk: &MemoryDisk, dir: &Path, clock: Arc<dyn Clock>) -> Journal {
     let identity = Identity {
         cluster_name: "test".to_owned(),
         node_id: 1,
@@ -180,7 +185,7 @@ pub(crate) fn journal_on(disk: &MemoryDisk, dir: &Path) -> Journal {
         ..JournalOptions::new(dir.to_owned(), identity)
     };
     let storage = Storage::Memory(disk.clone());
-    Journal::open(&options, storage, Arc::new(SystemClock::default())).unwrap()
+    Journal::open(&options, storage, clock).unwrap()
 }
 
 pub(crate) fn first_of_three(reads: ReadMode) -> GroupOptions {
@@ -477,7 +482,7 @@ fn heartbeat_of_second(term: u64, commit: Option<(u64, u64)>) -> Bytes {
     bytes
 }
 
-async fn wait_until_confirmed(group: &Arc<Group>, term: u64) {
+pub(super) async fn wait_until_confirmed(group: &Arc<Group>, term: u64) {
     let confirmed = tokio::time::timeout(LONG, async {
         loop {
             group.heartbeat(|_| true).await;
