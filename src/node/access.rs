@@ -42,6 +42,10 @@ impl Access {
         })
     }
 
+    pub(super) fn authenticator(&self) -> Option<Arc<Authenticator>> {
+        self.authenticator.clone()
+    }
+
     /// Installs the certificate and the policy, and returns their reload tasks.
     pub(super) fn start(
         self,

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use phalanx_actors::CommandModel;
 use phalanx_actors::replay::ports::BoxFuture;
+use phalanx_auth::Authenticator;
 use phalanx_backup::Store;
-use phalanx_backup::switch::{self, Host, StandbyError};
-use phalanx_base::settings::{Settings, StandbySettings};
+use phalanx_backup::switch::{self, Facts, Host, StandbyError};
+use phalanx_base::settings::{ExtraSettings, Settings, StandbySettings};
 use phalanx_base::timeline::{self, STANDBY_GAP, Timeline};
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
+use phalanx_modules::Modules;
 use phalanx_net::NodeId;
 use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_5;
 use phalanx_net::rpc::peers::Peers;
@@ -75,12 +77,35 @@ pub(super) async fn prepare(
     })
 }
 
+/// The settings that a standby compares with its source's, without the policy.
+pub(super) fn facts(settings: &Settings, extra: &ExtraSettings) -> Facts {
+    let limits = [
+        ("modules.heap_bytes", extra.modules.heap_bytes as u64),
+        ("modules.cpu_limit_ms", extra.modules.cpu_limit_ms),
+        (
+            "journal.idempotency_retention_s",
+            settings.journal.idempotency_retention_s,
+        ),
+    ];
+    Facts {
+        auth: settings.auth.is_on(),
+        sinks: settings.sinks.keys().cloned().collect(),
+        endpoints: extra.endpoints.keys().cloned().collect(),
+        sources: extra.sources.keys().cloned().collect(),
+        limits: limits.map(|(key, value)| (key.to_owned(), value)).into(),
+        ..Facts::default()
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct NodeHost {
     pub(super) router: Router,
     pub(super) model: CommandModel,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) views: ViewsHandle,
+    pub(super) modules: Arc<Modules>,
+    pub(super) facts: Facts,
+    pub(super) authenticator: Option<Arc<Authenticator>>,
 }
 
 impl Host for NodeHost {
@@ -91,9 +116,27 @@ impl Host for NodeHost {
         ))
     }
 
+    fn facts(&self) -> Facts {
+        let policy = self.authenticator.as_ref().map(|it| it.fingerprints());
+        Facts {
+            policy: policy.unwrap_or_default(),
+            ..self.facts.clone()
+        }
+    }
+
+    fn transactions(&self) -> Vec<String> {
+        let types = self.model.current_types();
+        types.transactions().map(|it| it.name.to_owned()).collect()
+    }
+
+    fn check_code(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.modules.try_loading())
+    }
+
     fn code_faults(&self) -> Vec<String> {
         let checks = self.model.failed_code_checks();
-        checks.filter_map(|(_, check)| check.err()).collect()
+        let failed = checks.filter_map(|(_, check)| check.err());
+        failed.chain(self.modules.load_failures()).collect()
     }
 
     fn blockers(&self) -> Vec<String> {

@@ -33,7 +33,7 @@ mod scope;
 pub mod tickets;
 pub mod usage;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -254,6 +254,11 @@ impl Authenticator {
 
     fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.current.read())
+    }
+
+    /// Hashes of the policy's roles and tokens, by which two clusters compare their policies.
+    pub fn fingerprints(&self) -> BTreeMap<String, String> {
+        self.snapshot().policy.fingerprints()
     }
 
     /// The claims that the policy takes from views.

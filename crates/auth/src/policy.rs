@@ -3,7 +3,7 @@
 //! All mistakes are reported at once, each with its line. No message repeats the value of `sha256`, because
 //! someone may have pasted the token itself there.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::{self, Write as _};
 use std::io;
 use std::ops::Range;
@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use phalanx_base::claim_source::ClaimSource;
+use serde_json::json;
 use toml_edit::{Document, Item, TableLike, Value};
 
 use super::caller::{Binding, is_valid_principal};
@@ -132,6 +133,27 @@ pub struct Policy {
 impl Policy {
     pub(super) fn load(file: &Path) -> Result<Self, PolicyError> {
         Self::parse(file, &read(file)?)
+    }
+
+    /// A hash of each role and of each name's tokens, by a label for people. It reveals nothing of a token's own hash.
+    pub(super) fn fingerprints(&self) -> BTreeMap<String, String> {
+        let mut parts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (name, role) in &self.roles {
+            let limits = json!([role.rate_limit, role.max_streams, role.may_schedule]);
+            let grants = role.grants.iter().map(ToString::to_string);
+            let entry = parts.entry(format!("the role `{name}`")).or_default();
+            entry.extend(grants.chain([limits.to_string()]));
+        }
+        for token in &self.tokens {
+            let roles: BTreeSet<&String> = token.roles.iter().collect();
+            let expires = token.expires.map(Timestamp::as_second);
+            let content = json!([hex(&token.sha256), roles, token.claims, expires]);
+            let entry = parts.entry(format!("the token `{}`", token.name));
+            entry.or_default().insert(content.to_string());
+        }
+        let hash = |parts: BTreeSet<String>| hex(&digest(json!(parts).to_string().as_bytes()));
+        let parts = parts.into_iter();
+        parts.map(|(label, parts)| (label, hash(parts))).collect()
     }
 
     /// Adds a token with this hash that may deploy modules.

@@ -5,6 +5,7 @@
 //! standbys/NAME/owner          which cluster of that name may follow; written once
 //! standbys/NAME/report         its state, lag, findings and purge progress
 //! shipped/shard-N              a time by which the shard had committed nothing beyond a position
+//! shipped/facts                the source's settings, for its standbys to compare
 //! switches/N                   whether seal N was undone or led to a successor; written once
 //! ```
 //!
@@ -13,6 +14,8 @@
 
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
@@ -31,6 +34,7 @@ pub(crate) const RETIRED: u64 = 1 << 40;
 const REGISTRATION: &str = "registration";
 const OWNER: &str = "owner";
 const REPORT: &str = "report";
+const FACTS: &str = "shipped/facts";
 
 /// What a standby is doing; `off` for a cluster that has never been one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -104,6 +108,21 @@ impl Standby {
         let purged = report.and_then(|it| it.purged.get(shard as usize));
         purged.copied().unwrap_or(0)
     }
+}
+
+/// The settings of a node that matter after a promotion.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Facts {
+    /// Whether requests need a token.
+    pub auth: bool,
+    pub sinks: Vec<String>,
+    pub endpoints: Vec<String>,
+    pub sources: Vec<String>,
+    /// A hash of each role and token.
+    pub policy: BTreeMap<String, String>,
+    /// By key, the settings that should be no less on a standby.
+    pub limits: BTreeMap<String, u64>,
 }
 
 /// A source shard's heartbeat.
@@ -241,7 +260,19 @@ impl SourceFolder {
         Box::pin(self.store.replace(&object, objects::seal(&shipped))).await
     }
 
-    /// The objects that [`Self::note_shipped`] has written.
+    pub(crate) async fn facts(&self) -> Result<Option<Facts>, BackupError> {
+        self.read(&self.name(FACTS)).await
+    }
+
+    /// Writes the source's facts, unless the store has them already.
+    pub(crate) async fn publish(&self, facts: &Facts) -> Result<(), BackupError> {
+        if self.facts().await.ok().flatten().as_ref() == Some(facts) {
+            return Ok(());
+        }
+        Box::pin(self.store.replace(&self.name(FACTS), objects::seal(facts))).await
+    }
+
+    /// The objects that [`Self::note_shipped`] and [`Self::publish`] have written.
     pub(crate) async fn shipped_names(&self) -> Result<Vec<String>, BackupError> {
         Box::pin(self.store.names(&self.name("shipped"), None)).await
     }

@@ -113,6 +113,7 @@ impl Modules {
             deploying: tokio::sync::Mutex::default(),
             missed: parking_lot::Mutex::default(),
             checks: Checks::default(),
+            trial: parking_lot::Mutex::default(),
             verify_sample: own.verify_sample,
             may_lead: settings.node.roles.contains(&Role::Command),
             allows_deployments: own

@@ -1,8 +1,9 @@
-//! Finds the differences between a standby and its source that would do harm after a switch.
+//! Finds the differences between two nodes that refuse a planned switch. The clocks can be compared only here, and a
+//! source of release 0.5.0 does not publish its settings in its backup.
 
 use std::time::Duration;
 
-use phalanx_backup::switch::NodeFacts;
+use phalanx_backup::switch::{Facts, NodeFacts, missing_settings};
 
 const MAX_CLOCK_SKEW_S: f64 = 5.0;
 
@@ -20,19 +21,19 @@ pub(super) fn find(standby: &NodeFacts, source: &NodeFacts, elapsed: Duration) -
             ));
         }
     }
-    if source.auth && !standby.auth {
-        found.push("it accepts requests without a token: set `auth.policy_file`".to_owned());
-    }
-    for (section, wanted, present) in [
-        ("sinks", &source.sinks, &standby.sinks),
-        ("endpoints", &source.endpoints, &standby.endpoints),
-        ("sources", &source.sources, &standby.sources),
-    ] {
-        for name in wanted.iter().filter(|name| !present.contains(name)) {
-            found.push(format!("it lacks `[{section}.{name}]`: add that section"));
-        }
-    }
+    let missing = missing_settings(&settings(standby), &settings(source));
+    found.extend(missing.into_iter().map(|it| it.detail));
     found
+}
+
+fn settings(node: &NodeFacts) -> Facts {
+    Facts {
+        auth: node.auth,
+        sinks: node.sinks.clone(),
+        endpoints: node.endpoints.clone(),
+        sources: node.sources.clone(),
+        ..Facts::default()
+    }
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl Promotion {
             ..PromoteRequest::default()
         };
         let mut done = self.checked(&standby, standby.promote(&request))?;
-        done.complete_until = found.complete_until;
+        (done.complete_until, done.findings) = (found.complete_until, found.findings);
         Ok((done, false))
     }
 
@@ -112,7 +112,7 @@ impl Promotion {
                     status::lines("not ready for a switch", &lines)
                 )));
             }
-            self.catch_up(source, standby, found.timeline)?;
+            self.catch_up(source, standby, &mut found)?;
         }
         let sealed = source.seal(found.timeline, false);
         let sealed = sealed.map_err(|error| self.interrupted(source, source, &error))?;
@@ -121,21 +121,23 @@ impl Promotion {
             ..PromoteRequest::default()
         };
         let promoted = standby.promote(&request);
-        promoted.map_err(|error| self.interrupted(source, standby, &error))
+        let mut done = promoted.map_err(|error| self.interrupted(source, standby, &error))?;
+        done.findings = found.findings;
+        Ok(done)
     }
 
     /// Lets the standby catch up before the source is sealed. Neither cluster serves during the switch, so
-    /// little should be left to copy by then.
+    /// little should be left to copy by then. Updates `found`, the standby's status.
     fn catch_up(
         &self,
         source: &Node<'_>,
         standby: &Node<'_>,
-        timeline: u64,
+        found: &mut SwitchStatus,
     ) -> Result<(), ExitCode> {
         for _ in 0..MAX_DRY_RUNS {
             let started = Instant::now();
-            let heads = self.checked(source, source.seal(timeline, true))?;
-            self.dry_run(standby, heads.positions)?;
+            let heads = self.checked(source, source.seal(found.timeline, true))?;
+            *found = self.dry_run(standby, heads.positions)?;
             if started.elapsed() < QUICK_DRY_RUN {
                 break;
             }

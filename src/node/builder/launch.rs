@@ -131,7 +131,7 @@ impl NodeBuilder {
         ));
         launch.start_unique_values();
         launch.start_erasure(&backup, &read_side, Arc::clone(&modules));
-        let switch = launch.start_switch(&backup, &read_side);
+        let switch = launch.start_switch(&backup, &read_side, &modules, &access);
         launch.add_tasks(members.listen(services));
         let refusals = launch.start_checks(probe);
         launch.start_maintenance(prometheus.clone());
@@ -369,12 +369,21 @@ impl<'a> Launch<'a> {
         backup
     }
 
-    fn start_switch(&mut self, backup: &Arc<Backup>, read_side: &ReadSide) -> Arc<Switch> {
+    fn start_switch(
+        &mut self,
+        backup: &Arc<Backup>,
+        read_side: &ReadSide,
+        modules: &Arc<Modules>,
+        access: &Access,
+    ) -> Arc<Switch> {
         let host = NodeHost {
             router: self.core.router.clone(),
             model: self.core.model.clone(),
             peers: Arc::clone(&self.peers),
             views: read_side.handle().clone(),
+            modules: Arc::clone(modules),
+            facts: standby::facts(self.settings, self.extra),
+            authenticator: access.authenticator(),
         };
         let deps = SwitchDeps {
             router: self.core.router.clone(),

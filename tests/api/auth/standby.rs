@@ -88,3 +88,35 @@ fn only_an_operator_switches_and_the_audit_trail_goes_on() {
         wait_audited(&standby, path);
     }
 }
+
+#[test]
+fn a_token_that_is_revoked_only_at_the_source_is_a_difference() {
+    let homes = [temp_dir(), temp_dir()];
+    let [policy, copy] = homes.each_ref().map(|home| write_policy(home.path()));
+    let source = Site::new(1, 1)
+        .with(|setup| setup.set("AUTH__POLICY_FILE", policy.display()))
+        .serving();
+    let standby = Site::new(1, 1).standby_of(&source);
+    let mut standby = standby.with(|setup| setup.set("AUTH__POLICY_FILE", copy.display()));
+    standby.restart();
+    let status = |site: &Site| site.ok(&by("ops", Request::get("/v1/standby"))).json();
+    let facts = source.store().join("timeline-0/shipped/facts");
+    let published = wait::until("the source publishes its facts", SOON, || {
+        fs::read_to_string(&facts).ok()
+    });
+    let text = fs::read_to_string(&policy).unwrap();
+    let mut hashes = text
+        .split(['"', '\''])
+        .filter(|it| it.len() == 64)
+        .peekable();
+    assert!(hashes.peek().is_some() && hashes.all(|it| !published.contains(it)));
+
+    fs::write(&policy, text.replace("till-1", "till-9")).unwrap();
+    let revoked = "only the standby's policy has the token `till-1`";
+    for site in [&standby, &source] {
+        let found = wait::until(revoked, SOON, || {
+            Some(status(site).to_string()).filter(|it| it.contains(revoked))
+        });
+        assert!(!found.contains("`ops`"), "{found}");
+    }
+}

@@ -5,6 +5,7 @@ use std::fs;
 use harness::cluster::SOON;
 use harness::http::Request;
 use harness::standby::{Site, promote, was_blocked};
+use harness::unique::{USERS, deployment};
 use harness::{client, wait};
 
 use super::{balance, fund};
@@ -48,6 +49,46 @@ fn missing_settings_need_a_flag_and_an_unusable_backup_needs_a_repair() {
     ran.ok();
     standby.cluster.wait_settled();
     assert_eq!(balance(&standby, "a"), 7);
+}
+
+#[test]
+fn both_ends_and_the_switch_name_a_lower_limit_a_missing_backup_and_a_transaction_that_has_not_run()
+{
+    let source = Site::source(1);
+    source.ok(&deployment(USERS));
+    let standby = Site::new(1, 2).standby_of(&source);
+    let standby = standby
+        .with(|setup| (setup.set("MODULES__HEAP_BYTES", 16 << 20)).set("BACKUP__URL", ""))
+        .following();
+    let expected = [
+        "difference `lower-limit`: its `modules.heap_bytes` is 16777216",
+        "difference `no-backup`",
+        "`Swap`",
+    ];
+    let names_all = |text: &str| expected.iter().all(|it| text.contains(it));
+    for site in [&source, &standby] {
+        wait::until("the status has the differences", SOON, || {
+            names_all(&site.cli(&["standby", "status"]).ok()).then_some(())
+        });
+        site.wait_finding("standby-unfit");
+    }
+    let url = format!("http://{}", source.address());
+    standby.status_when(harness::standby::is_ready);
+    let printed = standby.cli(&["standby", "promote", "--source", &url]).ok();
+    assert!(names_all(&printed), "{printed}");
+}
+
+#[test]
+fn a_module_that_does_not_load_on_the_standby_is_an_objection() {
+    let mut source = Site::source(1);
+    let standby = Site::new(1, 1).standby_of(&source);
+    let standby = (standby.with(|setup| setup.set("MODULES__HEAP_BYTES", 8 << 20))).following();
+    let large = format!("const table = new Uint8Array(40 << 20).fill(1);{USERS}");
+    source.ok(&deployment(&large));
+    standby.status_when(|it| it["findings"][0]["code"] == "code-unusable");
+    source.kill();
+    let refused = standby.cli(&["standby", "promote", "--source-lost"]);
+    refused.fails(1, "--ignore code-unusable");
 }
 
 #[test]

@@ -16,10 +16,11 @@ use tokio::time::Instant;
 use super::Host;
 use super::api::{PromoteRequest, Refusal, not_ready};
 use super::calls::Summary;
+use super::differences;
 use super::lag::Lag;
 use super::objections::Objection;
 use crate::follower::{Copied, FollowError};
-use crate::standbys::{SourceFolder, Successor};
+use crate::standbys::{SourceFolder, Successor, SwitchFinding};
 use crate::store::Store;
 
 /// How often tasks poll shard 0's leadership and each other's progress.
@@ -39,6 +40,8 @@ pub(super) struct Context {
     pub(super) store: Store,
     pub(super) settings: StandbySettings,
     pub(super) batch_bytes: usize,
+    /// Whether the standby has a `backup.url` of its own.
+    pub(super) has_backup: bool,
     pub(super) progress: Mutex<Progress>,
     pub(super) requests: Mutex<Requests>,
     /// Wakes the driver.
@@ -69,6 +72,7 @@ pub(super) struct Progress {
     pub(super) monitor_error: Option<String>,
     /// What the monitor found when it last reached the store.
     pub(super) objections: Vec<Objection>,
+    pub(super) differences: Vec<SwitchFinding>,
 }
 
 /// The promotion that an operator has asked for.
@@ -139,7 +143,9 @@ impl Context {
             },
             complete_until: complete_us.and_then(|it| Timestamp::from_microsecond(it).ok()),
             positions: progress.copied.positions.clone(),
-            findings: objections.iter().map(Objection::finding).collect(),
+            findings: (objections.iter().map(Objection::finding))
+                .chain(progress.differences.clone())
+                .collect(),
         }
     }
 
@@ -196,6 +202,11 @@ impl Context {
             }
         }
         self.wake.notify_one();
+        if request.dry_run && self.read(|it| it.is_owner) {
+            // The source has just published its facts. If this fails, the monitor's last comparison stays.
+            let refresh = Box::pin(differences::refresh(self, origin));
+            let _refreshed = tokio::time::timeout(within / 4, refresh).await;
+        }
         loop {
             let refused = self.requests.lock().refused.clone();
             if let Some((_, refusal)) = refused.filter(|it| Some(it.0) == goal) {

@@ -12,6 +12,7 @@ mod api;
 mod blockers;
 mod calls;
 mod context;
+mod differences;
 mod driver;
 mod gauges;
 mod lag;
@@ -56,6 +57,7 @@ use self::calls::{
     Call, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of, tell_members,
 };
 use self::context::{Context, IDLE_INTERVAL};
+pub use self::differences::{BOUNDARIES, missing_settings};
 use self::lag::seconds_since;
 use self::monitor::MonitorError;
 pub use self::objections::WAIVABLE;
@@ -66,7 +68,7 @@ use self::role::RoleCache;
 pub use self::role::load_role;
 use self::source::Source;
 use crate::service::Backup;
-pub use crate::standbys::{FindingKind, StandbyState, SwitchFinding};
+pub use crate::standbys::{Facts, FindingKind, StandbyState, SwitchFinding};
 use crate::store::Store;
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,6 +84,14 @@ const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
 pub trait Host: Debug + Send + Sync {
     /// Whether all members have completed every purge that is in the cluster's logs.
     fn is_purged(&self) -> BoxFuture<'_, bool>;
+
+    fn facts(&self) -> Facts;
+
+    /// The names of the transactions that the active code has.
+    fn transactions(&self) -> Vec<String>;
+
+    /// Tries the active code, for [`Self::code_faults`]. Returns at once if it has been tried.
+    fn check_code(&self) -> BoxFuture<'_, ()>;
 
     /// The reasons why this node's code cannot serve the copied data.
     fn code_faults(&self) -> Vec<String>;
@@ -114,7 +124,6 @@ pub struct Switch {
     host: Arc<dyn Host>,
     role: RoleCache,
     source: Source,
-    facts: NodeFacts,
     /// The state of this node as a member of a standby. `None` if `standby.from` is not set.
     standby: Option<Arc<Context>>,
     /// Keeps the services alive: the router holds only weak references.
@@ -139,6 +148,7 @@ impl Switch {
                 store,
                 settings: extra.standby.clone(),
                 batch_bytes: settings.raft.max_batch_bytes.min(MAX_BATCH_BYTES),
+                has_backup: backup.url().is_some(),
                 progress: Mutex::default(),
                 requests: Mutex::default(),
                 wake: Notify::new(),
@@ -151,13 +161,6 @@ impl Switch {
             ],
             role: RoleCache::new(router.clone(), timeline, settings.node.data_dir.clone()),
             source: Source::new(router.clone(), Arc::clone(&backup), Arc::clone(&host)),
-            facts: NodeFacts {
-                time: router.now(),
-                auth: settings.auth.is_on(),
-                sinks: settings.sinks.keys().cloned().collect(),
-                endpoints: extra.endpoints.keys().cloned().collect(),
-                sources: extra.sources.keys().cloned().collect(),
-            },
             manager: deps.manager,
             router,
             backup,
@@ -204,7 +207,7 @@ impl Switch {
             let of_store = timeout(within, self.source.read_store());
             let _in_time = Box::pin(join(of_shards, of_store)).await;
         }
-        let promotion = summary.phase.promotion();
+        let (promotion, facts) = (summary.phase.promotion(), self.host.facts());
         Ok(SwitchStatus {
             state: summary.state(),
             lag_seconds: self.lag_seconds(&summary),
@@ -223,7 +226,10 @@ impl Switch {
             standbys: self.source.standbys(),
             node: NodeFacts {
                 time: self.router.now(),
-                ..self.facts.clone()
+                auth: facts.auth,
+                sinks: facts.sinks,
+                endpoints: facts.endpoints,
+                sources: facts.sources,
             },
         })
     }
@@ -426,6 +432,7 @@ impl Switch {
                 if !self.backup.timeline().role().has_caught_up {
                     Box::pin(self.role.refresh(false)).await?;
                 }
+                self.host.check_code().await;
                 reply.with(self.host.blockers())
             }
         }

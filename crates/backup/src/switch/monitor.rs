@@ -11,8 +11,8 @@ use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::time::{sleep, timeout};
 
 use super::context::{Context, IDLE_INTERVAL};
-use super::lag;
 use super::objections::{self, Inspection, Objection};
+use super::{differences, lag};
 use crate::error::BackupError;
 use crate::standbys::Report;
 
@@ -145,6 +145,8 @@ async fn report(context: &Context, origin: Origin) -> Result<(), MonitorError> {
     let Some(standby) = standby else {
         return checked;
     };
+    context.host.check_code().await;
+    Box::pin(differences::refresh(context, origin)).await?;
     let summary = context.summary(Phase::Standby(origin));
     // Never report less purge progress than an earlier leader did.
     let mut purged = context.read(|it| it.purged.clone());

@@ -97,7 +97,8 @@ impl Source {
         }
         let seal = current.number.max(lowest);
         if request.dry_run {
-            self.ship(&shards, deadline).await?;
+            let (shipped, ()) = join(self.ship(&shards, deadline), self.publish_facts()).await;
+            shipped?;
         } else {
             shards = self.change_all(PhaseChange::Seal(seal), deadline).await?;
             if shards.iter().any(|it| seal_of(&it.phase) != Some(seal)) {
@@ -249,6 +250,19 @@ impl Source {
         }
     }
 
+    /// Publishes this node's settings if a standby is registered.
+    async fn publish_facts(&self) {
+        let is_followed = !self.standbys.lock().is_empty() && self.successor().is_none();
+        let Some(folder) = self.backup.source_folder().filter(|_| is_followed) else {
+            return;
+        };
+        if let Err(error) = Box::pin(folder.publish(&self.host.facts())).await
+            && self.throttle.should_log("facts")
+        {
+            phalanx_base::warn!(%error, "failed to publish this cluster's settings for its standbys");
+        }
+    }
+
     pub(super) fn successor(&self) -> Option<u64> {
         let named = self.current.lock().clone().and_then(|it| it.successor);
         (named.map(|it| it.timeline)).or(self.backup.timeline().successor())
@@ -278,6 +292,12 @@ impl Source {
                 .any(|it| seal_of(it).is_some() && !is_retired(it));
             if is_switching || ticks_led.is_multiple_of(interval_s.min(MAX_POLL_INTERVAL_S)) {
                 self.read_store().await;
+                if router
+                    .local_leadership(0)
+                    .is_some_and(|it| it.phase().is_serving())
+                {
+                    self.publish_facts().await;
+                }
             }
             ticks_led += 1;
             let is_own = self.successor().is_some()

@@ -119,6 +119,7 @@ async fn check_loss(
         objections.retain(|it| !context.is_waived(it));
         objection_refusal(&objections, true).map_or(Ok(()), Err)
     };
+    context.host.check_code().await;
     let found = match inspect(context, origin, follower).await {
         Ok(found) => found,
         Err(error) => {

@@ -280,6 +280,11 @@ pub(super) const STANDBY_FAILING: Kind = Kind(
     "standby-failing",
     "Remove the cause; the standby then resumes. See docs/backup/standby.md.",
 );
+pub(super) const STANDBY_UNFIT: Kind = Kind(
+    "standby-unfit",
+    "Give the standby the source's code and settings, unless the difference is deliberate. See \
+     docs/backup/standby.md.",
+);
 pub(super) const STANDBY_BEHIND: Kind = Kind(
     "standby-behind",
     "Wait if the standby is still making its initial copy. Otherwise run `phalanx backup status` on the source \

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_backup::switch::{StandbyState, SwitchStatus};
+use phalanx_backup::switch::{BOUNDARIES, StandbyState, SwitchFinding, SwitchStatus};
 
 use super::finding::{self, Finding, unchecked};
 use super::{Doctor, has_backup, is_serving};
@@ -28,6 +28,7 @@ fn of_status(status: &SwitchStatus) -> Vec<Finding> {
     let cause = status.cause.as_deref();
     let own = of_progress("this standby", status.state, cause, status.lag_seconds);
     let mut findings = Vec::from_iter(own);
+    findings.extend(of_findings("this standby", &status.findings, cause));
     findings.extend(of_switch(status));
     // Skip the standby that has taken over, because it stops reporting once it is promoted.
     let standbys = status.standbys.iter();
@@ -38,6 +39,7 @@ fn of_status(status: &SwitchStatus) -> Vec<Finding> {
             findings.push(finding::STANDBY_SILENT.found(detail));
         } else {
             let cause = standby.cause.as_deref();
+            findings.extend(of_findings(&what, &standby.findings, cause));
             findings.extend(of_progress(
                 &what,
                 standby.state,
@@ -66,6 +68,13 @@ fn of_progress(
             (lag_seconds? > MAX_LAG_S).then(|| finding::STANDBY_BEHIND.found(detail))
         }
     }
+}
+
+/// Leaves out the finding that is reported as the `cause` of a failure, and the one that an operator cannot end.
+fn of_findings(what: &str, findings: &[SwitchFinding], cause: Option<&str>) -> Vec<Finding> {
+    let is_new = |it: &&SwitchFinding| it.code != BOUNDARIES && Some(it.detail.as_str()) != cause;
+    let found = |it: &SwitchFinding| finding::STANDBY_UNFIT.found(format!("{what}: {}", it.detail));
+    findings.iter().filter(is_new).map(found).collect()
 }
 
 fn of_switch(status: &SwitchStatus) -> Option<Finding> {

@@ -10,7 +10,10 @@ import { badge, card, empty, heading, notice, stats, table } from "../lib/widget
 
 /** @import { Backup, Page } from "../lib/types.js" */
 
-/** @typedef {{state: "off" | "copying" | "following" | "failing" | "promoted", cause: string | null, lag_seconds: number | null}} Progress */
+/**
+ * @typedef {{state: "off" | "copying" | "following" | "failing" | "promoted", cause: string | null, lag_seconds: number | null,
+ *   findings?: {kind: "objection" | "difference", detail: string}[]}} Progress
+ */
 /**
  * @typedef {Progress & {source_timeline: number | null, blockers: string[], source_lost: boolean, left_out: string[], seal: number | null, retired?: boolean,
  *   successor: number | null, standbys: (Progress & {name: string, silent_seconds: number})[]}} Switch
@@ -31,6 +34,15 @@ function lagOf({ state, lag_seconds: seconds }) {
   return seconds === null ? "unknown" : duration(seconds);
 }
 
+/**
+ * @param {Progress} progress
+ * @param {string} prefix
+ */
+function findingsOf({ cause, findings = [] }, prefix) {
+  return findings.filter(({ detail }) => detail !== cause).map(({ kind, detail }) =>
+    kind === "objection" ? notice("bad", `${prefix}Objection: ${detail}`) : notice("warn", `${prefix}Difference: ${detail}`));
+}
+
 /** Renders this cluster's progress if it is a standby, and the standbys that follow this cluster. */
 async function drawStandby() {
   /** @type {Switch} */
@@ -41,6 +53,7 @@ async function drawStandby() {
     state !== "off" && [
       stats([["State", stateOf(status)], ["Lag", lagOf(status)], ["Source's timeline", status.source_timeline ?? "unknown"]]),
       cause && notice("bad", cause),
+      findingsOf(status, ""),
       state === "following" && status.blockers.map((blocker) => notice("warn", `Not ready to take over: ${blocker}`)),
       status.source_lost && notice("info", "This cluster was promoted after its source cluster was lost."),
       status.left_out.map((text) => notice("warn", `Left out: ${text}`)),
@@ -51,7 +64,8 @@ async function drawStandby() {
       ", or cancel the switch with ", h("code", {}, "phalanx cluster unseal"), "."),
     standbys.length > 0 && table(["Name", "State", "Lag", "Last report"], standbys.map((one) => [
       one.name, successor === null && one.silent_seconds > MAX_SILENCE_S ? badge("bad", "silent") : stateOf(one), lagOf(one), `${duration(one.silent_seconds)} ago`])),
-    standbys.map((one) => one.cause && notice("bad", `${one.name}: ${one.cause}`)));
+    standbys.map((one) => one.cause && notice("bad", `${one.name}: ${one.cause}`)),
+    standbys.flatMap((one) => findingsOf(one, `${one.name}: `)));
 }
 
 async function draw() {
