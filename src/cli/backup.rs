@@ -90,38 +90,11 @@ impl Node {
         }
     }
 
-    /// Creates a restore point. The node stops waiting for the backup after a few seconds, so the
-    /// request is retried for as long as the backup makes progress.
     fn make_point(&self, name: &str) -> ExitCode {
-        let body = json!({"name": name}).to_string();
-        let mut line = ProgressLine::new(WithoutTerminal::EachChange);
-        let mut stored = None;
-        let made = loop {
-            let made = client::post(&self.url, "/v1/backup/points", &body, REQUEST_TIMEOUT);
-            let problem = made.as_ref().err().and_then(refusal::problem);
-            let is_behind = problem.is_some_and(|problem| problem["code"] == "not-ready");
-            let Some(status) = is_behind.then(|| self.running_status()).flatten() else {
-                break made;
-            };
-            let now: u64 = status.shards.iter().filter_map(|shard| shard.stored).sum();
-            if stored.replace(now) == Some(now) {
-                break made;
-            }
-            let left = status.lag.unwrap_or_default().events;
-            line.show(&format!("waiting for the backup: {left} events to copy"));
-            std::thread::sleep(RETRY_PAUSE);
-        };
-        line.erase();
-        match made {
+        match create_point(&self.url, name) {
             Ok(answer) => self.print(answer, &format!("restore point {name} is in the store\n")),
             Err(error) => self.refused(&error),
         }
-    }
-
-    fn running_status(&self) -> Option<Status> {
-        let answer = client::get(&self.url, "/v1/backup", REQUEST_TIMEOUT).ok()?;
-        let status: Status = serde_json::from_slice(&answer).ok()?;
-        (status.state == State::Running).then_some(status)
     }
 
     fn print(&self, mut answer: Vec<u8>, words: &str) -> ExitCode {
@@ -132,6 +105,37 @@ impl Node {
     fn refused(&self, error: &RequestError) -> ExitCode {
         refusal::show(error, Subject::Node(&self.url), self.json)
     }
+}
+
+/// Creates a restore point. The node stops waiting for the backup after a few seconds, so the
+/// request is retried for as long as the backup makes progress.
+pub(super) fn create_point(url: &str, name: &str) -> Result<Vec<u8>, RequestError> {
+    let body = json!({"name": name}).to_string();
+    let mut line = ProgressLine::new(WithoutTerminal::EachChange);
+    let mut stored = None;
+    let made = loop {
+        let made = client::post(url, "/v1/backup/points", &body, REQUEST_TIMEOUT);
+        let problem = made.as_ref().err().and_then(refusal::problem);
+        let is_behind = problem.is_some_and(|problem| problem["code"] == "not-ready");
+        let Some(status) = is_behind.then(|| running_status(url)).flatten() else {
+            break made;
+        };
+        let now: u64 = status.shards.iter().filter_map(|shard| shard.stored).sum();
+        if stored.replace(now) == Some(now) {
+            break made;
+        }
+        let left = status.lag.unwrap_or_default().events;
+        line.show(&format!("waiting for the backup: {left} events to copy"));
+        std::thread::sleep(RETRY_PAUSE);
+    };
+    line.erase();
+    made
+}
+
+fn running_status(url: &str) -> Option<Status> {
+    let answer = client::get(url, "/v1/backup", REQUEST_TIMEOUT).ok()?;
+    let status: Status = serde_json::from_slice(&answer).ok()?;
+    (status.state == State::Running).then_some(status)
 }
 
 fn describe(status: &Status) -> String {

@@ -2,18 +2,22 @@
 //!
 //! Invariant: the plain output can be pasted into a node's settings file. Notes and warnings are TOML comments.
 
+mod standby_file;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Args;
+use clap::{Args, ValueHint};
 use phalanx_actors::layout::{self, Layout};
 use phalanx_cluster::membership::advice::ClusterStatus;
 use phalanx_cluster::survey::TypeSummary;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use toml_edit::DocumentMut;
 
 use crate::cli::backup::export::get_page;
 use crate::cli::{output, standby};
@@ -25,6 +29,9 @@ pub(crate) struct Arguments {
     shards: u32,
     #[arg(from_global)]
     url: String,
+    /// Settings file of a node of this cluster; print the whole file for a node of its standby instead
+    #[arg(long, conflicts_with = "json", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    config: Option<PathBuf>,
     /// Print the plan as JSON
     #[arg(long)]
     json: bool,
@@ -46,13 +53,20 @@ impl Arguments {
     }
 
     fn plan(&self) -> Result<String, ExitCode> {
+        let old_file = self.config.as_deref().map(read_settings).transpose()?;
         let status: ClusterStatus = self.get("/v1/cluster")?;
         let current = Layout::with_boundaries(status.view.shards, status.boundaries);
         let (summary, deployed) = self.survey()?;
         let planned = choose(self.shards, &current, &summary);
         let warnings = warnings(&planned, &current, &summary);
         if !self.json {
-            let mut text = settings(&planned, &summary, &warnings);
+            let mut text = match old_file {
+                Some(file) => self.standby_file(file, &planned)?,
+                None => settings(&planned, &summary),
+            };
+            for warning in &warnings {
+                writeln!(text, "# warning: {}", output::printable(warning)).ok();
+            }
             if self.shards > 1 && !deployed.is_empty() {
                 text += "# A transaction that has not run yet may need another boundary.\n";
                 let names = output::printable(&Vec::from_iter(deployed).join(", "));
@@ -70,6 +84,21 @@ impl Arguments {
             "events": summary.events, "transactions": summary.transactions, "deployed": deployed,
         });
         Ok(format!("{plan:#}\n"))
+    }
+
+    fn standby_file(&self, old: DocumentMut, planned: &Layout) -> Result<String, ExitCode> {
+        let backup: phalanx_backup::Status = self.get("/v1/backup")?;
+        let Some(url) = &backup.url else {
+            return Err(output::failed(
+                &"this cluster writes no backup for a standby to follow; set backup.url on all members first",
+            ));
+        };
+        let timeline = backup.timeline;
+        Ok(standby_file::derive(
+            old,
+            planned,
+            &standby_file::Source { url, timeline },
+        ))
     }
 
     /// Returns a summary of the cluster's events and transactions, and the deployed transactions' names.
@@ -98,6 +127,20 @@ impl Arguments {
             ))
         })
     }
+}
+
+fn read_settings(file: &Path) -> Result<DocumentMut, ExitCode> {
+    let unusable = |cause: &str| output::unusable(&format_args!("{}: {cause}", file.display()));
+    let text = std::fs::read_to_string(file).map_err(|error| unusable(&error.to_string()))?;
+    // The error's own text would quote the line, which may hold a password.
+    let settings: DocumentMut =
+        (text.parse()).map_err(|error: toml_edit::TomlError| unusable(error.message()))?;
+    for section in ["cluster", "backup"] {
+        if settings.get(section).is_some_and(|it| !it.is_table_like()) {
+            return Err(unusable(&format!("`{section}` must be a section")));
+        }
+    }
+    Ok(settings)
 }
 
 fn choose(shards: u32, current: &Layout, summary: &TypeSummary) -> Layout {
@@ -140,7 +183,7 @@ fn warnings(planned: &Layout, current: &Layout, summary: &TypeSummary) -> Vec<St
     warnings
 }
 
-fn settings(planned: &Layout, summary: &TypeSummary, warnings: &[String]) -> String {
+fn settings(planned: &Layout, summary: &TypeSummary) -> String {
     let mut text = format!("[cluster]\nshards = {}\n\n", planned.shards());
     text += match planned.has_boundaries() {
         true => "[cluster.boundaries]\n",
@@ -155,9 +198,6 @@ fn settings(planned: &Layout, summary: &TypeSummary, warnings: &[String]) -> Str
             "{name} = {types:?}  # {percent:.0} % of recent events"
         )
         .ok();
-    }
-    for warning in warnings {
-        writeln!(text, "# warning: {}", output::printable(warning)).ok();
     }
     text
 }

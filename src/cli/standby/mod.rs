@@ -4,6 +4,7 @@ mod differences;
 mod node;
 mod promote;
 mod status;
+mod wait;
 
 use std::process::ExitCode;
 
@@ -22,7 +23,7 @@ const EXIT_NEEDS_ATTENTION: u8 = 3;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 a standby is \
-                  failing (`status`), or the promotion succeeded but left out some data (`promote`)."
+                  failing (`status`), or the promotion succeeded but left out some data or made no backup point (`promote`)."
 )]
 pub(crate) struct Arguments {
     #[command(subcommand)]

@@ -46,6 +46,11 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Retries even the first connection, for a node that may still be starting.
+    pub(super) fn expect_start(&self) {
+        self.has_answered.set(true);
+    }
+
     pub(super) fn url(&self) -> &'a str {
         self.url
     }

@@ -12,7 +12,7 @@ use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus, WAIVABL
 use phalanx_base::util::duration;
 
 use super::node::Node;
-use super::{Target, differences, status};
+use super::{EXIT_NEEDS_ATTENTION, Target, differences, status, wait};
 use crate::cli::client::{RequestError, authorization_from};
 use crate::cli::{output, refusal};
 
@@ -38,6 +38,9 @@ pub(super) struct Promotion {
     /// Switch even if the standby's clock differs, or it lacks the source's authentication, sinks, endpoints or `[sources]`
     #[arg(long, conflicts_with = "source_lost")]
     accept_differences: bool,
+    /// Wait until the standby is ready, and after the switch make a backup point and list what can be deleted
+    #[arg(long, conflicts_with = "source_lost")]
+    wait: bool,
     /// Give up once a step of the promotion has been retried for this long
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_argument)]
     timeout: Duration,
@@ -48,13 +51,25 @@ pub(super) struct Promotion {
 /// These methods print their errors before returning them.
 impl Promotion {
     pub(super) fn run(&self) -> ExitCode {
-        match self.promote() {
-            Ok((done, is_repeat)) => {
-                let words = status::describe_promotion(&done, is_repeat);
-                self.target.print(&done, &words, !done.left_out.is_empty())
+        let (done, is_repeat) = match self.promote() {
+            Ok(promoted) => promoted,
+            Err(code) => return code,
+        };
+        let mut words = status::describe_promotion(&done, is_repeat);
+        if self.wait {
+            match wait::secure(&self.target.url, done.timeline) {
+                Ok(steps) => words += &steps,
+                Err(error) => {
+                    let _printed = self.target.print(&done, &words, true);
+                    let _same_code = output::failed(&format_args!(
+                        "the standby is promoted, but has no backup point yet: {error}\n\
+                         Next: check `phalanx backup status`, and repeat this command."
+                    ));
+                    return ExitCode::from(EXIT_NEEDS_ATTENTION);
+                }
             }
-            Err(code) => code,
         }
+        self.target.print(&done, &words, !done.left_out.is_empty())
     }
 
     /// Returns the final status, and whether the standby was already promoted.
@@ -63,6 +78,9 @@ impl Promotion {
         let token = token.map_or(Ok(None), authorization_from);
         let token = token.map_err(|error| output::unusable(&error))?;
         let standby = Node::with_retries(&self.target.url, None, self.timeout);
+        if self.wait {
+            standby.expect_start();
+        }
         let started = Instant::now();
         let found = self.checked(&standby, standby.status())?;
         if found.state == StandbyState::Promoted {
@@ -151,7 +169,11 @@ impl Promotion {
             positions,
             ..PromoteRequest::default()
         };
-        self.checked(standby, standby.promote(&request))
+        let answer = match self.wait {
+            true => wait::until_ready(standby, &request, self.timeout),
+            false => standby.promote(&request),
+        };
+        self.checked(standby, answer)
     }
 
     fn checked<T>(&self, asked: &Node<'_>, answer: Result<T, RequestError>) -> Result<T, ExitCode> {

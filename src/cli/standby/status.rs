@@ -65,6 +65,8 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
 pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> String {
     let mut text = describe(status);
     if !status.source_lost {
+        text += "The new backup restores no time before the switch. Keep the old backup for as long as you may need \
+            one, and then delete it, because no purge reaches it.\n";
         return text;
     }
     let until = status

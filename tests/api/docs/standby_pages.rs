@@ -11,7 +11,7 @@ const REPEATED: [&str; 2] = ["phalanx standby status", "curl $STANDBY/v1/views/"
 #[test]
 fn one_shard_grows_to_eight() {
     let page = include_str!("../../../docs/operations/growing.md");
-    follow(page, temp_dir().path(), &REPEATED, 4);
+    follow(page, temp_dir().path(), &[], 3);
 }
 
 #[test]

@@ -73,6 +73,7 @@ fn play(source: Value, mut faults: Vec<(&'static str, u16)>) -> (bool, Vec<&'sta
         source_lost: false,
         ignore: Vec::new(),
         accept_differences: false,
+        wait: false,
         timeout: Duration::from_secs(60),
         target: Target {
             url: format!("http://{address}/standby"),

@@ -1,0 +1,66 @@
+//! The steps that `phalanx standby promote --wait` adds before and after a planned switch.
+
+use std::time::{Duration, Instant};
+
+use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus};
+
+use super::node::Node;
+use crate::cli::backup::create_point;
+use crate::cli::client::RequestError;
+use crate::cli::output::printable;
+use crate::cli::progress::{ProgressLine, WithoutTerminal};
+use crate::cli::refusal;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Repeats a dry run until the standby is ready. Gives up after `timeout`, which does not count the first copy.
+pub(super) fn until_ready(
+    standby: &Node<'_>,
+    request: &PromoteRequest,
+    timeout: Duration,
+) -> Result<SwitchStatus, RequestError> {
+    let (mut line, mut since) = (
+        ProgressLine::new(WithoutTerminal::EachChange),
+        Instant::now(),
+    );
+    let answer = loop {
+        let answer = standby.promote(request);
+        let problem = answer.as_ref().err().and_then(refusal::problem);
+        let Some(problem) = problem.filter(|it| it["rejection"] == "standby-not-ready") else {
+            break answer;
+        };
+        if (standby.status()).is_ok_and(|it| it.state == StandbyState::Copying) {
+            since = Instant::now();
+        } else if since.elapsed() >= timeout {
+            break answer;
+        }
+        line.show(&printable(problem["detail"].as_str().unwrap_or_default()));
+        std::thread::sleep(POLL_INTERVAL);
+    };
+    line.erase();
+    answer
+}
+
+/// Makes the first restore point of a promoted standby, and returns the steps that retire the old cluster.
+pub(super) fn secure(url: &str, timeline: u64) -> Result<String, RequestError> {
+    let name = format!("promoted-{timeline}");
+    if let Err(error) = create_point(url, &name) {
+        match refusal::problem(&error).unwrap_or_default()["rejection"].as_str() {
+            // An earlier run has made it.
+            Some("name-taken") => {}
+            Some("backup-off") => {
+                return Ok(
+                    "This cluster has no backup. Set backup.url before you delete the old one.\n"
+                        .to_owned(),
+                );
+            }
+            _ => return Err(error),
+        }
+    }
+    Ok(format!(
+        "The new backup has the restore point {name}.\n\
+         Next: check it with `phalanx backup verify --timeline {timeline} --config FILE`, where FILE has a new node's \
+         settings. Then stop the old nodes, delete their data directories and their views in PostgreSQL, and remove \
+         [standby] from the new nodes' settings.\n"
+    ))
+}
