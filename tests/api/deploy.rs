@@ -128,11 +128,19 @@ fn the_stateful_set_gives_a_secured_cluster_whose_members_can_be_replaced() {
 
 #[test]
 fn the_manuals_steps_roll_out_restore_and_recover_in_kubernetes() {
-    let test = "the steps for Kubernetes";
+    follow_kubernetes_guide("the steps for Kubernetes", "kubernetes_steps.py");
+}
+
+#[test]
+fn the_manuals_steps_start_update_and_promote_a_standby_in_kubernetes() {
+    follow_kubernetes_guide("the steps for a standby", "kubernetes_standby.py");
+}
+
+fn follow_kubernetes_guide(test: &str, script: &str) {
     if !has_namespaces(test) || !has_programs(test, &["ip", "openssl"]) {
         return;
     }
-    let Some(mut script) = python(test, "kubernetes_steps.py") else {
+    let Some(mut script) = python(test, script) else {
         return;
     };
     script.arg(binary());

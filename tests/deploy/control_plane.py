@@ -8,6 +8,7 @@ import shlex
 import shutil
 import ssl
 import subprocess
+import sys
 import threading
 import time
 import urllib.error
@@ -40,7 +41,10 @@ class ControlPlane:
         }
         (home / "config").write_text(json.dumps(config))
         # `kubectl exec` needs a real kubelet, so redirect it to the script that `Kubelet` writes for each container.
+        forward = shlex.join([sys.executable, "-B", str(Path(__file__).resolve().with_name("port_forward.py"))])
         (home / "bin/kubectl").write_text(f"""#!/bin/sh
+            [ "$1" != port-forward ] || exec {forward} "$HOME/../hosts" "$2" "$3"
+            [ "$3" != port-forward ] || exec {forward} "$HOME/../hosts.$2" "$4" "$5"
             [ "$1" = exec ] || exec {shlex.quote(kubectl)} "$@"
             pod=$2 container=phalanx; shift 2
             if [ "$1" = --container ]; then container=$2; shift 2; fi
@@ -74,12 +78,12 @@ class ControlPlane:
         except OSError:
             return False
 
-    def send(self, method: str, path: str, body: object = None) -> dict:
+    def send(self, method: str, path: str, body: object = None, namespace: str = "default") -> dict:
         """The answer; empty if the object is gone or has been replaced."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
         data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(f"{SERVER}/api/v1/namespaces/default/{path}", data, headers, method=method)
+        request = urllib.request.Request(f"{SERVER}/api/v1/namespaces/{namespace}/{path}", data, headers, method=method)
         try:
             with self.opener.open(request, timeout=60) as answer:
                 return json.load(answer)
@@ -98,19 +102,23 @@ class Running:
 
 
 class Kubelet:
-    """Runs each pod in the sandbox, and reports whether it is ready."""
+    """Runs each pod of a namespace in the sandbox, and reports whether it is ready."""
 
-    def __init__(self, sandbox: Sandbox, api: ControlPlane, passes: Callable[[str], bool]) -> None:
+    def __init__(self, sandbox: Sandbox, api: ControlPlane, passes: Callable[[str], bool], namespace: str = "") -> None:
         self.sandbox, self.api, self.passes = sandbox, api, passes
+        self.namespace, self.domain = namespace or "default", namespace and f".{namespace}"
         self.pods: dict[str, Running] = {}
         # The pods whose machine is off.
         self.down: set[str] = set()
         self.fewest_ready = 0
         threading.Thread(target=self.run, daemon=True).start()
 
+    def send(self, method: str, path: str, body: object = None) -> dict:
+        return self.api.send(method, path, body, self.namespace)
+
     def run(self) -> None:
         while True:
-            for pod in self.api.send("GET", "pods")["items"]:
+            for pod in self.send("GET", "pods")["items"]:
                 self.sync(pod)
                 self.fewest_ready = min(self.fewest_ready, len(self.ready()))
             time.sleep(0.3)
@@ -127,9 +135,9 @@ class Kubelet:
             self.sandbox.stop(self.pods.pop(name).containers[0][1], must_succeed=False)
             self.allow_exec(name)
         if is_deleted:
-            self.api.send("DELETE", f"pods/{name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}})
+            self.send("DELETE", f"pods/{name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}})
         elif "nodeName" not in pod["spec"]:
-            self.api.send("POST", f"pods/{name}/binding", {"metadata": {"name": name}, "target": {"name": "machine"}})
+            self.send("POST", f"pods/{name}/binding", {"metadata": {"name": name}, "target": {"name": "machine"}})
         elif name not in self.down:
             self.keep_running(name, uid, pod["spec"])
 
@@ -137,9 +145,11 @@ class Kubelet:
         volumes = {volume["name"]: self.volume(uid, volume, spec["securityContext"]) for volume in spec["volumes"]}
         if name not in self.pods:
             specs = spec.get("initContainers", []) + spec["containers"]
-            self.pods[name] = Running(uid, [(each["name"], container(spec, each, volumes)) for each in specs])
+            self.pods[name] = Running(uid, [(each["name"], container(spec, each, volumes, self.domain)) for each in specs])
             self.sandbox.start(self.pods[name].containers[0][1])
             self.allow_exec(name)
+            address = self.sandbox.addresses[self.pods[name].containers[0][1].host]
+            self.send("PATCH", f"pods/{name}/status", {"status": {"podIP": address, "podIPs": [{"ip": address}]}})
         running = self.pods[name]
         host = running.containers[0][1].host
         code = self.sandbox.processes[host].poll()
@@ -158,10 +168,12 @@ class Kubelet:
     def report(self, name: str, is_ready: bool) -> None:
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         condition = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
-        self.api.send("PATCH", f"pods/{name}/status", {"status": {"phase": "Running", "conditions": [condition]}})
+        self.send("PATCH", f"pods/{name}/status", {"status": {"phase": "Running", "conditions": [condition]}})
         self.pods[name].is_ready = is_ready
 
     def allow_exec(self, name: str) -> None:
+        if self.domain:
+            return
         for script in self.api.home.glob(f"bin/{name}.*"):
             script.unlink()
         if name in self.pods:
@@ -176,14 +188,14 @@ class Kubelet:
         if "hostPath" in volume:
             return Path(volume["hostPath"]["path"])
         if claim := volume.get("persistentVolumeClaim"):
-            claim_uid = self.api.send("GET", f"persistentvolumeclaims/{claim['claimName']}")["metadata"]["uid"]
+            claim_uid = self.send("GET", f"persistentvolumeclaims/{claim['claimName']}")["metadata"]["uid"]
             return directory(work / claim_uid, owner, 0o2775)
         folder = directory(work / f"{pod_uid}-{volume['name']}", owner, 0o2775)
         if source := volume.get("configMap"):
-            data = self.api.send("GET", f"configmaps/{source['name']}")["data"]
+            data = self.send("GET", f"configmaps/{source['name']}")["data"]
             project(folder, {name: text.encode() for name, text in data.items()}, source["defaultMode"])
         elif source := volume.get("secret"):
-            data = self.api.send("GET", f"secrets/{source['secretName']}")["data"]
+            data = self.send("GET", f"secrets/{source['secretName']}")["data"]
             project(folder, {name: base64.b64decode(text) for name, text in data.items()}, source["defaultMode"])
         return folder
 
@@ -200,12 +212,12 @@ def project(folder: Path, files: dict[str, bytes], mode: int) -> None:
             file.unlink()
 
 
-def container(pod: dict, spec: dict, volumes: dict[str, Path]) -> Container:
+def container(pod: dict, spec: dict, volumes: dict[str, Path], domain: str) -> Container:
     fields = {"metadata.name": pod["hostname"], "metadata.labels['topology.kubernetes.io/zone']": ""}
     environment = {
         each["name"]: each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]] for each in spec["env"]
     }
     mounts = {each["mountPath"]: (volumes[each["name"]], each.get("readOnly", False)) for each in spec["volumeMounts"]}
     user = "{runAsUser}:{runAsGroup}".format(**pod["securityContext"])
-    host = "{hostname}.{subdomain}".format(**pod)
-    return Container(host, user, spec["command"], IMAGE_ENVIRONMENT | environment, mounts)
+    host = "{hostname}.{subdomain}".format(**pod) + domain
+    return Container(host, user, spec["command"], IMAGE_ENVIRONMENT | environment, mounts, domain)

@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import subprocess
+import threading
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,6 +20,8 @@ class Container:
     environment: dict[str, str]
     # Maps each target path to (source, read-only).
     mounts: dict[str, tuple[Path, bool]]
+    # Ends `host`, and those names that the container resolves without it.
+    domain: str = ""
 
 
 def shell(script: str) -> None:
@@ -35,12 +38,18 @@ class Sandbox:
         self.addresses: dict[str, str] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.starts = 0
+        self.starting = threading.Lock()
         (work / "root").mkdir()
         shell("mount -t tmpfs tmpfs /run; ip link set lo up; ip link add hub type bridge")
         shell("ip address add 198.18.0.1/24 dev hub; ip link set hub up")
 
     def start(self, container: Container) -> None:
         """Each start gets a new address, and the name resolves only from then on."""
+        with self.starting:
+            self.connect(container)
+        self.spawn(container)
+
+    def connect(self, container: Container) -> None:
         self.starts += 1
         host, address = container.host, f"198.18.0.{10 + self.starts}"
         shell(f"""
@@ -52,9 +61,10 @@ class Sandbox:
             ip -n {host} link set lo up
         """)
         self.addresses[host] = address
-        names = "".join(f"{ip} {name}\n" for name, ip in self.addresses.items())
-        (self.work / "hosts").write_text("127.0.0.1 localhost\n" + names)
-        self.spawn(container)
+        domain = container.domain
+        known = [(ip, name.removesuffix(domain)) for name, ip in self.addresses.items() if name.endswith(domain)]
+        names = "".join(f"{ip} {name}\n" for ip, name in known)
+        (self.work / f"hosts{domain}").write_text("127.0.0.1 localhost\n" + names)
 
     def spawn(self, container: Container) -> None:
         """Runs the container at its host's current address, like a pod's next container."""
@@ -87,7 +97,7 @@ class Sandbox:
             ln -s usr/bin usr/lib usr/lib64 .
             mount -t tmpfs -o mode=755 tmpfs usr/local; mkdir usr/local/bin
             touch usr/local/bin/phalanx etc/hosts
-            mount --bind -o ro "$2" usr/local/bin/phalanx; mount --bind -o ro "$1/hosts" etc/hosts
+            mount --bind -o ro "$2" usr/local/bin/phalanx; mount --bind -o ro "$1/hosts{container.domain}" etc/hosts
             echo "hosts: files" >etc/nsswitch.conf
             {binds}
             mount -o remount,ro,bind .
