@@ -5,10 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::backup::{Ran, point, restore};
+use harness::cluster::SOON;
 use harness::http::Request;
 use harness::inbox::amounts;
 use harness::standby::{Site, promote};
-use harness::{build, client, tools};
+use harness::{build, client, tools, wait};
 use serde_json::Value;
 
 use super::{balance, fund};
@@ -131,6 +132,12 @@ fn a_standby_copies_nothing_more_from_a_source_that_is_put_back_from_a_snapshot(
     assert_eq!(balance(&source, "a"), 6);
     source.kill();
     take_over(&standby, &[]).fails(1, "--ignore diverged");
+    // The standby remembers the objection while it cannot read the backup.
+    let away = source.directory().join("away");
+    fs::rename(source.store(), &away).unwrap();
+    standby.status_when(|it| !it["cause"].to_string().contains("different histories"));
+    take_over(&standby, &[]).fails(1, "--ignore diverged");
+    fs::rename(away, source.store()).unwrap();
     take_over(&standby, &["diverged"]).fails(3, "held another history");
     assert_eq!(amounts(&mut standby.http(), "a"), [1, 1000]);
 }
@@ -179,6 +186,22 @@ fn a_standby_behind_a_copy_of_the_backup_does_not_take_its_silence_for_idleness(
     // An idle source causes little lag.
     source.restart();
     standby.status_when(|it| it["lag_seconds"].as_f64().is_some_and(|it| it < 1.0));
+}
+
+#[test]
+fn the_lag_is_unknown_while_a_shard_has_neither_a_record_nor_a_heartbeat() {
+    let mut source = Site::source(8);
+    point(&mut source.http(), "copied");
+    source.kill();
+    let standby = source.standby(8);
+    assert!(standby.get("/v1/standby")["lag_seconds"].is_null());
+    wait::until("the gauge does not say 0", SOON, || {
+        let lag = standby
+            .cluster
+            .node(1)
+            .metric("phalanx_standby_lag_seconds");
+        lag.filter(|it| it.is_infinite())
+    });
 }
 
 #[test]

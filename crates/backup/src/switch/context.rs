@@ -19,7 +19,7 @@ use super::calls::Summary;
 use super::differences;
 use super::lag::Lag;
 use super::objections::Objection;
-use crate::follower::{Copied, FollowError};
+use crate::follower::Copied;
 use crate::standbys::{SourceFolder, Successor, SwitchFinding};
 use crate::store::Store;
 
@@ -67,7 +67,9 @@ pub(super) struct Progress {
     pub(super) has_stepped: bool,
     pub(super) retrying_since: Option<Instant>,
     /// Why the driver is failing.
-    pub(super) error: Option<FollowError>,
+    pub(super) error: Option<String>,
+    /// How the backup's history differs from the copied one. An outage of the store does not clear this.
+    pub(super) diverged: Option<String>,
     /// Why the monitor's last check failed.
     pub(super) monitor_error: Option<String>,
     /// What the monitor found when it last reached the store.
@@ -132,7 +134,7 @@ impl Context {
         let (role, progress) = (self.timeline.role(), self.progress.lock());
         let cached_us = Some(role.current_as_of_us).filter(|it| role.has_caught_up && *it > 0);
         let complete_us = progress.lag.complete_until_us(&progress.copied);
-        let error = progress.error.as_ref().map(ToString::to_string);
+        let error = progress.error.clone();
         Summary {
             phase,
             cause: progress.monitor_error.clone().or(error),
@@ -153,9 +155,7 @@ impl Context {
     pub(super) fn known_objections(&self) -> Vec<Objection> {
         let progress = self.progress.lock();
         let mut objections = progress.objections.clone();
-        if let Some(FollowError::Diverged(text)) = &progress.error {
-            objections.push(Objection::Diverged(text.clone()));
-        }
+        objections.extend(progress.diverged.clone().map(Objection::Diverged));
         objections
     }
 

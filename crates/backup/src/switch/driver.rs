@@ -68,7 +68,12 @@ async fn drive(context: &Context) -> Promotion {
         if throttle.should_log("failing") {
             phalanx_base::warn!(%error, "the standby is failing; retrying");
         }
-        context.update(|it| it.error = Some(error));
+        context.update(|it| {
+            it.error = Some(error.to_string());
+            if let FollowError::Diverged(text) = error {
+                it.diverged = Some(text);
+            }
+        });
         pause(context, FAILURE_PAUSE).await;
     }
 }
@@ -144,7 +149,7 @@ async fn step(context: &Context, follower: &mut Follower) -> Result<bool, Follow
     };
     context.update(|it| {
         (it.copied, it.error, it.retrying_since) = (follower.copied(), None, None);
-        it.has_stepped = true;
+        (it.has_stepped, it.diverged) = (true, None);
         it.lag.advance(&heartbeats, &it.copied);
     });
     Ok(has_applied)

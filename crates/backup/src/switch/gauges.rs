@@ -9,7 +9,7 @@ use crate::standbys::StandbyState;
 const STANDBY: &str = "phalanx_standby";
 /// 1 while this node's cluster is sealed. Exported only by clusters that have a backup or are a standby.
 const SEALED: &str = "phalanx_sealed";
-/// How far this standby is behind its source; 0 except on the leader of shard 0.
+/// How far this standby is behind its source, or infinite while that is unknown; 0 except on the leader of shard 0.
 const LAG_SECONDS: &str = "phalanx_standby_lag_seconds";
 /// 1 while this standby is failing; 0 except on the leader of shard 0.
 const FAILING: &str = "phalanx_standby_failing";
@@ -26,8 +26,16 @@ pub(super) fn show_mode(mode: Mode) {
     metrics::gauge!(SEALED).set(f64::from(mode == Mode::Sealed));
 }
 
-pub(super) fn show_standby(lag_seconds: Option<f64>, is_failing: bool) {
-    metrics::gauge!(LAG_SECONDS).set(lag_seconds.unwrap_or(0.0));
+/// An unknown lag must not look like none.
+fn lag(state: StandbyState, lag_seconds: Option<f64>) -> f64 {
+    match state {
+        StandbyState::Copying | StandbyState::Following => lag_seconds.unwrap_or(f64::INFINITY),
+        _ => lag_seconds.unwrap_or(0.0),
+    }
+}
+
+pub(super) fn show_standby(state: StandbyState, lag_seconds: Option<f64>, is_failing: bool) {
+    metrics::gauge!(LAG_SECONDS).set(lag(state, lag_seconds));
     metrics::gauge!(FAILING).set(f64::from(is_failing));
 }
 
@@ -45,6 +53,6 @@ pub(super) fn show_registered(before: &[Registered], now: &[Registered]) {
     }
     for it in now {
         let is_failing = it.state == StandbyState::Failing || it.silent_seconds > MAX_SILENCE_S;
-        show(&it.name, it.lag_seconds.unwrap_or(0.0), is_failing);
+        show(&it.name, lag(it.state, it.lag_seconds), is_failing);
     }
 }

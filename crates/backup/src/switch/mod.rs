@@ -354,7 +354,8 @@ impl Switch {
                 let leadership = self.router.local_leadership(0);
                 let summary = leadership.map(|it| self.summary(it.phase()));
                 let summary = summary.unwrap_or_default();
-                gauges::show_standby(self.lag_seconds(&summary), summary.cause.is_some());
+                let lag_seconds = self.lag_seconds(&summary);
+                gauges::show_standby(summary.state(), lag_seconds, summary.cause.is_some());
             }
             if self.router.accepts_format_now(FORMAT_WITH_PHASES) {
                 // Ignore a failure: while shard 0 has no reachable leader, the cached role stays as it is.
