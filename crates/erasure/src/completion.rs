@@ -137,7 +137,12 @@ pub(super) async fn own_state(
     let is_purged = service.journal.has_purged(shard, position)
         && are_views_purged(service, shard, position).await;
     // Drop erased data from memory only after the views are purged, because a lagging view may still log such data.
-    if is_purged && let Some(purge) = &service.purge_memory {
+    let earlier = &service.earlier_purges;
+    if !is_purged {
+        earlier.note_unfinished(shard);
+    } else if let Some(purge) = &service.purge_memory
+        && !earlier.contains(&service.journal, shard, position)
+    {
         purge.0(shard, position);
     }
     match (is_purged, has_log) {

@@ -21,6 +21,7 @@ mod awaiting;
 mod claims;
 mod client;
 mod completion;
+mod earlier_purges;
 mod leftovers;
 mod listing;
 mod metrics;

@@ -25,6 +25,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
+use super::earlier_purges::EarlierPurges;
 use super::leftovers::pages::Pages;
 use super::protocol::{Call, Located, MemberStateCall, RebuildsCall, ShardProgress};
 use super::rebuilds::Rebuilds;
@@ -67,6 +68,7 @@ pub(super) struct Service {
     pub(super) backup: Option<Arc<Backup>>,
     pub(super) views: Option<Arc<dyn ViewStores>>,
     pub(super) purge_memory: Option<PurgeMemory>,
+    pub(super) earlier_purges: EarlierPurges,
     pub(super) interval_us: i64,
     /// The timer that paces the purgers. Each purger has a clone, so that they all wake at the same time.
     pub(super) ticks: AlignedInterval,
@@ -83,6 +85,7 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
     let shards = deps.router.shards();
     let interval_us = settings.purge_interval_s.saturating_mul(1_000_000);
     let service = Arc::new(Service {
+        earlier_purges: EarlierPurges::new(&deps.journal, shards, &*deps.clock),
         router: deps.router,
         manager: deps.manager,
         journal: deps.journal,
