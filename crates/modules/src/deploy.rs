@@ -389,6 +389,7 @@ impl Modules {
         let mut warnings = [
             compatibility::exposed_states(before, &next),
             review.exposures,
+            self::views::visibility_warnings(before, &next),
             self.policy_warnings(deployment, before, &next)?,
             compatibility::removed_unique(before, &next),
             of_endpoints,

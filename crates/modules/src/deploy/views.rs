@@ -1,4 +1,5 @@
-//! Checks that a view's links point to existing targets, and that the view handles the erasure of its aggregates.
+//! Checks that a view's links point to existing targets, and that the view handles the erasure of its aggregates. Warns
+//! of changes to which of its columns callers see.
 //!
 //! These checks run on deployment but not on load, so that a binary with different compiled-in views or aggregate types
 //! can still load the stored modules.
@@ -52,4 +53,32 @@ fn problem(manifest: &Manifest, view: &ViewManifest, revision: &Revision) -> Opt
         "the view `{name}` would keep the rows of an erased `{kind}` aggregate until the next purge; give the view \
          `scope: \"aggregate\"`, `onErased.{kind}` or `keepsErased: true`"
     ))
+}
+
+/// Warns of the columns that callers newly see because they are no longer hidden, and of those that they still see
+/// although this version hides or drops them.
+pub(super) fn visibility_warnings(active: &Installed, next: &Installed) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for old in active.manifests().flat_map(|(_, it)| &it.views) {
+        let name = &old.reader.name;
+        let mut views = next.manifests().flat_map(|(_, it)| &it.views);
+        let Some(new) = views.find(|it| it.reader.name == *name) else {
+            continue;
+        };
+        for column in &old.columns {
+            let is_shown = (new.columns.iter()).any(|it| it.name == column.name && !it.is_hidden);
+            let column_name = &column.name;
+            match (column.is_hidden, is_shown) {
+                (true, true) => warnings.push(format!(
+                    "callers of the view `{name}` would newly see its hidden column `{column_name}`"
+                )),
+                (false, false) if !old.is_on_demand => warnings.push(format!(
+                    "callers of the view `{name}` still see its column `{column_name}` until the rebuild ends; \
+                     `phalanx projections list` shows when"
+                )),
+                _ => {}
+            }
+        }
+    }
+    warnings
 }
