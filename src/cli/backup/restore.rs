@@ -212,6 +212,11 @@ fn warn_of_remains(remains: &Remains) {
          Once the node runs, `phalanx doctor` names the duplicates",
         &Vec::from_iter(remains.shared_values.iter().map(taken)),
     );
+    warn_of(
+        "`phalanx effects resume` erases these aggregates again, because the effects that erased them are pending. \
+         `phalanx effects list` shows those as `_erase`",
+        &remains.pending_again,
+    );
 }
 
 fn warn_of(what: &str, names: &[String]) {

@@ -177,3 +177,43 @@ fn a_claim_stays_with_its_new_holder() {
         verify(node, &setup);
     }
 }
+
+#[test]
+fn an_erasure_that_resuming_would_repeat_is_named_and_can_be_discarded() {
+    let site = BackupSite::new();
+    let node = serving(&site);
+    let http = &mut node.client();
+    let erases = |id: &str| json!([{"erase": "member", "id": id}]);
+    act(http, "diary", json!({"note": "dear diary"}));
+    act(http, "ada", json!({"set": {"onErase": erases("diary")}}));
+    act(http, "boss", json!({"effects": erases("ada")}));
+    act(http, "timed", json!({"effects": [{"eraseAt": 1}]}));
+    act(http, "scheduled", json!({}));
+    let later = Request::new("POST", "/v1/aggregates/member/scheduled/erase?delay=1ms");
+    assert_eq!(http.send(&later).status, 202);
+    settle(http);
+    point(http, "end");
+
+    let (setup, report, warnings) = undo(&site, "2", 0);
+    let named = report["erasures"]["pending_again"].as_array().unwrap();
+    let mut named: Vec<_> = named.iter().map(|it| it.as_str().unwrap()).collect();
+    named.sort_unstable();
+    assert_eq!(named, ["member/ada", "member/scheduled", "member/timed"]);
+    assert!(
+        warnings.contains("erases these aggregates again"),
+        "{warnings}"
+    );
+
+    let node = setup.start();
+    let http = &mut node.client();
+    let listed = http.send(&Request::get("/v1/effects")).json();
+    for effect in listed["effects"].as_array().unwrap() {
+        assert_eq!(effect["command"], "_erase", "{listed}");
+        let discard = ["effects", "discard", effect["id"].as_str().unwrap()];
+        harness::backup::Ran::asking(node.address, &discard).ok();
+    }
+    settle(http);
+    for id in ["ada", "diary", "timed", "scheduled"] {
+        assert!(state(http, "member", id).is_some(), "{id}");
+    }
+}

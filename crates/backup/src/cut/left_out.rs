@@ -276,9 +276,7 @@ impl Omissions {
                 Reason::CauseAfterTarget => {
                     "with a dependency on an event that is dated after the target time".to_owned()
                 }
-                Reason::CauseUndone => {
-                    "with a dependency on an erasure that this restore undoes".to_owned()
-                }
+                Reason::CauseUndone => "that the undone erasures had caused".to_owned(),
             };
             LeftOut {
                 reason: *reason,

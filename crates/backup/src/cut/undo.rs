@@ -47,6 +47,8 @@ pub(super) struct Undo {
     /// For each branch, the branches that its records depend on.
     needs: HashMap<Branch, Vec<Branch>>,
     kept_records: Vec<KeptRecord>,
+    /// The streams that were erased by an effect which stays.
+    pending_again: Vec<StreamName>,
     /// The claims and unique values that an erasure has freed and that stay freed, with the erased aggregate.
     freed: Vec<(StreamName, StreamName)>,
     /// The current holders of each of those.
@@ -97,6 +99,10 @@ impl Undo {
             self.streams.remove(&first.stream);
         }
         if is_undoable(first) && self.streams.contains(&first.stream) {
+            let cause = effects::section(first)?.cause;
+            if cause.is_some_and(|it| !self.is_dropped(&it.position)) {
+                self.pending_again.push(first.stream.clone());
+            }
             self.tombstones.insert(position, first.stream.clone());
             return Ok(true);
         }
@@ -210,6 +216,10 @@ impl Undo {
     pub(super) fn remains(&self) -> Remains {
         let mut remains = Remains {
             kept_cascades: self.kept_records.clone(),
+            pending_again: (self.pending_again.iter())
+                .filter(|it| is_visible(it))
+                .map(ToString::to_string)
+                .collect(),
             ..Remains::default()
         };
         for (claim, erased) in &self.freed {

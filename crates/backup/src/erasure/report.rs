@@ -56,6 +56,8 @@ pub struct Remains {
     /// Unique values that were taken over from an erased aggregate. A restore runs no application code, so it cannot
     /// tell whether both states still have the value.
     pub shared_values: Vec<TakenValue>,
+    /// Aggregates that a timer, a schedule or another aggregate had erased, and will erase again once effects resume.
+    pub pending_again: Vec<String>,
 }
 
 /// A command of an undone erasure's cascade whose events stay.

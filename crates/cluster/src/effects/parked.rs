@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use phalanx_actors::format::effects::cron;
 use phalanx_actors::format::effects::{EffectId, PendingEffect, Update};
+use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{Position, ShardId};
@@ -186,10 +187,18 @@ async fn find(
     id: &EffectId,
 ) -> Result<Result<PendingEffect, Resolved>, Failure> {
     let effect = journal.fetch_effect(leadership.shard(), id).await;
-    Ok(match effect.map_err(unreadable)? {
-        None => Err(Resolved::NotFound),
-        Some(effect) if effect.parked.is_none() => Err(Resolved::NotParked),
-        Some(effect) => Ok(effect),
+    let Some(effect) = effect.map_err(unreadable)? else {
+        return Ok(Err(Resolved::NotFound));
+    };
+    if effect.parked.is_some() {
+        return Ok(Ok(effect));
+    }
+    // A restore that undoes an erasure leaves its effect pending and paused, and the operator must be able to stop it.
+    let counts = journal.fetch_effect_counts(leadership.shard()).await;
+    let is_erasure = effect.delivery.command.name == ERASE_COMMAND;
+    Ok(match is_erasure && counts.map_err(unreadable)?.paused {
+        true => Ok(effect),
+        false => Err(Resolved::NotParked),
     })
 }
 
