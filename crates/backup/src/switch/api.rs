@@ -73,6 +73,7 @@ pub struct SwitchStatus {
     pub blockers: Vec<String>,
     /// What speaks against promoting this standby.
     #[serde(default)]
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<SwitchFinding>,
     /// Whether the standby was promoted without its source being sealed.
     pub source_lost: bool,
@@ -82,6 +83,7 @@ pub struct SwitchStatus {
     pub seal: Option<u64>,
     /// Whether every shard has recorded that a standby has taken over. Nothing unseals such a cluster.
     #[serde(default)]
+    #[schemars(skip_serializing_if = "std::ops::Not::not")]
     pub retired: bool,
     /// The timeline of the standby that has taken over from this cluster, as last read from the backup.
     pub successor: Option<u64>,
@@ -114,6 +116,7 @@ pub struct Registered {
     pub cause: Option<String>,
     pub lag_seconds: Option<f64>,
     #[serde(default)]
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<SwitchFinding>,
     /// The age of the standby's last report; 0 once it is promoted.
     pub silent_seconds: f64,
