@@ -8,6 +8,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
 use phalanx_actors::replay::ports::Clock;
 use phalanx_net::rpc::transport::{CallError, Calls, Frame, Lane, PeerState, Pending, Tag};
 
+use super::suspend::BootClock;
 use super::*;
 use crate::storage::types::{RaftLogId, RaftVote};
 
@@ -171,7 +172,7 @@ impl Peers for Script {
 
 /// A journal of the first of three nodes, on this disk.
 pub(crate) fn journal_on(disk: &MemoryDisk, dir: &Path) -> Journal {
-    journal_with_clock(disk, dir, Arc::new(SystemClock::default()))
+    journal_with_clock(disk, dir, Arc::<BootClock>::default())
 }
 
 pub(super) fn journal_with_clock(disk: &MemoryDisk, dir: &Path, clock: Arc<dyn Clock>) -> Journal {

@@ -5,20 +5,30 @@ use phalanx_actors::replay::ports::Clock;
 use super::late::{Script, first_of_three, journal_with_clock, wait_until_confirmed};
 use super::*;
 
-/// A node's clock, which counts a suspend although `Instant` does not.
-#[derive(Debug, Default)]
-struct BootClock {
-    running: SystemClock,
+/// A node's clock, which counts a suspend although `Instant` does not. It follows a test's paused time.
+#[derive(Debug)]
+pub(super) struct BootClock {
+    started: Instant,
     suspended_ns: AtomicU64,
+}
+
+impl Default for BootClock {
+    fn default() -> Self {
+        Self {
+            started: Instant::now(),
+            suspended_ns: AtomicU64::new(0),
+        }
+    }
 }
 
 impl Clock for BootClock {
     fn now(&self) -> jiff::Timestamp {
-        self.running.now()
+        jiff::Timestamp::now()
     }
 
     fn monotonic_ns(&self) -> u64 {
-        self.running.monotonic_ns() + self.suspended_ns.load(Ordering::Acquire)
+        let running_ns = u64::try_from(self.started.elapsed().as_nanos()).unwrap();
+        running_ns + self.suspended_ns.load(Ordering::Acquire)
     }
 }
 
