@@ -145,7 +145,8 @@ class Kubelet:
         volumes = {volume["name"]: self.volume(uid, volume, spec["securityContext"]) for volume in spec["volumes"]}
         if name not in self.pods:
             specs = spec.get("initContainers", []) + spec["containers"]
-            self.pods[name] = Running(uid, [(each["name"], container(spec, each, volumes, self.domain)) for each in specs])
+            containers = [(each["name"], container(spec, each, volumes, self.domain)) for each in specs]
+            self.pods[name] = Running(uid, containers)
             self.sandbox.start(self.pods[name].containers[0][1])
             self.allow_exec(name)
             address = self.sandbox.addresses[self.pods[name].containers[0][1].host]

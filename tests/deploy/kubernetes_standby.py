@@ -55,7 +55,8 @@ def check(sandbox: Sandbox) -> None:
     client.open_account(operator.url(2), "before-the-switch")
     operator.enter(forward + promote)
     until("only the standby is ready", lambda: len(kubelet.ready()) == 3 and not operator.kubelet.ready())
-    until("the accounts are kept", lambda: all(client.has_account(url(2), it) for it in ["installed", "before-the-switch"]))
+    accounts = ["installed", "before-the-switch"]
+    until("the accounts are kept", lambda: all(client.has_account(url(2), it) for it in accounts))
     client.open_account(url(3), "promoted")
 
 
