@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
+use phalanx_actors::evolution::{NEWER_BUILD, needs_newer_build};
 use phalanx_base::settings::values::public_url::id_in_url;
 use serde_json::{Map, Value};
 
@@ -64,6 +65,13 @@ impl Problem {
     /// reports a failure, it becomes the private cause, unless it is a literal, which quotes nothing.
     pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
         match (detail.into(), fixed_detail(code)) {
+            // Everybody may learn this, because another node may be able to answer.
+            (Cow::Owned(cause), _)
+                if code == Code::AggregateQuarantined && needs_newer_build(&cause) =>
+            {
+                let detail = format!("an event of this aggregate cannot be read: {NEWER_BUILD}");
+                Self::public(code, detail.into()).caused_by(cause)
+            }
             (Cow::Owned(cause), Some(fixed)) => Self::public(code, fixed.into()).caused_by(cause),
             (detail, _) => Self::public(code, detail),
         }

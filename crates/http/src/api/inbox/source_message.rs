@@ -104,9 +104,7 @@ pub(super) fn command_failure(problem: &Problem) -> MessageOutcome {
         | Code::CommandRejected
         | Code::TransactionTooLarge
         | Code::ModuleFailed => true,
-        Code::AggregateQuarantined => !problem
-            .cause()
-            .is_some_and(|it| needs_newer_build(&it.text)),
+        Code::AggregateQuarantined => !needs_newer_build(&detail),
         // An internal error has a `pointer` field only if the application's code caused it.
         Code::Internal => problem.member("pointer").is_some(),
         _ => false,
