@@ -34,7 +34,6 @@ mod sample;
 mod schemas;
 mod search;
 mod service;
-mod trial;
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -87,7 +86,7 @@ pub struct Modules {
     /// The last time that this node skipped over revisions, and the revision that it served until then.
     missed: parking_lot::Mutex<Option<(Instant, u64)>>,
     checks: Checks,
-    trial: parking_lot::Mutex<Option<trial::Trial>>,
+    trial: parking_lot::Mutex<Option<loader::trial::Trial>>,
     verify_sample: usize,
     /// Whether this node has the role `command`.
     may_lead: bool,

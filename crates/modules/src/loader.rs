@@ -1,6 +1,8 @@
 //! Loads the modules of a revision from their stored source code and manifests, and connects them to the JavaScript
 //! engines.
 
+pub(crate) mod trial;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

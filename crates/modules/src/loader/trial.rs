@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use phalanx_base::util::blocking;
 
-use super::Modules;
+use crate::Modules;
 
 /// A failure may be the machine's, so the modules are tried again after this long.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
-pub(super) struct Trial {
+pub(crate) struct Trial {
     revision: u64,
     ended: Instant,
     failures: Vec<String>,
