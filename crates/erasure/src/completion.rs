@@ -134,22 +134,22 @@ pub(super) async fn own_state(
     let position = state_call.position;
     // Read `has_log` first: a log created during this check must not count as purged.
     let has_log = !matches!(service.journal.log_bounds(shard), Ok(None));
-    let is_purged = service.journal.has_purged(shard, position)
-        && are_views_purged(service, shard, position).await;
-    // Drop erased data from memory only after the views are purged, because a lagging view may still log such data.
-    let earlier = &service.earlier_purges;
-    if !is_purged {
-        earlier.note_unfinished(shard);
-    } else if let Some(purge) = &service.purge_memory
-        && !earlier.contains(&service.journal, shard, position)
-    {
-        purge.0(shard, position);
-    }
-    match (is_purged, has_log) {
+    match (confirm_purged(service, shard, position).await, has_log) {
         (false, _) => MemberState::Unpurged,
         (true, true) => MemberState::Purged,
         (true, false) => MemberState::NoReplica,
     }
+}
+
+/// Whether this node's journal and views are purged up to `position`. If so, also drops the erased data in its memory.
+pub(super) async fn confirm_purged(service: &Service, shard: ShardId, position: u64) -> bool {
+    let is_purged = service.journal.has_purged(shard, position)
+        && are_views_purged(service, shard, position).await;
+    // Drop erased data from memory only after the views are purged, because a lagging view may still log such data.
+    if is_purged && let Some(purge) = &service.purge_memory {
+        purge.0(shard, position);
+    }
+    is_purged
 }
 
 async fn are_views_purged(service: &Service, shard: ShardId, position: u64) -> bool {

@@ -25,13 +25,12 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 
 use super::awaiting::{Awaiting, has_effects};
-use super::earlier_purges::EarlierPurges;
 use super::leftovers::pages::Pages;
 use super::protocol::{Call, Located, MemberStateCall, RebuildsCall, ShardProgress};
 use super::rebuilds::Rebuilds;
 use super::request::{self, RequestCommand};
 use super::schedules::{self, SCAN_LIFETIME, Scan};
-use super::{Obstacle, ViewStores, completion, purger};
+use super::{Obstacle, ViewStores, completion, memory, purger};
 
 /// The timeout for the purge's own commands.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,7 +67,6 @@ pub(super) struct Service {
     pub(super) backup: Option<Arc<Backup>>,
     pub(super) views: Option<Arc<dyn ViewStores>>,
     pub(super) purge_memory: Option<PurgeMemory>,
-    pub(super) earlier_purges: EarlierPurges,
     pub(super) interval_us: i64,
     /// The timer that paces the purgers. Each purger has a clone, so that they all wake at the same time.
     pub(super) ticks: AlignedInterval,
@@ -85,7 +83,6 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
     let shards = deps.router.shards();
     let interval_us = settings.purge_interval_s.saturating_mul(1_000_000);
     let service = Arc::new(Service {
-        earlier_purges: EarlierPurges::new(&deps.journal, shards, &*deps.clock),
         router: deps.router,
         manager: deps.manager,
         journal: deps.journal,
@@ -110,7 +107,18 @@ pub fn start(settings: &ErasureSettings, deps: ErasureDeps) -> Vec<JoinHandle<()
         let service = Arc::clone(&service);
         handles.push(tasks.spawn("erasure", async move {
             let lead = |leadership| Arc::clone(&service).lead(leadership);
-            service.router.while_leading(shard, lead).await;
+            let leading = service.router.while_leading(shard, lead);
+            let following = async {
+                if service.purge_memory.is_some() {
+                    memory::follow_purges(&service, shard).await;
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                () = leading => {}
+                () = following => {}
+            }
         }));
     }
     handles.push(tasks.spawn("erasure-scans", service.expire_scans()));

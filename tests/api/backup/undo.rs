@@ -217,3 +217,30 @@ fn an_erasure_that_resuming_would_repeat_is_named_and_can_be_discarded() {
         assert!(state(http, "member", id).is_some(), "{id}");
     }
 }
+
+#[test]
+fn the_doctor_keeps_what_a_module_has_logged_since_a_restored_purge() {
+    let site = BackupSite::new();
+    let node = serving(&site);
+    let http = &mut node.client();
+    act(http, "ada", json!({}));
+    erase(http, "ada");
+    harness::backup::Ran::asking(node.address, &["purge", "--wait"]).ok();
+    point(http, "end");
+    let (setup, ..) = undo(&site, "2", 0);
+    let node = setup.set("LOG__LEVEL", "info,phalanx=debug").start();
+    harness::wait::poll(harness::cluster::SOON, || {
+        node.log()
+            .contains("dropped erased data from memory")
+            .then_some(())
+    });
+    let failed = node.send(&request("bob", &json!({"effects": "no list"})));
+    assert_eq!(failed.code(), "module-failed");
+    node.send(&Request::get("/v1/doctor"));
+    let modules = node.send(&Request::get("/v1/modules")).json();
+    let name = modules["modules"][0]["name"].as_str().unwrap();
+    let log = node
+        .send(&Request::get(&format!("/v1/modules/{name}/logs")))
+        .json();
+    assert_eq!(log["entries"][0]["level"], "failure", "{log}");
+}

@@ -162,20 +162,3 @@ fn a_refused_candidate_logs_nothing() {
     let metrics = site.answer(&Request::get("/metrics")).text();
     assert!(!metrics.contains("phalanx_module_failures_total{"));
 }
-
-#[test]
-fn the_doctor_keeps_what_was_logged_since_a_purge_and_a_restart() {
-    let mut site = Fixture::with(two_shards);
-    let code = "t.erase = () => []; t.commands.Remind.decide = () => { throw new Error('kept'); };";
-    site.deploy("tally", &tally("tally", code));
-    site.add("tally/a", 1);
-    site.ok(&Request::new("POST", "/v1/aggregates/tally/a/erase"));
-    Ran::asking(site.node.address, &["purge", "--wait"]).ok();
-    site.kill_and_restart();
-    let failed = site.answer(&command("tally/b", "Remind", json!({})));
-    assert_problem(&failed, 500, "module-failed");
-    site.get("/v1/doctor");
-    site.get("/v1/erasures");
-    let log = site.get("/v1/modules/tally/logs");
-    assert!(log["entries"].to_string().contains("kept"), "{log}");
-}

@@ -78,7 +78,7 @@ pub struct LastPurge {
     pub position: u64,
     /// The record's log index.
     pub(crate) index: u64,
-    pub time_us: i64,
+    pub(crate) time_us: i64,
 }
 
 /// A purge record, as the index holds it.
