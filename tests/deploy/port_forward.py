@@ -1,6 +1,6 @@
 """Stands in for `kubectl port-forward`, which needs a real kubelet.
 
-    port_forward.py HOSTS_FILE pod/NAME LOCAL_PORT:POD_PORT
+port_forward.py HOSTS_FILE pod/NAME LOCAL_PORT:POD_PORT
 """
 
 import contextlib

@@ -121,7 +121,7 @@ fn plant(address: SocketAddr) -> Vec<Value> {
     let effects = listed(address, "/v1/effects?state=parked", "/effects", 9);
     let shared = json!({
         "module": "safe", "deployModule body": revised, "modules": {"safe": revised}, "inbox": "letters",
-        "activateModule version": 2,
+        "activateModule version": 2, "refold": false,
         "publication": "fillings", "readPublicEventSchema event_type": "filled", "event_type": "Filled",
         "subscription": "mail", "ack_token": pulled.json()["ack_token"], "seekSubscription to": "start",
         "schedule_id": schedule["schedule_id"], "source": "bank", "shard": 0, "name": "point", "standby": "other",

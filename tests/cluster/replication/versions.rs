@@ -8,7 +8,7 @@ use harness::http::Request;
 use harness::{build, temp_dir, wait};
 
 /// Versions that this release speaks, from and to.
-const OURS: (u32, u32) = (5, 10);
+const OURS: (u32, u32) = (5, 11);
 
 /// Lets a node speak these versions instead.
 fn speaking(cluster: &mut Cluster, node: u64, (least, most): (u32, u32)) {

@@ -355,7 +355,7 @@ impl World {
         };
         if self.has_promoted(&ran, self.excuses.refusal) {
             self.knows_successor = true;
-            self.assert_holds(&[self.history.clone()], self.history.len());
+            self.assert_holds(std::slice::from_ref(&self.history), self.history.len());
         }
     }
 
