@@ -195,6 +195,17 @@ fn no_operation_shows_hidden_data_beyond_the_manuals_table() {
     assert_not_recorded([&node], &provider);
 }
 
+fn start_with_leader_1(cluster: &mut Cluster) {
+    cluster.start_all();
+    for node in [3, 2] {
+        let drain = Request::new("POST", &format!("/v1/nodes/{node}/drain"));
+        wait::until("the node leads nothing", SOON, || {
+            let answer = succeed(cluster.address(node), drain.clone()).json();
+            answer["kept"].as_array()?.is_empty().then_some(())
+        });
+    }
+}
+
 #[test]
 fn a_node_that_forwards_every_request_shows_no_more() {
     let (directory, provider) = (temp_dir(), Recorder::start());
@@ -207,14 +218,7 @@ fn a_node_that_forwards_every_request_shows_no_more() {
     for setup in &mut cluster.setups[1..] {
         *setup = setup.clone().set("NODE__ROLES", "command,gateway");
     }
-    cluster.start_all();
-    for node in [3, 2] {
-        let drain = Request::new("POST", &format!("/v1/nodes/{node}/drain"));
-        wait::until("the node leads nothing", SOON, || {
-            let answer = succeed(cluster.address(node), drain.clone()).json();
-            answer["kept"].as_array()?.is_empty().then_some(())
-        });
-    }
+    start_with_leader_1(&mut cluster);
     // The scenes name no member, so the cluster keeps its members and its leader.
     sweep(cluster.address(3), plant(cluster.address(3)));
     let first = if release.is_some() { 2 } else { 1 };
