@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx_backup::switch::{PromoteRequest, StandbyState, SwitchStatus};
+use phalanx_backup::switch::{FindingKind, PromoteRequest, StandbyState, SwitchStatus};
 
 use super::node::Node;
 use crate::cli::backup::create_point;
@@ -13,7 +13,8 @@ use crate::cli::refusal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Repeats a dry run until the standby is ready. Gives up after `timeout`, which does not count the first copy.
+/// Repeats a dry run until the standby is ready. Gives up at an objection, or after `timeout`, which does not count the
+/// first copy.
 pub(super) fn until_ready(
     standby: &Node<'_>,
     request: &PromoteRequest,
@@ -29,9 +30,12 @@ pub(super) fn until_ready(
         let Some(problem) = problem.filter(|it| it["rejection"] == "standby-not-ready") else {
             break answer;
         };
-        if (standby.status()).is_ok_and(|it| it.state == StandbyState::Copying) {
+        let status = standby.status().ok();
+        let mut findings = status.iter().flat_map(|it| &it.findings);
+        if status.as_ref().map(|it| it.state) == Some(StandbyState::Copying) {
             since = Instant::now();
-        } else if since.elapsed() >= timeout {
+        } else if since.elapsed() >= timeout || findings.any(|it| it.kind == FindingKind::Objection)
+        {
             break answer;
         }
         line.show(&printable(problem["detail"].as_str().unwrap_or_default()));

@@ -17,6 +17,8 @@ pub(super) fn derive(mut file: DocumentMut, layout: &Layout, source: &Source<'_>
     let mut standby = Table::new();
     standby["from"] = source.url.into();
     standby["timeline"] = source.timeline.cast_signed().into();
+    // The default name may belong to a standby for disasters. This one is the same for all nodes of the new cluster.
+    standby["name"] = format!("shards-{}", layout.shards()).into();
     let backup = file.get("backup").and_then(Item::as_table_like);
     for (key, value) in backup.iter().flat_map(|it| it.iter()) {
         // The other keys of `[backup]` say how to reach the store.
@@ -123,6 +125,7 @@ mod tests {
         assert!(cluster.get("bootstrap").is_none());
         assert_eq!(standby["from"].as_str(), Some(url));
         assert_eq!(standby["timeline"].as_integer(), Some(7));
+        assert_eq!(standby["name"].as_str(), Some("shards-8"));
         assert_eq!(standby["region"].as_str(), Some("eu-1"));
         assert_eq!(new["backup"]["url"].as_str(), Some(PLACEHOLDER));
     }
