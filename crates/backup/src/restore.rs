@@ -32,6 +32,7 @@ use super::erasure::{ErasedAggregates, ErasureReport};
 use super::error::BackupError;
 use super::new_directory::{DirectoryError, NewDirectory};
 use super::rewrite::{self, Placement};
+use super::standbys::SourceFolder;
 use super::store::Store;
 
 /// The id prefix of the hidden streams that a restore creates, or renames so that nothing reads them any more.
@@ -96,6 +97,8 @@ pub enum RestoreError {
 #[derive(Debug, Serialize)]
 pub struct Restored {
     pub from_timeline: u64,
+    /// The timeline of the standby that has taken over from `from_timeline`, and has the later events.
+    pub successor: Option<u64>,
     pub timeline: u64,
     pub drill: bool,
     pub shards: u32,
@@ -217,6 +220,7 @@ pub async fn restore(
         log.update_effects(shard, now_us, vec![Update::Pause(true)])
             .await?;
     }
+    let seal = SourceFolder::new(store, from_timeline).current_seal().await;
     let name = TimelineName {
         start: timeline,
         is_drill: options.drill,
@@ -224,6 +228,7 @@ pub async fn restore(
     log.directory.finish(name).await?;
     Ok(Restored {
         from_timeline,
+        successor: seal.ok().and_then(|it| Some(it.successor?.timeline)),
         timeline,
         drill: options.drill,
         shards,

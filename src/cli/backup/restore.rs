@@ -98,6 +98,12 @@ impl Arguments {
                 restored.reordered
             ));
         }
+        if let Some(successor) = restored.successor {
+            cli::settings::warn(&format!(
+                "a standby with timeline {successor} has taken over from this backup's cluster. Later events and \
+                 erasures are only in the backup of that successor, which may still be serving"
+            ));
+        }
         warn_of_erasures(&restored.erasures, self.undo_erasures);
         if !restored.left_out.is_empty() {
             return Ok(offline::report_left_out(&restored.left_out));

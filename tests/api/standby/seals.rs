@@ -121,12 +121,20 @@ fn a_switch_between_the_wrong_clusters_is_refused_and_seals_nothing() {
 fn restores_of_a_sealed_and_of_a_promoted_cluster_serve() {
     let mut source = Site::source(1);
     fund(&source, "a", 5);
+    let before = jiff::Timestamp::now().to_string();
     let mut standby = source.standby(2);
     standby.take_over_from(&source);
     standby.ok(&client::deposit("a", 2));
     point(&mut standby.http(), "promoted");
     source.stop_and_verify();
     standby.stop_and_verify();
+
+    // Only the old backup has the time before the switch, and says where the rest is.
+    let (earlier, to) = (Site::new(1, 1), ["--to", &before, "--shards", "1"]);
+    restore(&earlier.cluster.setups[0], &standby.store_url(), &to).fails(1, "nothing was restored");
+    let restored = restore(&earlier.cluster.setups[0], &source.store_url(), &to);
+    restored.fails(0, "has taken over");
+    assert_eq!(balance(&earlier.serving(), "a"), 5);
 
     for (site, own_shards, total) in [(&source, 1, 5), (&standby, 2, 7)] {
         Ran::of(site.cluster.setups[0].subcommand(&["backup", "verify"])).ok();
