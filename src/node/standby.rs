@@ -118,8 +118,12 @@ impl Host for NodeHost {
 
     fn facts(&self) -> Facts {
         let policy = self.authenticator.as_ref().map(|it| it.fingerprints());
+        let directory = self.views.directory();
+        let views = directory.stores.values().flat_map(|it| it.statuses());
+        let parked = views.filter(|it| it.dead_letters > 0);
         Facts {
             policy: policy.unwrap_or_default(),
+            parked: (parked.map(|it| (it.name.to_owned(), it.dead_letters))).collect(),
             ..self.facts.clone()
         }
     }

@@ -175,9 +175,15 @@ impl Backup {
             && has_standbys
         {
             for slot in &self.slots {
-                slot.ship.notify_one();
+                slot.heartbeat.notify_one();
             }
         }
+    }
+
+    /// Whether a shard that this node leads has another history than its backup. `None` while that is unknown.
+    pub(crate) fn has_diverged(&self) -> Option<bool> {
+        let compared = (self.slots.iter()).filter_map(|it| it.progress().has_diverged);
+        compared.max()
     }
 
     /// Returns a shard's backup status. If position `needed` is not backed up yet, the shard's leader starts an upload

@@ -5,6 +5,7 @@
 //! standbys/NAME/owner          which cluster of that name may follow; written once
 //! standbys/NAME/report         its state, lag, findings and purge progress
 //! shipped/shard-N              a time by which the shard had committed nothing beyond a position
+//! shipped/pulse                the last time at which the source served
 //! shipped/facts                the source's settings, for its standbys to compare
 //! switches/N                   whether seal N was undone or led to a successor; written once
 //! ```
@@ -35,6 +36,7 @@ const REGISTRATION: &str = "registration";
 const OWNER: &str = "owner";
 const REPORT: &str = "report";
 const FACTS: &str = "shipped/facts";
+const PULSE: &str = "shipped/pulse";
 
 /// What a standby is doing; `off` for a cluster that has never been one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -123,6 +125,8 @@ pub struct Facts {
     pub policy: BTreeMap<String, String>,
     /// By key, the settings that should be no less on a standby.
     pub limits: BTreeMap<String, u64>,
+    /// By view, the number of parked events. Omits the views that have none.
+    pub parked: BTreeMap<String, u64>,
 }
 
 /// A source shard's heartbeat.
@@ -130,9 +134,17 @@ pub struct Facts {
 pub(crate) struct Shipped {
     pub(crate) position: u64,
     pub(crate) time_us: i64,
-    /// When the next one is due. Release 0.5.0 does not say.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) interval_s: Option<u64>,
+}
+
+/// A sign that the source serves. Unlike a shard's heartbeat, it is also written between uploads, and while they fail.
+/// Release 0.5.0 writes none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pulse {
+    pub(crate) time_us: i64,
+    /// When the next one is due.
+    pub(crate) interval_s: u64,
+    /// Whether the source has another history than this backup.
+    pub(crate) has_diverged: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -260,6 +272,18 @@ impl SourceFolder {
         Box::pin(self.store.replace(&object, objects::seal(&shipped))).await
     }
 
+    pub(crate) async fn pulse(&self) -> Result<Option<Pulse>, BackupError> {
+        match self.read(&self.name(PULSE)).await {
+            // Ignore a damaged pulse, since the next one replaces it.
+            Err(error) if error.is_damage() => Ok(None),
+            read => read,
+        }
+    }
+
+    pub(crate) async fn note_pulse(&self, pulse: Pulse) -> Result<(), BackupError> {
+        Box::pin(self.store.replace(&self.name(PULSE), objects::seal(&pulse))).await
+    }
+
     pub(crate) async fn facts(&self) -> Result<Option<Facts>, BackupError> {
         self.read(&self.name(FACTS)).await
     }
@@ -272,7 +296,7 @@ impl SourceFolder {
         Box::pin(self.store.replace(&self.name(FACTS), objects::seal(facts))).await
     }
 
-    /// The objects that [`Self::note_shipped`] and [`Self::publish`] have written.
+    /// The objects that [`Self::note_shipped`], [`Self::note_pulse`] and [`Self::publish`] have written.
     pub(crate) async fn shipped_names(&self) -> Result<Vec<String>, BackupError> {
         Box::pin(self.store.names(&self.name("shipped"), None)).await
     }

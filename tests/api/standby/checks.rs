@@ -92,6 +92,28 @@ fn a_module_that_does_not_load_on_the_standby_is_an_objection() {
 }
 
 #[test]
+fn an_event_that_only_the_standby_parks_is_a_difference() {
+    let source = Site::source(1);
+    let standby = Site::new(1, 1).standby_of(&source);
+    let _standby = (standby.with(|setup| setup.set("MODULES__HEAP_BYTES", 8 << 20))).following();
+    source.ok(&deployment(
+        "export default {api: 2,
+            aggregates: {tank: {
+                initial: {size: 0},
+                commands: {Fill: {decide: () => [{type: 'Filled'}]}},
+                events: {Filled: {evolve: () => ({size: new Uint8Array(40 << 20).length})}},
+            }},
+            views: {tanks: {from: 'tank', key: 'id', columns: {id: 'text', size: 'integer'}}}};",
+    ));
+    source.ok(&Request::command("tank", "t", "Fill", "{}"));
+    source.status_when(|it| {
+        it["standbys"][0]["findings"]
+            .to_string()
+            .contains("`tanks` has 1")
+    });
+}
+
+#[test]
 fn a_standby_refuses_reads_after_a_dry_run_and_serves_them_again_if_no_seal_follows() {
     let source = Site::source(1);
     fund(&source, "a", 5);

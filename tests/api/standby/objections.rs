@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use harness::backup::{Ran, point, restore};
+use harness::clock::FakeClock;
 use harness::cluster::SOON;
 use harness::http::Request;
 use harness::inbox::amounts;
@@ -12,7 +13,7 @@ use harness::standby::{Site, promote};
 use harness::{build, client, tools, wait};
 use serde_json::Value;
 
-use super::{balance, fund};
+use super::{balance, fund, shipping_on_request};
 
 fn take_over(standby: &Site, ignored: &[&str]) -> Ran {
     let mut arguments = vec!["standby", "promote", "--source-lost", "--timeout", "90s"];
@@ -50,6 +51,61 @@ fn a_live_source_is_replaced_only_with_a_waiver() {
 
     take_over(&standby, &["source-alive"]).ok();
     source.wait_for("/v1/views/accounts/a", "/code", "sealed");
+}
+
+#[test]
+fn a_source_that_seldom_uploads_counts_as_alive() {
+    let source = shipping_on_request(1);
+    fund(&source, "a", 5);
+    point(&mut source.http(), "funded");
+    let standby = source.standby(1);
+    for amount in [1, 2] {
+        source.ok(&client::deposit("a", amount));
+        take_over(&standby, &[]).fails(1, "--ignore source-alive");
+    }
+}
+
+#[test]
+fn a_source_whose_data_alone_is_put_back_objects_through_its_backup() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 1);
+    source.kill();
+    let data_dir = source.cluster.setups[0].data_dir.clone();
+    let snapshot = data_dir.with_extension("snapshot");
+    tools::run(Command::new("cp").arg("-a").arg(&data_dir).arg(&snapshot));
+    let mut source = source.serving();
+    source.ok(&client::deposit("a", 1000));
+    let standby = source.standby(1);
+    standby.catch_up_with(&source);
+    source.kill();
+    replace(&data_dir, &snapshot);
+    let mut source = source.serving();
+    source.ok(&client::deposit("a", 2));
+
+    standby.status_when(|it| has_finding(it, "diverged"));
+    take_over(&standby, &["diverged"]).fails(1, "--ignore source-alive");
+    let url = format!("http://{}", source.address());
+    let waiting = standby.cli(&["standby", "promote", "--source", &url, "--wait"]);
+    waiting.fails(1, "backup");
+    source.kill();
+    take_over(&standby, &[]).fails(1, "--ignore diverged");
+}
+
+#[test]
+fn a_source_whose_clock_is_ahead_does_not_hide_the_lag() {
+    let Some(clock) = FakeClock::create("a standby's lag behind a fast clock") else {
+        return;
+    };
+    clock.set(3600);
+    let mut source = Site::new(1, 1).with(|it| clock.given_to(it)).serving();
+    clock.clean_up_after(source.cluster.node(1));
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    standby.status_when(|it| it["findings"][0]["code"] == "clock");
+    source.kill();
+    let status = standby.status_when(|it| it["lag_seconds"].as_f64() > Some(2.0));
+    let until: jiff::Timestamp = status["complete_until"].as_str().unwrap().parse().unwrap();
+    assert!(until < jiff::Timestamp::now(), "{status}");
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub(super) struct Progress {
     pub(super) losses: u64,
     /// Why shipping is failing.
     pub(super) error: Option<String>,
+    /// Whether the store has other records than the log. `None` until the two have been compared.
+    pub(super) has_diverged: Option<bool>,
     /// Why the last check failed.
     pub(super) check_error: Option<String>,
     /// Whether the last check failed because a member has a different store under the same URL.
@@ -59,6 +61,8 @@ pub(super) struct Slot {
     progress: watch::Sender<Progress>,
     /// Wakes the upload task before its next scheduled upload.
     pub(super) ship: Notify,
+    /// Makes the upload task write a heartbeat without uploading.
+    pub(super) heartbeat: Notify,
     /// Triggers the periodic backup check early.
     pub(super) check: Notify,
     /// Wakes the purge task.
@@ -83,6 +87,7 @@ impl Slot {
             router,
             progress: watch::Sender::new(Progress::default()),
             ship: Notify::new(),
+            heartbeat: Notify::new(),
             check: Notify::new(),
             purge: Notify::new(),
         }

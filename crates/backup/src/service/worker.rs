@@ -109,6 +109,10 @@ impl Worker {
             if matches!(round, Err(BackupError::Conflict { .. })) {
                 round = Box::pin(self.round(slot, None)).await;
             }
+            let has_diverged = matches!(round, Err(BackupError::Foreign { .. }));
+            if has_diverged || round.is_ok() {
+                slot.update(|progress| progress.has_diverged = Some(has_diverged));
+            }
             match round {
                 Ok(resumed) => {
                     if backoff.failures() > 0 {
@@ -117,10 +121,13 @@ impl Worker {
                     backoff.reset();
                     let position = resumed.position();
                     shipper = Some(resumed);
-                    Box::pin(self.note_shipped(slot, position, time_us)).await;
-                    tokio::select! {
-                        () = tokio::time::sleep_until(next_round) => {}
-                        () = slot.ship.notified() => {}
+                    loop {
+                        Box::pin(self.note_shipped(slot, position, time_us)).await;
+                        tokio::select! {
+                            () = tokio::time::sleep_until(next_round) => break,
+                            () = slot.ship.notified() => break,
+                            () = slot.heartbeat.notified() => {}
+                        }
                     }
                 }
                 Err(error) => {
@@ -141,11 +148,7 @@ impl Worker {
         if !self.has_standbys.load(Ordering::Relaxed) {
             return;
         }
-        let shipped = Shipped {
-            position,
-            time_us,
-            interval_s: Some(self.interval.as_secs()),
-        };
+        let shipped = Shipped { position, time_us };
         let folder = self.source_folder();
         let noted = self.watch_for_stall(slot, folder.note_shipped(slot.shard, shipped));
         if let Err(error) = noted.await

@@ -9,6 +9,7 @@ use crate::standbys::{Facts, FindingKind, SwitchFinding};
 
 /// The most names in one finding.
 const MAX_NAMES: usize = 10;
+const MAX_CLOCK_SKEW_S: i64 = 5;
 
 fn difference(code: &str, detail: String) -> SwitchFinding {
     SwitchFinding {
@@ -30,6 +31,12 @@ pub(super) async fn refresh(context: &Context, origin: Origin) -> Result<(), Bac
     if !context.has_backup {
         let detail = "it has no `backup.url`, so nothing is backed up after a promotion";
         found.push(difference("no-backup", detail.to_owned()));
+    }
+    let ahead_s = context.read(|it| it.lag.ahead_us) / 1_000_000;
+    if ahead_s > MAX_CLOCK_SKEW_S {
+        let detail =
+            "its clock is behind the source's, so timers would fire late: synchronize the clocks";
+        found.push(difference("clock", detail.to_owned()));
     }
     let transactions = context.host.transactions();
     if origin.source_shards == 1 && context.router.shards() > 1 && !transactions.is_empty() {
@@ -100,6 +107,16 @@ fn compare(standby: &Facts, source: &Facts) -> Vec<SwitchFinding> {
                 "its `{key}` is {own} and the source's {wanted}, so what works there may fail after a promotion"
             );
             found.push(difference("lower-limit", detail));
+        }
+    }
+    for (view, own) in &standby.parked {
+        let wanted = source.parked.get(view).copied().unwrap_or(0);
+        if *own > wanted {
+            let detail = format!(
+                "its view `{view}` has {own} parked events and the source's {wanted}, so their aggregates may fail \
+                 after a promotion"
+            );
+            found.push(difference("parked", detail));
         }
     }
     found

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use jiff::Timestamp;
 use phalanx_actors::format::phase::Origin;
 use tokio::time::Instant;
@@ -12,18 +13,34 @@ use super::calls::for_shards;
 use super::context::Context;
 use crate::error::BackupError;
 use crate::follower::Copied;
-use crate::standbys::Shipped;
+use crate::standbys::{Pulse, Shipped};
 
-/// The last heartbeat of each source shard. A source writes none until it has seen a standby's registration.
-pub(super) type Heartbeats = Vec<Option<Shipped>>;
+/// What a source has last written for its standbys. It writes nothing until it has seen a registration.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Heartbeats {
+    pub(super) shards: Vec<Option<Shipped>>,
+    pub(super) pulse: Option<Pulse>,
+}
 
-pub(super) async fn read_heartbeats(
-    context: &Context,
-    origin: Origin,
-) -> Result<Heartbeats, BackupError> {
-    let folder = context.folder(origin);
-    let read = for_shards(0..origin.source_shards, |shard| folder.shipped(shard)).await;
-    read.into_iter().collect()
+impl Heartbeats {
+    pub(super) async fn read(context: &Context, origin: Origin) -> Result<Self, BackupError> {
+        let folder = context.folder(origin);
+        let shards = for_shards(0..origin.source_shards, |shard| folder.shipped(shard));
+        let (shards, pulse) = join(shards, Box::pin(folder.pulse())).await;
+        Ok(Self {
+            shards: shards.into_iter().collect::<Result<_, _>>()?,
+            pulse: pulse?,
+        })
+    }
+
+    /// The time of the latest heartbeat that `before` lacks.
+    pub(super) fn new_since(&self, before: &Self) -> Option<i64> {
+        let shards = self.shards.iter().enumerate();
+        let shards = shards.filter(|(shard, it)| before.shards.get(*shard) != Some(it));
+        let pulse = self.pulse.filter(|_| self.pulse != before.pulse);
+        let times_us = shards.filter_map(|(_, it)| it.map(|it| it.time_us));
+        times_us.chain(pulse.map(|it| it.time_us)).max()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -32,15 +49,18 @@ pub(super) struct Lag {
     pub(super) heartbeats: Heartbeats,
     /// When `heartbeats` was first read as it is.
     heard: Option<Instant>,
-    pub(super) has_seen_change: bool,
+    /// By how much the source's clock is at least ahead of this node's.
+    pub(super) ahead_us: i64,
     /// For each source shard, the time of the last heartbeat that the copy has reached, or 0.
     reached_us: Vec<i64>,
 }
 
 impl Lag {
-    pub(super) fn hear(&mut self, heartbeats: Heartbeats) {
+    pub(super) fn hear(&mut self, heartbeats: Heartbeats, now_us: i64) {
+        if let Some(time_us) = heartbeats.new_since(&self.heartbeats) {
+            self.ahead_us = time_us.saturating_sub(now_us).max(0);
+        }
         if heartbeats != self.heartbeats {
-            self.has_seen_change = self.heard.is_some();
             (self.heartbeats, self.heard) = (heartbeats, Some(Instant::now()));
         }
     }
@@ -56,7 +76,7 @@ impl Lag {
     pub(super) fn advance(&mut self, heartbeats: &Heartbeats, copied: &Copied) {
         self.reached_us.resize(copied.positions.len(), 0);
         let shards = self.reached_us.iter_mut().zip(&copied.positions);
-        for ((reached_us, position), heartbeat) in shards.zip(heartbeats) {
+        for ((reached_us, position), heartbeat) in shards.zip(&heartbeats.shards) {
             // Do not take the maximum with the old value: one timestamp in the future would then hide all lag.
             if let Some(heartbeat) = heartbeat.filter(|it| it.position <= *position) {
                 *reached_us = heartbeat.time_us;
@@ -64,11 +84,11 @@ impl Lag {
         }
     }
 
-    /// `None` while nothing is known of some shard.
+    /// By whichever of the two clocks is earlier. `None` while nothing is known of some shard.
     pub(super) fn complete_until_us(&self, copied: &Copied) -> Option<i64> {
         let of_shard = |(shard, record_us): (usize, &i64)| {
             let reached_us = self.reached_us.get(shard).copied().unwrap_or(0);
-            let heartbeat = self.heartbeats.get(shard).copied().flatten();
+            let heartbeat = self.heartbeats.shards.get(shard).copied().flatten();
             // A heartbeat after the last record overrules that record's time, which a wrong clock may have given.
             match heartbeat.map(|it| (it.position, it.time_us)) {
                 Some(last) if last == (copied.positions[shard], reached_us) => reached_us,
@@ -76,7 +96,7 @@ impl Lag {
             }
         };
         let times_us = copied.times_us.iter().enumerate().map(of_shard);
-        times_us.min().filter(|it| *it > 0)
+        (times_us.min().filter(|it| *it > 0)).map(|it| it - self.ahead_us)
     }
 }
 
@@ -98,19 +118,18 @@ mod tests {
         };
         let mut lag = Lag::default();
         let mut after = |heartbeat: Option<(u64, i64)>| {
-            let heartbeats = vec![heartbeat.map(|(position, time_us)| Shipped {
-                position,
-                time_us,
-                interval_s: None,
-            })];
-            lag.hear(heartbeats.clone());
+            let heartbeats = Heartbeats {
+                shards: vec![heartbeat.map(|(position, time_us)| Shipped { position, time_us })],
+                pulse: None,
+            };
+            lag.hear(heartbeats.clone(), 100);
             lag.advance(&heartbeats, &copied);
             lag.complete_until_us(&copied)
         };
         assert_eq!(after(None), Some(10));
         assert_eq!(after(Some((5, 30))), Some(30), "an idle source");
         assert_eq!(after(Some((6, 60))), Some(30), "not applied yet");
-        assert_eq!(after(Some((5, 9000))), Some(9000));
+        assert_eq!(after(Some((5, 9000))), Some(100), "a clock that is ahead");
         assert_eq!(after(Some((5, 8))), Some(8), "a corrected clock");
         assert_eq!(after(Some((5, 85))), Some(85));
         assert_eq!(after(None), Some(85));

@@ -11,8 +11,9 @@ use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::time::{sleep, timeout};
 
 use super::context::{Context, IDLE_INTERVAL};
+use super::differences;
+use super::lag::Heartbeats;
 use super::objections::{self, Inspection, Objection};
-use super::{differences, lag};
 use crate::error::BackupError;
 use crate::standbys::Report;
 
@@ -73,8 +74,9 @@ async fn keep_reading_lag(context: &Context) {
     loop {
         let origin = wait_until_driver(context).await;
         // A read error can be ignored: the old heartbeats then stay, so the reported lag grows.
-        if let Ok(heartbeats) = lag::read_heartbeats(context, origin).await {
-            context.update(|it| it.lag.hear(heartbeats));
+        if let Ok(heartbeats) = Heartbeats::read(context, origin).await {
+            let now_us = context.router.now().as_microsecond();
+            context.update(|it| it.lag.hear(heartbeats, now_us));
         }
         sleep(context.poll_interval()).await;
     }

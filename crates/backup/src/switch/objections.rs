@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join, try_join3};
+use futures_util::future::{join, try_join4};
 use phalanx_actors::format::phase::Origin;
 use tokio::time::{sleep, timeout};
 
 use super::context::Context;
-use super::lag::{self, seconds_since};
+use super::lag::Heartbeats;
 use crate::error::BackupError;
 use crate::follower::{FollowError, Follower};
 use crate::manifest::Manifest;
-use crate::standbys::{CurrentSeal, FindingKind, Shipped, SourceFolder, Standby, SwitchFinding};
+use crate::standbys::{CurrentSeal, FindingKind, SourceFolder, Standby, SwitchFinding};
 
 /// The codes of the objections that a promotion after a lost source can waive.
 pub const WAIVABLE: [&str; 5] = [
@@ -26,8 +26,6 @@ pub const WAIVABLE: [&str; 5] = [
 /// The bounds of the time for which a source must be silent to count as lost.
 const MIN_SILENCE: Duration = Duration::from_secs(5);
 const MAX_SILENCE: Duration = Duration::from_secs(25);
-/// A heartbeat that seems older than this is old, even if the clocks differ.
-const MAX_CLOCK_SKEW_S: f64 = 600.0;
 const HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -59,6 +57,11 @@ pub(super) enum Objection {
     NewTimeline(u64),
     #[error("{0}")]
     Diverged(String),
+    #[error(
+        "the source and its backup have different histories, so the standby gets none of its new events. The \
+         source's data directory may have been put back from a snapshot; see `phalanx backup status` there"
+    )]
+    BackupAbandoned,
     #[error("the standby's code cannot serve the source's data: {0}")]
     CodeUnusable(String),
 }
@@ -70,7 +73,7 @@ impl Objection {
             Self::Unregistered | Self::NameTaken(_) => "unregistered",
             Self::Succeeded(_) => "has-successor",
             Self::NewTimeline(_) => "source-restored",
-            Self::Diverged(_) => "diverged",
+            Self::Diverged(_) | Self::BackupAbandoned => "diverged",
             Self::CodeUnusable(_) => "code-unusable",
         }
     }
@@ -105,10 +108,11 @@ pub(super) async fn registered(
 /// Fails if the backup is unreachable or gone.
 pub(super) async fn inspect(context: &Context, origin: Origin) -> Result<Inspection, BackupError> {
     let folder = context.folder(origin);
-    let (owned, seal, timelines) = try_join3(
+    let (owned, seal, timelines, pulse) = try_join4(
         Box::pin(owned_registration(context, origin)),
         Box::pin(folder.current_seal()),
         Box::pin(other_timelines(context, origin)),
+        Box::pin(folder.pulse()),
     )
     .await?;
     let mut objections = Vec::from_iter(owned.clone().err());
@@ -119,6 +123,9 @@ pub(super) async fn inspect(context: &Context, origin: Origin) -> Result<Inspect
         let since = Some(standby.registration.time);
         let newer = timelines.iter().find(|it| it.started > since);
         objections.extend(newer.map(|it| Objection::NewTimeline(it.timeline)));
+        if pulse.is_some_and(|it| it.has_diverged) {
+            objections.push(Objection::BackupAbandoned);
+        }
     }
     Ok(Inspection {
         standby: owned.ok(),
@@ -143,7 +150,7 @@ pub(super) async fn inspect_with_history(
     Ok(inspection)
 }
 
-async fn owned_registration(
+pub(super) async fn owned_registration(
     context: &Context,
     origin: Origin,
 ) -> Result<Result<Standby, Objection>, BackupError> {
@@ -172,29 +179,21 @@ async fn other_timelines(context: &Context, origin: Origin) -> Result<Vec<Manife
 /// Watches the source's heartbeats, and returns whether one advances. Silence that the monitor has already seen
 /// shortens the watch.
 pub(super) async fn is_source_alive(context: &Context, origin: Origin) -> bool {
-    let read = || lag::read_heartbeats(context, origin);
+    let read = || Heartbeats::read(context, origin);
     let Ok(Ok(first)) = timeout(MAX_SILENCE, read()).await else {
         return false;
     };
-    let newest = first.iter().flatten().max_by_key(|it| it.time_us);
-    if newest.is_some_and(|it| seconds_since(it.time_us, context.router.now()) > MAX_CLOCK_SKEW_S)
-        && !context.read(|it| it.lag.has_seen_change)
-    {
-        return false;
-    }
     let silence = context.read(|it| it.lag.silence(&first));
-    let is_new =
-        |(now, before): (&Option<Shipped>, &Option<Shipped>)| now.is_some() && now != before;
     let advance = async {
-        while !(read().await).is_ok_and(|now| now.iter().zip(&first).any(is_new)) {
+        while !(read().await).is_ok_and(|now| now.new_since(&first).is_some()) {
             sleep(HEARTBEAT_POLL_INTERVAL).await;
         }
     };
-    let watch = required_silence(newest.and_then(|it| it.interval_s)).saturating_sub(silence);
+    let watch = required_silence(first.pulse.map(|it| it.interval_s)).saturating_sub(silence);
     timeout(watch, advance).await.is_ok()
 }
 
-/// Two and a half of the source's backup intervals, within bounds.
+/// Two and a half intervals of the source's pulse, within bounds.
 fn required_silence(interval_s: Option<u64>) -> Duration {
     let silence = interval_s.map(|it| Duration::from_millis(it.saturating_mul(2500)));
     silence.map_or(MAX_SILENCE, |it| it.clamp(MIN_SILENCE, MAX_SILENCE))

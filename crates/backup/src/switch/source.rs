@@ -26,10 +26,11 @@ use super::retirement::{due_change, is_retired, next_seal, seal_of};
 use super::{Host, TICK_INTERVAL, gauges};
 use crate::catalog::is_point_name;
 use crate::service::Backup;
-use crate::standbys::{CurrentSeal, SourceFolder, Standby, StandbyState};
+use crate::standbys::{CurrentSeal, Pulse, SourceFolder, Standby, StandbyState};
 
-/// The store is read every `backup.interval_s`, but at least this often.
-const MAX_POLL_INTERVAL_S: u64 = 60;
+/// The store is read every `backup.interval_s`, but at least this often. Each read is followed by a pulse, for which a
+/// standby waits at most 25 s.
+const MAX_POLL_INTERVAL_S: u64 = 10;
 /// How long a seal waits to learn whether the backup that names a successor is this cluster's own.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 const SHIPPING_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -250,10 +251,36 @@ impl Source {
         }
     }
 
-    /// Publishes this node's settings if a standby is registered.
-    async fn publish_facts(&self) {
+    /// `None` unless a standby is registered and none has taken over.
+    fn followed_folder(&self) -> Option<SourceFolder> {
         let is_followed = !self.standbys.lock().is_empty() && self.successor().is_none();
-        let Some(folder) = self.backup.source_folder().filter(|_| is_followed) else {
+        self.backup.source_folder().filter(|_| is_followed)
+    }
+
+    /// Tells the standbys that this cluster serves.
+    async fn note_pulse(&self, interval_s: u64) {
+        let Some(folder) = self.followed_folder() else {
+            return;
+        };
+        let has_diverged = match self.backup.has_diverged() {
+            Some(known) => known,
+            None => matches!(Box::pin(folder.pulse()).await, Ok(Some(last)) if last.has_diverged),
+        };
+        let pulse = Pulse {
+            time_us: self.router.now().as_microsecond(),
+            interval_s,
+            has_diverged,
+        };
+        if let Err(error) = Box::pin(folder.note_pulse(pulse)).await
+            && self.throttle.should_log("pulse")
+        {
+            phalanx_base::warn!(%error, "failed to tell the standbys that this cluster is alive");
+        }
+    }
+
+    /// Publishes this node's settings for the standbys.
+    async fn publish_facts(&self) {
+        let Some(folder) = self.followed_folder() else {
             return;
         };
         if let Err(error) = Box::pin(folder.publish(&self.host.facts())).await
@@ -277,21 +304,26 @@ impl Source {
     /// store. Runs until cancelled.
     pub(super) async fn watch(&self, interval_s: u64) {
         let (router, mut ticks) = (&self.router, AlignedInterval::every(TICK_INTERVAL));
-        let mut ticks_led: u64 = 0;
+        let interval_s = interval_s.min(MAX_POLL_INTERVAL_S);
+        let mut next_poll = Instant::now();
         loop {
             ticks.next().await;
             let led = (0..router.shards()).filter_map(|shard| router.local_leadership(shard));
             let led: Vec<Phase> = led.map(|it| it.phase().clone()).collect();
             if led.is_empty() {
-                ticks_led = 0;
+                next_poll = Instant::now();
                 continue;
             }
             // During a switch, look at every tick: the operator may delete the backup soon after it.
             let is_switching = led
                 .iter()
                 .any(|it| seal_of(it).is_some() && !is_retired(it));
-            if is_switching || ticks_led.is_multiple_of(interval_s.min(MAX_POLL_INTERVAL_S)) {
+            if is_switching || Instant::now() >= next_poll {
+                next_poll = Instant::now() + Duration::from_secs(interval_s) - TICK_INTERVAL / 2;
                 self.read_store().await;
+                if led.iter().any(Phase::is_serving) {
+                    self.note_pulse(interval_s).await;
+                }
                 if router
                     .local_leadership(0)
                     .is_some_and(|it| it.phase().is_serving())
@@ -299,7 +331,6 @@ impl Source {
                     self.publish_facts().await;
                 }
             }
-            ticks_led += 1;
             let is_own = self.successor().is_some()
                 && !led.iter().all(is_retired)
                 && matches!(
