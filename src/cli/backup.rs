@@ -140,7 +140,7 @@ fn running_status(url: &str) -> Option<Status> {
 
 fn describe(status: &Status) -> String {
     if status.drill {
-        return "the backup is off: this cluster was restored with --drill\n".to_owned();
+        return "the backup is off: this cluster was made with --drill\n".to_owned();
     }
     let (Some(url), Some(lag)) = (&status.url, status.lag) else {
         return "the backup is off: this node has no backup.url\n".to_owned();

@@ -4,6 +4,7 @@ mod carried_over;
 mod checks;
 mod clients;
 mod crashes;
+mod drill;
 mod erasure;
 mod following;
 mod lost;

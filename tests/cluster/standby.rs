@@ -5,7 +5,7 @@ mod operator;
 use std::fs;
 use std::time::Duration;
 
-use harness::backup::{Ran, balance};
+use harness::backup::{Ran, balance, point};
 use harness::http::Request;
 use harness::standby::traffic::Traffic;
 use harness::standby::{Site, assert_refused, follow, promote, seal_request, unseal_request};
@@ -119,4 +119,47 @@ fn recover_refuses_a_standby_and_a_source_that_has_a_successor() {
     standby.cli(&["standby", "promote", "--source-lost"]).ok();
     recover(&mut source).fails(1, "has taken over");
     recover(&mut standby).ok();
+}
+
+#[test]
+fn a_promoted_cluster_restarts_and_grows_after_the_old_backup_is_deleted() {
+    let mut source = Site::source(1);
+    source.ok(&client::open("a"));
+    let mut promoted = Site::new(3, 1).standby_of(&source).following();
+    promoted.take_over_from(&source);
+    point(&mut promoted.http(), "promoted");
+    source.kill();
+    fs::remove_dir_all(source.store()).expect("the backup is deleted");
+
+    let own_store = promoted.store_url();
+    let id = promoted.start_newcomer(|setup| {
+        follow(setup, &source.store_url())
+            .set("CLUSTER__SHARDS", 1)
+            .set("BACKUP__URL", &own_store)
+    });
+    promoted.cluster.add_member(id);
+    let deposit = client::deposit("a", 1).key("joined");
+    client::expect_success(&mut promoted.cluster.client(id), &deposit);
+
+    promoted.restart();
+    promoted.ok(&client::deposit("a", 1).key("restarted"));
+    promoted.status_when(|it| it["state"] == "promoted");
+}
+
+#[test]
+fn every_node_of_a_drill_asks_for_the_header() {
+    let source = Site::source(1);
+    source.ok(&client::open("a"));
+    let mut drill = Site::new(3, 2).standby_of(&source).following();
+    drill.catch_up_with(&source);
+    drill.cli(&["standby", "promote", "--drill"]).ok();
+    drill.restart();
+    for node in 1..=3 {
+        let mut http = drill.cluster.client(node);
+        let deposit = client::deposit("a", 1).key(&format!("at-{node}"));
+        client::expect_success(&mut http, &deposit.clone().header("Phalanx-Drill", "true"));
+        assert_eq!(http.send_once(&deposit).code(), "standby");
+        assert_eq!(http.send_once(&Request::get("/readyz")).status, 503);
+    }
+    source.status_when(|it| it["standbys"][0].is_null() && it["successor"].is_null());
 }

@@ -205,6 +205,12 @@ pub trait Journal: Debug + Send + Sync + 'static {
         true
     }
 
+    /// Whether every member can read format 6.
+    #[doc(hidden)]
+    fn accepts_format_6(&self) -> bool {
+        true
+    }
+
     /// Whether the journal has already been upgraded to format 3. If so, using that format's optional features does not
     /// make a downgrade any harder.
     fn is_at_format_3(&self) -> bool {

@@ -189,6 +189,7 @@ impl CommandModel {
             journal.accepts_format_3(),
             journal.accepts_format_4(),
             journal.accepts_format_5(),
+            journal.accepts_format_6(),
         ];
         1 + later
             .into_iter()

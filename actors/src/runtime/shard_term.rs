@@ -106,6 +106,7 @@ impl Services {
             3 => self.journal.accepts_format_3(),
             4 => self.journal.accepts_format_4(),
             5 => self.journal.accepts_format_5(),
+            6 => self.journal.accepts_format_6(),
             _ => format == 1,
         };
         match is_accepted {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use phalanx_actors::format::erasure::original_checksum;
+use phalanx_actors::format::phase::Phase;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::request::Failure;
@@ -64,6 +65,10 @@ pub struct Backup {
     slots: Vec<Slot>,
 }
 
+fn is_backed_up(phase: &Phase) -> bool {
+    !phase.is_standby() && !phase.is_drill()
+}
+
 impl Backup {
     /// Starts the service and, if there is a `store`, its background tasks, which run until aborted. `feed` and
     /// `data_format` belong to the local journal; `feed` must not hide erased aggregates.
@@ -105,7 +110,7 @@ impl Backup {
         this.router
             .serve_leader_calls(Call::SERVICE, Arc::downgrade(&service));
         if this.timeline.is_drill() {
-            phalanx_base::warn!("this cluster is a test restore (--drill), so it writes no backup");
+            phalanx_base::warn!("this cluster is a drill, so it writes no backup");
         }
         let mut tasks = Vec::new();
         if this.worker().is_some() {
@@ -133,12 +138,12 @@ impl Backup {
             .filter(|_| self.timeline.mode() != Mode::Standby)
     }
 
-    /// Like [`Self::active_worker`], for a shard that this node leads. Asks the shard itself whether it is in standby
-    /// mode, because the node's cached mode may be stale.
+    /// Like [`Self::active_worker`], for a shard that this node leads. Asks the shard itself for its phase,
+    /// because the node's cached mode may be stale.
     fn worker_for(&self, shard: ShardId) -> Option<&Worker> {
         let leadership = self.router.local_leadership(shard);
-        let is_standby = leadership.is_some_and(|it| it.phase().is_standby());
-        self.worker().filter(|_| !is_standby)
+        let is_off = leadership.is_some_and(|it| !is_backed_up(it.phase()));
+        self.worker().filter(|_| !is_off)
     }
 
     /// Where this cluster's standbys register; `None` while the backup is off.
@@ -283,7 +288,7 @@ impl Backup {
 
     async fn lead(&self, leadership: Leadership) {
         let (shard, phase) = (leadership.shard(), leadership.phase());
-        let worker = self.worker().filter(|_| !phase.is_standby());
+        let worker = self.worker().filter(|_| is_backed_up(phase));
         let (Some(worker), Some(slot)) = (worker, self.slots.get(shard as usize)) else {
             return;
         };

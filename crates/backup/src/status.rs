@@ -11,7 +11,7 @@ pub struct Status {
     pub state: State,
     pub url: Option<String>,
     pub timeline: u64,
-    /// The backup is off because the cluster comes from `restore --drill`.
+    /// The backup is off because the cluster comes from `restore --drill` or `standby promote --drill`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drill: bool,
     pub interval_s: u64,

@@ -133,9 +133,9 @@ impl Timeline {
         self.0.start.load(Ordering::Acquire)
     }
 
-    /// Whether this timeline comes from `restore --drill`.
+    /// Whether this timeline comes from `restore --drill` or `standby promote --drill`.
     pub fn is_drill(&self) -> bool {
-        self.0.is_drill.load(Ordering::Acquire)
+        self.0.is_drill.load(Ordering::Acquire) || self.is_standby_drill()
     }
 
     /// Returns a shared flag that says whether the timeline's first position is at least `STANDBY_GAP`. If the flag is
@@ -171,7 +171,7 @@ impl Timeline {
 
     /// The cluster's name as other nodes and shared databases know it: `name@start` after a restore.
     pub fn qualify(&self, cluster: &str) -> String {
-        match (self.start(), self.is_drill()) {
+        match (self.start(), self.0.is_drill.load(Ordering::Acquire)) {
             (0, _) => cluster.to_owned(),
             (start, is_drill) => format!("{cluster}@{}", TimelineName { start, is_drill }),
         }

@@ -74,12 +74,15 @@ pub const PROTOCOL_WITH_FORMAT_4: u32 = 9;
 pub const PROTOCOL_WITH_FORMAT_5: u32 = 10;
 /// The first version whose nodes withhold the text of a failure from their clients.
 pub const PROTOCOL_WITH_PRIVATE_FAILURES: u32 = 11;
+/// The first version whose nodes read data format 6.
+pub const PROTOCOL_WITH_FORMAT_6: u32 = 11;
 /// Pairs of (data format, first protocol version that supports it), from format 2 on.
-pub const FORMAT_PROTOCOLS: [(u32, u32); 4] = [
+pub const FORMAT_PROTOCOLS: [(u32, u32); 5] = [
     (2, PROTOCOL_WITH_FORMAT_2),
     (3, PROTOCOL_WITH_FORMAT_3),
     (4, PROTOCOL_WITH_FORMAT_4),
     (5, PROTOCOL_WITH_FORMAT_5),
+    (6, PROTOCOL_WITH_FORMAT_6),
 ];
 
 /// The request header that carries the number of nodes that bootstrapped the caller's cluster; see

@@ -1,4 +1,5 @@
-//! `phalanx standby promote`: makes a standby serve clients, either in a planned switch or after its source is lost.
+//! `phalanx standby promote`: makes a standby serve clients, in a planned switch, after its source is lost, or for a
+//! drill.
 //!
 //! The command keeps no state outside the two clusters, so running it again resumes the switch. Invariant: the source
 //! is sealed only after a dry run has passed on both clusters, and this command never unseals it.
@@ -27,19 +28,22 @@ pub(super) struct Promotion {
     #[arg(long, group = "kind", value_name = "URL", value_hint = ValueHint::Url)]
     source: Option<String>,
     /// File with the source's bearer token, if it is not the standby's
-    #[arg(long, conflicts_with = "source_lost", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(long, conflicts_with_all = ["source_lost", "drill"], value_name = "FILE", value_hint = ValueHint::FilePath)]
     source_token_file: Option<PathBuf>,
     /// The source is gone for good; data that is not in its backup is lost, and effects, subscriptions and `[sources]` are paused
     #[arg(long, group = "kind")]
     source_lost: bool,
+    /// Practise a takeover and leave the source alone; the standby is used up, and must be deleted afterwards
+    #[arg(long, group = "kind")]
+    drill: bool,
     /// With --source-lost: promote in spite of this objection; may be repeated
-    #[arg(long, conflicts_with = "source", value_name = "CODE", value_parser = WAIVABLE)]
+    #[arg(long, conflicts_with_all = ["source", "drill"], value_name = "CODE", value_parser = WAIVABLE)]
     ignore: Vec<String>,
     /// Switch even if the standby's clock differs, or it lacks the source's authentication, sinks, endpoints or `[sources]`
-    #[arg(long, conflicts_with = "source_lost")]
+    #[arg(long, conflicts_with_all = ["source_lost", "drill"])]
     accept_differences: bool,
     /// Wait until the standby is ready, and after the switch make a backup point and list what can be deleted
-    #[arg(long, conflicts_with = "source_lost")]
+    #[arg(long, conflicts_with_all = ["source_lost", "drill"])]
     wait: bool,
     /// Give up once a step of the promotion has been retried for this long
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse_argument)]
@@ -83,15 +87,18 @@ impl Promotion {
         }
         let started = Instant::now();
         let found = self.checked(&standby, standby.status())?;
-        if found.state == StandbyState::Promoted {
+        let is_promoted = found.state == StandbyState::Promoted;
+        if is_promoted && found.drill == self.drill {
             return Ok((found, true));
         }
-        if let Some(url) = &self.source {
+        if let Some(url) = self.source.as_ref().filter(|_| !is_promoted) {
             let source = Node::with_retries(url, token, self.timeout);
             return Ok((self.switch(&source, &standby, found, started)?, false));
         }
+        // A cluster that was promoted in another way refuses this, and says why.
         let request = PromoteRequest {
-            source_lost: self.source_lost,
+            source_lost: !self.drill,
+            drill: self.drill,
             ignore: self.ignore.clone(),
             ..PromoteRequest::default()
         };

@@ -21,6 +21,9 @@ pub(super) fn is_failing(status: &SwitchStatus) -> bool {
 pub(super) fn describe(status: &SwitchStatus) -> String {
     let mut text = match status.state {
         StandbyState::Off => format!("not a standby: timeline {}\n", status.timeline),
+        StandbyState::Promoted if status.drill => {
+            format!("promoted for a drill: timeline {}\n", status.timeline)
+        }
         StandbyState::Promoted => format!("promoted: timeline {}\n", status.timeline),
         state => format!(
             "{}: timeline {}, source timeline {}, lag {}\n",
@@ -64,6 +67,14 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
 
 pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> String {
     let mut text = describe(status);
+    if status.drill {
+        return text
+            + "The source goes on serving, and no longer has this standby. Commands and fresh reads need the header \
+               `Phalanx-Drill: true`, and /readyz stays 503. No backup is written. Effects, subscriptions and \
+               sources are paused.\n\
+               Next: after the drill, stop these nodes and delete their data directories and their views in \
+               PostgreSQL, because no purge reaches them. Then start them again as a standby.\n";
+    }
     if !status.source_lost {
         text += "The new backup restores no time before the switch. Keep the old backup for as long as you may need \
             one, and then delete it, because no purge reaches it.\n";

@@ -17,5 +17,5 @@ fn one_shard_grows_to_eight() {
 #[test]
 fn a_standby_takes_over_from_a_lost_source() {
     let page = include_str!("../../../docs/backup/standby.md");
-    follow(page, temp_dir().path(), &REPEATED, 3);
+    follow(page, temp_dir().path(), &REPEATED, 5);
 }

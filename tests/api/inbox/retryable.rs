@@ -77,7 +77,7 @@ fn an_early_payment_is_applied_by_its_repeat_during_and_after_an_upgrade() {
     cluster.kill(3);
     cluster.setups[2] = upgraded;
     cluster.start(3);
-    (1..=3).for_each(|node| cluster.wait_log(node, "at format 5"));
+    (1..=3).for_each(|node| cluster.wait_log(node, "at format 6"));
     assert_early_payments_wait(&cluster, "after");
 
     // Expect 504: a 503 would claim that nothing was applied, but one deposit is.

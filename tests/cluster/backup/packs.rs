@@ -91,7 +91,7 @@ fn segments_are_compressed_only_after_the_last_member_is_upgraded() {
     cluster.kill(3);
     cluster.setups[2] = upgraded;
     cluster.start(3);
-    (1..=3).for_each(|node| cluster.wait_log(node, "is at format 5"));
+    (1..=3).for_each(|node| cluster.wait_log(node, "is at format 6"));
     client::store(&mut http, &client::deposit("a-1", 5).key("upgraded"));
     point(&mut http, "upgraded");
     assert!(is_compressed() && has_format_3());

@@ -97,12 +97,12 @@ fn schedules_from_before_and_after_an_upgrade_are_checked() {
     root.ok(&effects("pause"));
     let schedule = || ["ada", "bob"].map(|name| User(name, root.1).ok(&later("Add", name)));
     let before = schedule();
-    assert!(!cluster.node(3).log().contains("is at format 5"));
+    assert!(!cluster.node(3).log().contains("is at format 6"));
 
     cluster.kill(3);
     cluster.setups[2] = upgraded;
     cluster.start(3);
-    cluster.wait_log(1, "is at format 5");
+    cluster.wait_log(1, "is at format 6");
     let after = schedule();
     root.ok(&change("red", "Remove", "bob"));
     root.ok(&effects("resume"));

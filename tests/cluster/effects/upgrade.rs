@@ -85,7 +85,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
     });
     assert_eq!(state(&mut http, "account", "a")["balance_cents"], 30);
 
-    cluster.wait_log(3, "at format 5");
+    cluster.wait_log(3, "at format 6");
     cluster.kill(3);
     cluster.setups[2] = older(&upgraded);
     if build::named_by("PHALANX_RELEASE_0_1").is_some() {

@@ -1,7 +1,8 @@
 //! The operator's model: a seed draws what an operator does to a source, its standby and their backup. After each
 //! action it checks that:
 //!
-//! 1. at most one cluster acknowledges commands, unless the backup was out of reach or an objection was waived;
+//! 1. at most one cluster acknowledges commands, unless the backup was out of reach or an objection was waived. A
+//!    drill acknowledges only those that ask for it, and leaves the source alone;
 //! 2. a promoted standby holds a prefix of one history, and after a planned switch all of it;
 //! 3. without a waiver, nothing is lost but what the backup of a lost source lacked;
 //! 4. the standby's lag is never less than the true one.
@@ -26,6 +27,7 @@ const BEFORE_PROMOTION: &[Action] = &[
     Action::BackUp,
     Action::RollBack,
     Action::RollBack,
+    Action::RollBackData,
     Action::Restore,
     Action::Refound,
     Action::DeleteBackup,
@@ -37,6 +39,7 @@ const BEFORE_PROMOTION: &[Action] = &[
 const PROMOTIONS: &[&[Action]] = &[
     &[Action::Switch],
     &[Action::TakeOver],
+    &[Action::Drill],
     &[Action::Kill, Action::TakeOver],
     &[Action::Kill, Action::TakeOverAnyway],
 ];

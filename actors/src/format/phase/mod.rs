@@ -1,6 +1,6 @@
 //! The stored forms of a shard's *phase*, which decides what its leader accepts, and of *marks*, which record a
 //! standby's progress after each copied batch. Every shard has one hidden stream for phases and one for marks. Both
-//! need data format 5.
+//! need data format 5, and a drill needs format 6.
 //!
 //! These types are stored as JSON and sent in bincode: never rename or reorder their fields or variants.
 
@@ -38,6 +38,8 @@ pub enum Phase {
         /// Set if the cluster began as a standby.
         promotion: Option<Promotion>,
     },
+    /// The shard accepts commands for practice, while its source goes on serving. This phase is final.
+    Drill(Promotion),
 }
 
 impl Default for Phase {
@@ -54,7 +56,13 @@ impl Phase {
     #[must_use]
     #[inline]
     pub fn is_serving(&self) -> bool {
-        matches!(self, Self::Serving { .. })
+        matches!(self, Self::Serving { .. } | Self::Drill(_))
+    }
+
+    /// Whether the shard belongs to a standby that was promoted only for practice.
+    #[must_use]
+    pub fn is_drill(&self) -> bool {
+        matches!(self, Self::Drill(_))
     }
 
     /// Whether the shard belongs to a standby, even with an empty log.
@@ -68,6 +76,7 @@ impl Phase {
     pub fn promotion(&self) -> Option<&Promotion> {
         match self {
             Self::Serving { promotion, .. } | Self::Sealed { promotion, .. } => promotion.as_ref(),
+            Self::Drill(promotion) => Some(promotion),
             Self::Unfounded | Self::Standby(_) => None,
         }
     }
@@ -82,6 +91,9 @@ impl Phase {
                 seal: 0,
                 promotion: Some(promotion.clone()),
             }),
+            (Self::Standby(_), PhaseChange::Drill(promotion)) => {
+                Some(Self::Drill(promotion.clone()))
+            }
             (
                 Self::Serving { seal: last, .. } | Self::Sealed { seal: last, .. },
                 &PhaseChange::Seal(seal),
@@ -152,6 +164,8 @@ pub enum PhaseChange {
     Seal(u64),
     /// Cancels every `Seal` up to this number. A shard that one of them has stopped accepts commands again.
     Unseal(u64),
+    /// Lets a standby accept commands for practice.
+    Drill(Promotion),
 }
 
 /// The record that a standby writes after each batch of copied records, to note how far it has copied.

@@ -97,3 +97,21 @@ fn changes_and_marks_keep_their_stored_form() {
     assert_eq!(phase_of(&mark).unwrap(), None);
     assert_eq!(mark_of(&mark).unwrap().number, 2);
 }
+
+#[test]
+fn a_drill_is_final_and_needs_format_6() {
+    let practise = PhaseChange::Drill(promotion());
+    let drill = Phase::Standby(ORIGIN).after(&practise).unwrap();
+    assert!(drill.is_serving() && drill.is_drill());
+    let promote = PhaseChange::Promote(promotion());
+    for change in [promote, PhaseChange::Seal(1), PhaseChange::Unseal(1)] {
+        assert_eq!(drill.after(&change), None);
+    }
+    assert_eq!(serving(0).after(&practise), None);
+    let change = change_record(0, 1, 1, 0, &drill).unwrap();
+    let PhaseEvent::Changed { json } = event_of(&change).unwrap() else {
+        panic!("not a change");
+    };
+    assert!(json.starts_with(r#"{"Drill":{"origin":"#), "{json}");
+    assert_eq!(version::required(&change), 6);
+}

@@ -63,6 +63,9 @@ impl Leadership {
         };
         let services = self.term.services();
         services.require_format(5, "sealing a cluster or running a standby")?;
+        if next.is_drill() {
+            services.require_format(6, "a drill")?;
+        }
         let record = phase::change_record(
             self.shard(),
             services.layout().shards(),

@@ -59,7 +59,7 @@ impl TermPhase {
 
     pub(crate) fn require_serving(&self) -> Result<(), Failure> {
         match self.current {
-            Phase::Serving { .. } => Ok(()),
+            Phase::Serving { .. } | Phase::Drill(_) => Ok(()),
             Phase::Sealed { .. } => Err(Failure::sealed()),
             Phase::Unfounded | Phase::Standby(_) => Err(Failure::standby()),
         }

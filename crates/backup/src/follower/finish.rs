@@ -17,7 +17,6 @@ use super::mark::{self, End, Ending, State};
 use super::plan::Plan;
 
 const MAX_LEFT_OUT: usize = 100;
-const PAUSE_REASON: &str = "promoted after the source was lost";
 
 pub(super) async fn run(
     plan: &Plan,
@@ -43,7 +42,7 @@ pub(super) async fn run(
         };
         let loss = match end.ending {
             Ending::Sealed => Loss::default(),
-            Ending::Lost => Box::pin(lost::copy_rest(plan, logs, &mut end)).await?,
+            Ending::Lost | Ending::Drill => Box::pin(lost::copy_rest(plan, logs, &mut end)).await?,
         };
         let batches = Box::pin(final_batches(plan, logs, &end, &complete, loss)).await?;
         logs.append_decision(batches).await?;
@@ -54,7 +53,7 @@ pub(super) async fn run(
         time_us: end.time_us,
         predecessors: match end.ending {
             Ending::Sealed => predecessors(plan, logs.states())?,
-            Ending::Lost => Vec::new(),
+            Ending::Lost | Ending::Drill => Vec::new(),
         },
         ends: logs.positions().to_vec(),
         left_out: left_out(logs.states()),
@@ -65,7 +64,7 @@ async fn decide(plan: &Plan, states: &[State], ending: Ending) -> Result<End, Co
     let rest = match ending {
         Ending::Sealed if states.iter().all(|it| it.seal.is_some()) => None,
         Ending::Sealed => return Err(CopyError::NotSealed),
-        Ending::Lost => Box::pin(lost::find_rest(plan, states)).await?,
+        Ending::Lost | Ending::Drill => Box::pin(lost::find_rest(plan, states)).await?,
     };
     let time_us = Timestamp::now().as_microsecond();
     Ok(End {
@@ -83,9 +82,13 @@ async fn final_batches(
     mut loss: Loss,
 ) -> Result<Vec<Batch>, CopyError> {
     let mut subscriptions = Handover::new(logs.mirrors().await?, plan.origin.source_shards)?;
-    if end.ending == Ending::Lost {
+    if end.ending != Ending::Sealed {
         // Pause subscriptions and effects, because the source may still be running and delivering them too.
-        subscriptions.pause(PAUSE_REASON, complete);
+        let reason = match end.ending {
+            Ending::Drill => "promoted for a drill",
+            _ => "promoted after the source was lost",
+        };
+        subscriptions.pause(reason, complete);
         loss.updates.push(Update::Pause(true));
     }
     let mut batches = Batch::all(plan, logs.states())?;

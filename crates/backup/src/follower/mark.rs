@@ -51,11 +51,12 @@ pub(super) struct Seal {
     pub(super) position: u64,
 }
 
-/// Why the standby stops copying: its source cluster was either sealed or lost.
+/// Why the standby stops copying: its source cluster was sealed or lost, or a drill acts as if it were lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ending {
     Sealed,
     Lost,
+    Drill,
 }
 
 /// The decisions that a promotion makes about how to finish copying the source's backup. They are stored before they

@@ -25,7 +25,7 @@ mod service;
 mod tests;
 
 use futures_util::future::join;
-use phalanx_actors::format::phase::{Origin, Promotion};
+use phalanx_actors::format::phase::{Origin, PhaseChange};
 use phalanx_cluster::routing::Router;
 
 use self::batch::Batch;
@@ -161,10 +161,15 @@ impl Follower {
 
     /// Finishes copying the source's backup, so that the standby can be promoted. `ending` says whether the source was
     /// sealed or lost. If an earlier attempt has stored that choice, the stored value wins, so retries have the same
-    /// result.
-    pub(crate) async fn finish(&mut self, ending: Ending) -> Result<Promotion, FollowError> {
+    /// result. Returns the change that promotes a shard.
+    pub(crate) async fn finish(&mut self, ending: Ending) -> Result<PhaseChange, FollowError> {
         self.reading = None;
         self.logs.reload().await?;
-        Ok(Box::pin(finish::run(&self.plan, &mut self.logs, ending)).await?)
+        let ending = self.logs.end().map_or(ending, |end| end.ending);
+        let promotion = Box::pin(finish::run(&self.plan, &mut self.logs, ending)).await?;
+        Ok(match ending {
+            Ending::Drill => PhaseChange::Drill(promotion),
+            Ending::Sealed | Ending::Lost => PhaseChange::Promote(promotion),
+        })
     }
 }

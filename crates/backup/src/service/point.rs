@@ -23,7 +23,7 @@ use crate::status::ShardStatus;
 pub enum PointError {
     #[error("this node has no backup.url")]
     Off,
-    #[error("this cluster was restored with `--drill`, so it writes no backup")]
+    #[error("this cluster was made with `--drill`, so it writes no backup")]
     Drill,
     #[error("the restore point `{0}` already exists and cannot be changed; choose another name")]
     NameTaken(String),

@@ -35,7 +35,7 @@ pub struct Seal {
     pub positions: Vec<u64>,
 }
 
-/// Asks a standby to take over. Set exactly one of `seal`, `source_lost` and `dry_run`.
+/// Asks a standby to take over. Set exactly one of `seal`, `source_lost`, `drill` and `dry_run`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(inline)]
@@ -44,6 +44,9 @@ pub struct PromoteRequest {
     pub seal: Option<u64>,
     /// Take over without sealing the source cluster. Events that have not reached its backup are lost.
     pub source_lost: bool,
+    /// Practise a takeover, and leave the source alone. The cluster can never take over afterwards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drill: bool,
     /// With `source_lost`: the codes of the objections to waive.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ignore: Vec<String>,
@@ -77,6 +80,10 @@ pub struct SwitchStatus {
     pub findings: Vec<SwitchFinding>,
     /// Whether the standby was promoted without its source being sealed.
     pub source_lost: bool,
+    /// Whether the standby was promoted only for practice.
+    #[serde(default)]
+    #[schemars(skip_serializing_if = "std::ops::Not::not")]
+    pub drill: bool,
     /// Describes the source's data that is or may be missing from this cluster after its promotion.
     pub left_out: Vec<String>,
     /// The seal's number, if any shard of this cluster is sealed.
@@ -165,6 +172,13 @@ pub(super) enum Refusal {
         "the source was unsealed, which cancelled the switch (seal number {0}); start the switch again"
     )]
     Unsealed(u64),
+    #[error(
+        "this cluster is a drill, so it cannot take over. Empty its data directories and start it again as a standby, \
+         or restore the source's backup"
+    )]
+    Drill,
+    #[error("this cluster has taken over from its source, so it cannot become a drill")]
+    Promoted,
 }
 
 impl From<Refusal> for SwitchError {
@@ -177,7 +191,7 @@ impl From<Refusal> for SwitchError {
             Refusal::OldMember(_) => "old-member",
             Refusal::HasSuccessor(_) | Refusal::Retired => "has-successor",
             Refusal::BackupLost => "backup-lost",
-            Refusal::NotAStandby => "not-a-standby",
+            Refusal::NotAStandby | Refusal::Drill | Refusal::Promoted => "not-a-standby",
             Refusal::NotReady(_) => "standby-not-ready",
             Refusal::Unsealed(_) => "unsealed",
         };

@@ -18,6 +18,7 @@ use crate::standbys::{StandbyState, SwitchFinding};
 
 /// The first data format in which all members support shard phases and these calls.
 pub(super) const FORMAT_WITH_PHASES: u32 = 5;
+pub(super) const FORMAT_WITH_DRILLS: u32 = 6;
 /// How long a background task waits for a shard to change its phase.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_SHARDS: usize = 32;

@@ -82,6 +82,7 @@ pub(super) struct Progress {
 pub(super) enum Goal {
     Seal(u64),
     SourceLost,
+    Drill,
 }
 
 #[derive(Debug, Default)]
@@ -190,7 +191,8 @@ impl Context {
     ) -> Result<Option<Refusal>, Failure> {
         let deadline = Instant::now() + within;
         let lost = request.source_lost.then_some(Goal::SourceLost);
-        let goal = request.seal.map(Goal::Seal).or(lost);
+        let drill = request.drill.then_some(Goal::Drill);
+        let goal = request.seal.map(Goal::Seal).or(lost).or(drill);
         let goal = goal.filter(|_| !request.dry_run);
         {
             let mut requests = self.requests.lock();

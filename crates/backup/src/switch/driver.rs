@@ -38,7 +38,7 @@ pub(super) async fn run(context: Arc<Context>) {
         promotion = Box::pin(drive(&context)) => promotion,
         () = Box::pin(monitor::run(&context)) => return,
     };
-    Box::pin(succession::announce(&context, &promotion)).await;
+    Box::pin(succession::conclude(&context, &promotion)).await;
 }
 
 async fn drive(context: &Context) -> Promotion {
@@ -105,6 +105,9 @@ async fn follow(context: &Context, term: u64, phase: Phase) -> Result<(), Follow
             (Some(ending), _) => Some(ending),
             (None, Some(Goal::SourceLost)) => {
                 Box::pin(end_without_source(context, origin, &mut follower)).await?
+            }
+            (None, Some(Goal::Drill)) => {
+                Box::pin(end_for_drill(context, origin, &mut follower)).await?
             }
             (None, _) => {
                 let planned =
@@ -186,6 +189,20 @@ async fn end_without_source(
     ))
 }
 
+/// Returns `None` if the drill is refused.
+async fn end_for_drill(
+    context: &Context,
+    origin: Origin,
+    follower: &mut Follower,
+) -> Result<Option<Ending>, FollowError> {
+    if context.read(|it| it.is_owner) {
+        drain(context, follower).await?;
+    }
+    let checked = Box::pin(succession::check_drill(context, origin, follower)).await;
+    let checked = checked.map_err(|refusal| context.refuse(Goal::Drill, refusal));
+    Ok(checked.is_ok().then_some(Ending::Drill))
+}
+
 /// Copies all that can be read of the backup.
 async fn drain(context: &Context, follower: &mut Follower) -> Result<(), FollowError> {
     loop {
@@ -241,7 +258,7 @@ async fn new_origin(context: &Context) -> Result<Origin, MonitorError> {
 }
 
 /// Promotes all shards. Shard 0 comes last, because the driver runs only until shard 0 is promoted.
-async fn promote(context: &Context, promotion: Promotion) -> Result<(), FollowError> {
+async fn promote(context: &Context, promotion: PhaseChange) -> Result<(), FollowError> {
     let promote = |shard| promote_shard(context, shard, promotion.clone());
     for promoted in for_shards(1..context.router.shards(), promote).await {
         promoted?;
@@ -255,9 +272,9 @@ async fn promote(context: &Context, promotion: Promotion) -> Result<(), FollowEr
 async fn promote_shard(
     context: &Context,
     shard: ShardId,
-    promotion: Promotion,
+    promotion: PhaseChange,
 ) -> Result<(), FollowError> {
-    change(context, shard, PhaseChange::Promote(promotion)).await?;
+    change(context, shard, promotion).await?;
     crash_point!("switch::shard_promoted");
     Ok(())
 }

@@ -54,7 +54,8 @@ pub use self::api::{
 };
 use self::api::{Refusal, not_ready};
 use self::calls::{
-    Call, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of, tell_members,
+    Call, FORMAT_WITH_DRILLS, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of,
+    tell_members,
 };
 use self::context::{Context, IDLE_INTERVAL};
 pub use self::differences::{BOUNDARIES, missing_settings};
@@ -208,6 +209,7 @@ impl Switch {
             let _in_time = Box::pin(join(of_shards, of_store)).await;
         }
         let (promotion, facts) = (summary.phase.promotion(), self.host.facts());
+        let drill = summary.phase.is_drill();
         Ok(SwitchStatus {
             state: summary.state(),
             lag_seconds: self.lag_seconds(&summary),
@@ -218,7 +220,8 @@ impl Switch {
             positions: summary.positions,
             blockers,
             findings: summary.findings,
-            source_lost: promotion.is_some_and(|it| it.predecessors.is_empty()),
+            source_lost: promotion.is_some_and(|it| it.predecessors.is_empty() && !drill),
+            drill,
             left_out: promotion.map(|it| it.left_out.clone()).unwrap_or_default(),
             seal,
             retired,
@@ -264,6 +267,9 @@ impl Switch {
     ) -> Result<(), SwitchError> {
         if !self.router.accepts_format(FORMAT_WITH_PHASES).await {
             return Err(Refusal::NotAStandby.into());
+        }
+        if request.drill {
+            (self.router.require_format(FORMAT_WITH_DRILLS, "a drill")).await?;
         }
         let (deadline, is_dry_run) = (Instant::now() + within, request.dry_run);
         let precedes_seal = !request.positions.is_empty();
@@ -407,7 +413,8 @@ impl Switch {
                 (Phase::Standby(origin), Some(context)) => {
                     context.promote(*origin, &request, within).await?
                 }
-                _ if phase.promotion().is_some() => None,
+                (Phase::Drill(_), _) => (!request.drill).then_some(Refusal::Drill),
+                _ if phase.promotion().is_some() => request.drill.then_some(Refusal::Promoted),
                 _ if phase.is_standby() => {
                     let blocker = self.summary(phase).blocker();
                     Some(Refusal::NotReady(blocker.unwrap_or_default()))

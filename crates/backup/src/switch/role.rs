@@ -97,10 +97,11 @@ fn next_role(known: &ClusterRole, summary: &Summary) -> ClusterRole {
     let mut role = ClusterRole {
         is_confirmed: true,
         promotion: phase.promotion().cloned(),
+        is_drill: phase.is_drill(),
         ..ClusterRole::default()
     };
     match phase {
-        Phase::Serving { .. } => {}
+        Phase::Serving { .. } | Phase::Drill(_) => {}
         Phase::Sealed { .. } => role.mode = Mode::Sealed,
         // A promotion is final. So an answer that the cluster is still a standby is stale, from a deposed leader.
         _ if known.promotion.is_some() => return known.clone(),

@@ -175,6 +175,31 @@ pub(super) async fn unplanned(
     Ok(Some(seal))
 }
 
+/// Refuses a drill if a takeover would be refused for another reason than a live source, or if the source may be
+/// waiting for this standby to take over.
+pub(super) async fn check_drill(
+    context: &Context,
+    origin: Origin,
+    follower: &Follower,
+) -> Result<(), Refusal> {
+    let copied = follower.copied();
+    if !copied.has_caught_up {
+        return Err(Refusal::NotReady(FIRST_COPY.to_owned()));
+    }
+    context.host.check_code().await;
+    let found = inspect(context, origin, follower).await;
+    let found = found.map_err(|error| Refusal::NotReady(error.to_string()))?;
+    if let Some(successor) = found.seal.successor {
+        return Err(Refusal::HasSuccessor(successor));
+    }
+    if copied.seals.iter().any(Option::is_some) {
+        let why = "its source is sealed; finish or cancel that switch";
+        return Err(Refusal::NotReady(why.to_owned()));
+    }
+    let objections = [found.objections, context.code_objections()].concat();
+    objection_refusal(&objections, false).map_or(Ok(()), Err)
+}
+
 async fn in_time(
     request: impl Future<Output = Result<CurrentSeal, BackupError>>,
 ) -> Result<CurrentSeal, MonitorError> {
@@ -184,13 +209,29 @@ async fn in_time(
     }
 }
 
-/// Records a promotion in the source's store, which may have been unreachable during the promotion. Every member runs
-/// this, because any one of them could fail.
-pub(super) async fn announce(context: &Context, promotion: &Promotion) {
+/// Records a promotion in the source's store, which may have been unreachable during the promotion. A drill removes
+/// its registration instead. Every member runs this, because any one of them could fail.
+pub(super) async fn conclude(context: &Context, promotion: &Promotion) {
     let mut backoff = ANNOUNCE_BACKOFF;
-    while !matches!(Box::pin(try_announce(context, promotion)).await, Ok(true)) {
+    loop {
+        let attempt = match context.timeline.is_standby_drill() {
+            true => Box::pin(try_unregister(context, promotion.origin)).await,
+            false => Box::pin(try_announce(context, promotion)).await,
+        };
+        if matches!(attempt, Ok(true)) {
+            return;
+        }
         sleep(backoff.next()).await;
     }
+}
+
+/// Leaves alone a later standby that has taken the name.
+async fn try_unregister(context: &Context, origin: Origin) -> Result<bool, BackupError> {
+    if (objections::owned_registration(context, origin).await?).is_ok() {
+        let folder = context.folder(origin);
+        folder.forget(&context.settings.name).await?;
+    }
+    Ok(true)
 }
 
 /// Makes one attempt to record the promotion. Returns `false` if it must be tried again.

@@ -3,7 +3,7 @@
 //! The cache may be stale, so it only affects how requests are answered. Whether a write is accepted depends on
 //! the phase records in the shard's log, not on this cache.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -40,6 +40,9 @@ pub struct ClusterRole {
     /// On a standby, the time up to which it has everything that its source cluster committed.
     pub current_as_of_us: i64,
     pub promotion: Option<Promotion>,
+    /// Whether `promotion` is only for practice.
+    #[serde(default)]
+    pub is_drill: bool,
 }
 
 #[derive(Debug)]
@@ -47,6 +50,8 @@ pub(super) struct SharedRole {
     current: RwLock<Arc<ClusterRole>>,
     /// A lock-free copy of `current.mode`, read by every request.
     mode: AtomicU8,
+    /// The same for `current.is_drill`. It is set before `mode` changes, and read after it.
+    is_drill: AtomicBool,
     changes: watch::Sender<Mode>,
     reads_paused_until: RwLock<Option<Instant>>,
     successor: OnceLock<u64>,
@@ -57,6 +62,7 @@ impl Default for SharedRole {
         Self {
             current: RwLock::default(),
             mode: AtomicU8::new(Mode::Serving as u8),
+            is_drill: AtomicBool::new(false),
             changes: watch::Sender::new(Mode::Serving),
             reads_paused_until: RwLock::default(),
             successor: OnceLock::new(),
@@ -76,6 +82,13 @@ impl Timeline {
         }
     }
 
+    /// Whether the cluster comes from `standby promote --drill`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_standby_drill(&self) -> bool {
+        self.0.role.is_drill.load(Ordering::Acquire)
+    }
+
     #[doc(hidden)]
     pub fn role(&self) -> Arc<ClusterRole> {
         Arc::clone(&self.0.role.current.read())
@@ -86,6 +99,7 @@ impl Timeline {
         let (shared, mode) = (&self.0.role, role.mode);
         // Hold the lock to the end, so that concurrent calls leave `current`, `mode` and `changes` in agreement.
         let mut current = shared.current.write();
+        shared.is_drill.store(role.is_drill, Ordering::Release);
         *current = Arc::new(role);
         if shared.mode.swap(mode as u8, Ordering::AcqRel) != mode as u8 {
             shared.changes.send_replace(mode);

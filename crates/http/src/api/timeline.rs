@@ -3,6 +3,7 @@
 //! A missing header means timeline 0. A standby has the same sequence numbers as its source cluster, so it reports the
 //! source's timeline. Once promoted by a planned switch, it still accepts requests that name the source's timeline.
 
+pub(crate) mod drill;
 pub(crate) mod inherited;
 pub(crate) mod mode;
 
@@ -16,9 +17,13 @@ use crate::response::problem::Problem;
 const TIMELINE: HeaderName = HeaderName::from_static("phalanx-timeline");
 const STANDBY: HeaderName = HeaderName::from_static("phalanx-standby");
 
-/// Adds the timeline header, and on a standby `Phalanx-Standby`.
-pub(crate) fn announce(app: &App, headers: &mut HeaderMap) {
+/// Adds the timeline header. Adds `Phalanx-Standby` on a standby, and if the request [is unaware](drill::is_unaware) of
+/// a drill.
+pub(crate) fn announce(app: &App, is_unaware: bool, headers: &mut HeaderMap) {
     let mut timeline = app.timeline.start();
+    if is_unaware {
+        headers.insert(STANDBY, HeaderValue::from_static("true"));
+    }
     if app.timeline.mode() == Mode::Standby {
         let role = app.timeline.role();
         // Check again: the standby may just have been promoted.

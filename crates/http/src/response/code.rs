@@ -428,7 +428,7 @@ codes! {
         "Retry as Retry-After says. If the error persists, check the node's log.";
     Standby "standby" SERVICE_UNAVAILABLE true NotApplied
         "The cluster is a standby"
-        "This cluster copies another. Until it is promoted it serves only views, histories and events, and \
+        "This cluster copies another, or is a drill and the request lacks `Phalanx-Drill: true`. Until it is promoted it serves only views, histories and events, and \
          refuses positions and stream ids from its source."
         "Send the request to the active cluster. During a switch, try both in turn, with the same \
          Idempotency-Key and positions.";

@@ -30,6 +30,7 @@ pub(super) async fn admit(
         return timeline::check(app, &parts.headers);
     }
     timeline::mode::check(app, rules)?;
+    timeline::drill::check(app, rules, parts)?;
     timeline::check(app, &parts.headers)?;
     roles::check(app, rules.role)?;
     if inbox::checks_signature(app, rules, parts) {

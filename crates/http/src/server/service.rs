@@ -83,6 +83,7 @@ impl Site {
         let (mut parts, mut body) = request.into_parts();
         // Boxed, to keep every request's future small.
         let cors = self.app.callers.browsers.cors(&parts).map(Box::new);
+        let is_unaware = timeline::drill::is_unaware(&self.app, &parts.headers);
         let fast = match Target::find(&parts) {
             Some(Target {
                 command: Some(_), ..
@@ -110,7 +111,7 @@ impl Site {
             };
             response.map(Either::Right)
         };
-        timeline::announce(&self.app, response.headers_mut());
+        timeline::announce(&self.app, is_unaware, response.headers_mut());
         if let Some(cors) = cors {
             cors.apply(response.headers_mut());
         }

@@ -32,7 +32,7 @@ use crate::format::mark::{self, Marks};
 use crate::format::types::{Identity, OpenError};
 
 /// The newest format that this release reads.
-pub(super) const FORMAT_VERSION: u32 = 5;
+pub(super) const FORMAT_VERSION: u32 = 6;
 /// New directories start at the oldest format, so that they can join older clusters. See `format_version`.
 pub(super) const INITIAL_FORMAT_VERSION: u32 = 1;
 /// The initial format of a directory whose layout has boundaries. Releases that do not know boundaries refuse this

@@ -157,6 +157,10 @@ impl ports::Journal for Journal {
         self.0.format.accepts(5)
     }
 
+    fn accepts_format_6(&self) -> bool {
+        self.0.format.accepts(6)
+    }
+
     fn is_at_format_3(&self) -> bool {
         self.format_version() >= 3
     }

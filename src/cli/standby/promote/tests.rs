@@ -71,6 +71,7 @@ fn play(source: Value, mut faults: Vec<(&'static str, u16)>) -> (bool, Vec<&'sta
         source: Some(format!("http://{address}/source")),
         source_token_file: Some(token_file),
         source_lost: false,
+        drill: false,
         ignore: Vec::new(),
         accept_differences: false,
         wait: false,

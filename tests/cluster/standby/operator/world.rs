@@ -30,6 +30,8 @@ pub(super) enum Action {
     BackUp,
     /// Puts data and backup back from a snapshot of their disk.
     RollBack,
+    /// Puts only the data back, so that it no longer fits the backup.
+    RollBackData,
     /// Restores the backup to before a command.
     Restore,
     /// Deletes data and backup, and founds a new cluster in their place.
@@ -46,6 +48,8 @@ pub(super) enum Action {
     TakeOver,
     /// The same, waiving the objections.
     TakeOverAnyway,
+    /// `promote --drill`.
+    Drill,
 }
 
 /// An acknowledged deposit. Its amount is unique, and chooses its account.
@@ -64,6 +68,10 @@ struct Excuses {
     separation: bool,
     /// Both clusters may serve.
     two_serve: bool,
+    /// The source's backup fails.
+    failing_backup: bool,
+    /// The standby may have copied a seal.
+    seal: bool,
 }
 
 pub(super) struct World {
@@ -81,6 +89,7 @@ pub(super) struct World {
     counter: i64,
     source_serves: bool,
     is_promoted: bool,
+    is_drill: bool,
     /// Whether the source has had its chance to learn of the promotion.
     knows_successor: bool,
     excuses: Excuses,
@@ -99,12 +108,15 @@ fn runs(site: &Site) -> bool {
     site.cluster.nodes[0].is_some()
 }
 
+fn deposit(amount: i64) -> Request {
+    client::deposit(&account(amount), amount).key(&format!("d-{amount}"))
+}
+
 /// Sends a deposit from the moment that the node listens, until it is acknowledged or refused for good.
-fn acknowledges(site: &Site, amount: i64) -> bool {
-    let request = client::deposit(&account(amount), amount).key(&format!("d-{amount}"));
+fn acknowledges(site: &Site, request: &Request) -> bool {
     let mut http = site.http();
     wait::until_closely("a deposit is decided", SOON, || {
-        let response = http.try_send(&request).ok()?;
+        let response = http.try_send(request).ok()?;
         match response.status {
             200 | 201 => Some(true),
             _ => ["sealed", "standby"]
@@ -125,7 +137,9 @@ impl World {
     pub(super) fn start(seed: u64) -> Self {
         let source = Site::new(1, SHARDS);
         let store = TestStore::serve(&source.store());
+        let interval_s: u64 = if seed % 5 == 4 { 3600 } else { 1 };
         let source = source
+            .with(|setup| setup.set("BACKUP__INTERVAL_S", interval_s))
             .with(|setup| store.reached_by(setup).set("BACKUP__URL", store.url()))
             .serving();
         let standby = Site::new(1, SHARDS * (1 + seed % 2)).standby_of(&source);
@@ -141,6 +155,7 @@ impl World {
             counter: 0,
             source_serves: true,
             is_promoted: false,
+            is_drill: false,
             knows_successor: false,
             excuses: Excuses::default(),
         };
@@ -159,14 +174,22 @@ impl World {
 
     pub(super) fn act(&mut self, action: Action) {
         eprintln!("{} seed {}: {action:?}", jiff::Timestamp::now(), self.seed);
-        let has_backup = self.source_serves && !self.excuses.separation;
+        let (has_backup, served) = (self.has_backup(), self.source_serves);
         match action {
             Action::Kill => self.source.kill(),
             Action::Start => self.source.restart(),
             Action::KillStandby => self.standby.kill(),
             Action::StartStandby => self.standby.restart(),
             Action::BackUp if has_backup => self.back_up(),
-            Action::RollBack if has_backup => self.roll_back(),
+            Action::RollBack if has_backup => {
+                self.roll_back(&[self.data_dir(), self.source.store()])
+            }
+            Action::RollBackData if has_backup && runs(&self.standby) && !self.excuses.refusal => {
+                self.roll_back(&[self.data_dir()]);
+                self.excuses.failing_backup = true;
+                // A source that is lost before it has noticed cannot warn anybody.
+                (self.standby).status_when(|it| it["findings"][0]["code"] == "diverged");
+            }
             Action::Restore if has_backup && !self.excuses.refusal => self.restore(),
             Action::Refound if !self.excuses.separation => self.refound(),
             Action::DeleteBackup => self.delete_backup(),
@@ -177,6 +200,7 @@ impl World {
             }
             Action::Seal if has_backup && runs(&self.standby) => {
                 self.source.send(&seal_request(self.standby.timeline()));
+                self.excuses.seal = true;
             }
             Action::Unseal if runs(&self.source) => {
                 self.source.status_when(|_| true);
@@ -187,9 +211,17 @@ impl World {
             Action::Switch if runs(&self.source) => self.switch(),
             Action::TakeOver => self.take_over(&[]),
             Action::TakeOverAnyway => self.take_over(&OBJECTIONS),
+            Action::Drill => self.drill(),
             _ => return,
         }
         self.check();
+        if self.is_drill && served && runs(&self.source) && action != Action::Seal {
+            assert!(self.source_serves, "a drill has stopped its source");
+        }
+    }
+
+    fn has_backup(&self) -> bool {
+        self.source_serves && !self.excuses.separation && !self.excuses.failing_backup
     }
 
     fn next(&mut self) -> i64 {
@@ -208,7 +240,7 @@ impl World {
         self.source_serves = false;
         for _ in 0..SHARDS {
             let amount = self.next();
-            if runs(&self.source) && acknowledges(&self.source, amount) {
+            if runs(&self.source) && acknowledges(&self.source, &deposit(amount)) {
                 self.source_serves = true;
                 self.history.push(Deposit {
                     amount,
@@ -258,19 +290,18 @@ impl World {
         standby.inspect(|it| it.signal(rustix::process::Signal::CONT));
     }
 
-    fn roll_back(&mut self) {
-        let disk = [self.data_dir(), self.source.store()];
+    fn roll_back(&mut self, disk: &[PathBuf]) {
         let snapshot = |path: &Path| path.with_extension("snapshot");
         self.source.kill();
         self.with_still_store(|_| {
-            for path in &disk {
+            for path in disk {
                 tools::run(Command::new("cp").arg("-a").arg(path).arg(snapshot(path)));
             }
         });
         self.source.restart();
         self.write_and_abandon();
         self.with_still_store(|_| {
-            for path in &disk {
+            for path in disk {
                 delete(path);
                 fs::rename(snapshot(path), path).expect("the snapshot is put back");
             }
@@ -296,6 +327,7 @@ impl World {
             world.source.restart();
             world.open_accounts();
         });
+        self.excuses.failing_backup = false;
         self.abandoned.push(std::mem::take(&mut self.history));
         self.write();
         self.point();
@@ -303,7 +335,7 @@ impl World {
     }
 
     fn delete_backup(&mut self) {
-        let is_rewritten = self.source_serves && !self.excuses.separation;
+        let is_rewritten = self.has_backup();
         if is_rewritten {
             // A segment that arrived during the deletion would leave a hole, which no leader fills.
             self.point();
@@ -388,9 +420,23 @@ impl World {
         }
     }
 
+    fn drill(&mut self) {
+        self.prepare_standby();
+        let ran = self.standby.cli(&["standby", "promote", "--drill"]);
+        if ran.code == Some(1) && !self.is_drill && (self.excuses.refusal || self.excuses.seal) {
+            return;
+        }
+        assert!(matches!(ran.code, Some(0 | 3)), "{ran:?}");
+        if !self.is_drill {
+            self.assert_holds(std::slice::from_ref(&self.history), self.backed_up);
+        }
+        (self.is_drill, self.excuses.refusal) = (true, true);
+    }
+
     fn has_promoted(&mut self, ran: &Ran, may_refuse: bool) -> bool {
         self.is_promoted = matches!(ran.code, Some(0 | 3));
-        let is_refused = ran.code == Some(1) && may_refuse;
+        assert!(!(self.is_promoted && self.is_drill), "{ran:?}");
+        let is_refused = ran.code == Some(1) && (may_refuse || self.is_drill);
         assert!(self.is_promoted || is_refused, "{ran:?}");
         self.is_promoted
     }
@@ -419,7 +465,10 @@ impl World {
         self.write();
         if self.is_promoted {
             let amount = self.next();
-            assert!(acknowledges(&self.standby, amount), "no successor serves");
+            assert!(
+                acknowledges(&self.standby, &deposit(amount)),
+                "no successor serves"
+            );
             assert!(
                 !self.source_serves || self.excuses.two_serve,
                 "both clusters acknowledge commands"
@@ -430,9 +479,24 @@ impl World {
             }
         } else if runs(&self.standby) {
             let amount = self.next();
-            assert!(!acknowledges(&self.standby, amount), "a standby serves");
-            self.check_lag();
+            assert!(
+                !acknowledges(&self.standby, &deposit(amount)),
+                "a standby serves"
+            );
+            match self.is_drill {
+                true => self.check_drill(amount),
+                false => self.check_lag(),
+            }
         }
+    }
+
+    fn check_drill(&self, amount: i64) {
+        let request = deposit(amount).header("Phalanx-Drill", "true");
+        assert!(acknowledges(&self.standby, &request), "no drill serves");
+        let ready = self.standby.http().send_once(&Request::get("/readyz"));
+        assert_eq!(ready.status, 503);
+        let own = format!("timeline-{}", self.standby.timeline());
+        assert!(!self.standby.store().join(own).exists(), "a drill backs up");
     }
 
     fn check_lag(&self) {

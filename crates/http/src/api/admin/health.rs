@@ -128,12 +128,15 @@ fn checks(router: &Router, manager: &ClusterManager) -> Checks {
     checks
 }
 
-/// The checks of `/readyz`. A load balancer must not choose a standby or a sealed cluster, however healthy.
+/// The checks of `/readyz`. A load balancer must not choose a standby, a drill or a sealed cluster, however healthy.
 pub fn serving_checks(app: &App) -> Checks {
     let mut checks = readiness_checks(&app.router, &app.manager);
     if let Err(problem) = mode::require_serving(app) {
         let name = problem.code().describe().name;
         checks.push((name.to_owned(), Err(problem.detail().to_owned())));
+    } else if app.timeline.is_standby_drill() {
+        let reason = "this cluster is a drill, so a load balancer must not choose it";
+        checks.push(("drill".to_owned(), Err(reason.to_owned())));
     }
     checks
 }

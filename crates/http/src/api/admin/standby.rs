@@ -33,7 +33,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::Operate, NodeRole::Any)
             .describe("promoteStandby", Tag::OPERATION, "Promote this standby to an active cluster")
             .details(
-                "Give exactly one of `seal`, `source_lost` and `dry_run`. A dry run checks that the standby is \
+                "Give exactly one of `seal`, `source_lost`, `drill` and `dry_run`. A dry run checks that the standby is \
                  ready, and waits until it has applied the source cluster's logs up to `positions`. If the response \
                  is 503, the promotion may still be in progress, so repeat the request.",
             )
@@ -86,7 +86,8 @@ impl RequestBody for SealRequest {
 }
 
 impl RequestBody for PromoteRequest {
-    const EXPECTED: &str = r#"{"seal": <its number>}, {"source_lost": true} or {"dry_run": true}"#;
+    const EXPECTED: &str =
+        r#"{"seal": <its number>}, {"source_lost": true}, {"drill": true} or {"dry_run": true}"#;
 }
 
 async fn status(State(app): AppState, _: NoQuery) -> Answered {
@@ -131,11 +132,16 @@ async fn forget(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery)
 }
 
 fn validate(request: &PromoteRequest) -> Result<(), Problem> {
-    let kinds = [request.seal.is_some(), request.source_lost, request.dry_run];
+    let kinds = [
+        request.seal.is_some(),
+        request.source_lost,
+        request.drill,
+        request.dry_run,
+    ];
     let (pointer, detail) = if kinds.into_iter().filter(|is_given| *is_given).count() != 1 {
         (
             "",
-            "specify exactly one of `seal`, `source_lost` and `dry_run`",
+            "specify exactly one of `seal`, `source_lost`, `drill` and `dry_run`",
         )
     } else if request.seal == Some(0) {
         ("/seal", "`seal` must be at least 1")

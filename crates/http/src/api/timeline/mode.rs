@@ -44,7 +44,7 @@ pub(crate) fn require_readable(app: &App) -> Result<(), Problem> {
 }
 
 /// Whether the endpoint reads or writes aggregate data, or deploys code.
-fn uses_data(rules: &Rules) -> bool {
+pub(super) fn uses_data(rules: &Rules) -> bool {
     match rules.permission {
         Permission::Deploy | Permission::SomeDeploy => !rules.is_read_only,
         // Check the node role too, to cover live queries. Their endpoint needs no data permission, because each query
@@ -55,7 +55,7 @@ fn uses_data(rules: &Rules) -> bool {
 
 /// Whether a standby serves the endpoint. `State` and `Route` endpoints are allowed, because their handlers refuse
 /// fresh reads themselves.
-fn is_served_by_standby(rules: &Rules) -> bool {
+pub(super) fn is_served_by_standby(rules: &Rules) -> bool {
     matches!(
         rules.role,
         NodeRole::Events | NodeRole::Views | NodeRole::ViewChanges

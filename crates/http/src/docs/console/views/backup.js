@@ -15,7 +15,7 @@ import { badge, card, empty, heading, notice, stats, table } from "../lib/widget
  *   findings?: {kind: "objection" | "difference", detail: string}[]}} Progress
  */
 /**
- * @typedef {Progress & {source_timeline: number | null, blockers: string[], source_lost: boolean, left_out: string[], seal: number | null, retired?: boolean,
+ * @typedef {Progress & {source_timeline: number | null, blockers: string[], source_lost: boolean, drill?: boolean, left_out: string[], seal: number | null, retired?: boolean,
  *   successor: number | null, standbys: (Progress & {name: string, silent_seconds: number})[]}} Switch
  */
 
@@ -56,6 +56,7 @@ async function drawStandby() {
       findingsOf(status, ""),
       state === "following" && status.blockers.map((blocker) => notice("warn", `Not ready to take over: ${blocker}`)),
       status.source_lost && notice("info", "This cluster was promoted after its source cluster was lost."),
+      status.drill && notice("warn", "This cluster was promoted for a drill. It cannot take over, and no purge reaches it: delete it afterwards."),
       status.left_out.map((text) => notice("warn", `Left out: ${text}`)),
     ],
     successor !== null && notice("warn", `A standby (timeline ${successor}) has taken over from this cluster.`),
@@ -71,7 +72,7 @@ async function drawStandby() {
 async function draw() {
   /** @type {Backup} */
   const backup = await call("/v1/backup");
-  if (backup.drill) return card("Store", null, empty("The backup is off", ["This cluster was created by ", h("code", {}, "restore --drill"), "."]));
+  if (backup.drill) return card("Store", null, empty("The backup is off", ["This cluster was created with ", h("code", {}, "--drill"), "."]));
   if (!backup.lag && idleMode() === "standby") return card("Store", null, empty("The backup is off", "A standby's own backup begins at its promotion."));
   if (!backup.lag) return card("Store", null, empty("The backup is off", ["Set ", h("code", {}, "[backup] url"), " on every node to turn it on."]));
   // Deduplicate: shards usually share one error.

@@ -1,0 +1,90 @@
+//! `standby promote --drill`: the standby serves those who ask for the drill, and production notices nothing.
+
+use std::fs;
+
+use harness::backup::point;
+use harness::client;
+use harness::http::Request;
+use harness::standby::{Site, assert_refused, promote, promote_request};
+use serde_json::json;
+
+use super::{balance, fund, post};
+
+const DRILL: [&str; 3] = ["standby", "promote", "--drill"];
+
+fn for_drill(request: Request) -> Request {
+    request.header("Phalanx-Drill", "true")
+}
+
+#[test]
+fn a_drill_serves_only_those_who_ask_for_it_and_leaves_the_source_alone() {
+    let source = Site::source(1);
+    let position = fund(&source, "a", 5);
+    let body = json!({"publication": "payments", "start": "start"}).to_string();
+    source.ok(&Request::new("PUT", "/v1/subscriptions/pulled")
+        .header("Content-Type", "application/json")
+        .body(body));
+    let mut drill = source.standby(2);
+    drill.catch_up_with(&source);
+    assert!(drill.cli(&DRILL).ok().contains("no purge reaches them"));
+    source.status_when(|it| it["standbys"] == json!([]) && it["successor"].is_null());
+
+    let row = "/v1/views/accounts/a";
+    for total in [6, 7] {
+        let deposit = client::deposit("a", 1).key(&format!("d-{total}"));
+        for request in [
+            deposit.clone(),
+            Request::get("/v1/aggregates/account/a").header("Phalanx-Justification", "operator"),
+            Request::get(&format!("{row}?after={position}")),
+            Request::get(row).header("Phalanx-Max-Lag", "5s"),
+            post("/v1/effects/resume"),
+            post("/v1/subscriptions/pulled/resume"),
+        ] {
+            drill.assert_unavailable(&request, "standby");
+        }
+        let served = drill.ok(&for_drill(deposit));
+        assert_eq!(served.header("Phalanx-Standby"), None);
+        drill.wait_for(row, "/balance_cents", total);
+        let read = drill.ok(&Request::get(row));
+        assert_eq!(read.header("Phalanx-Standby"), Some("true"));
+        drill.assert_unavailable(&for_drill(Request::get("/readyz")), "not-ready");
+        drill.wait_for("/v1/effects?state=pending", "/paused", true);
+        drill.wait_for("/v1/subscriptions/pulled", "/state", "paused");
+        drill.wait_for("/v1/backup", "/drill", true);
+        drill.wait_finding("drill");
+        drill.cluster.nodes[0].take().unwrap().stop();
+        drill.restart();
+    }
+    assert_eq!(fs::read_dir(drill.store()).unwrap().count(), 0);
+    source.ok(&client::deposit("a", 20));
+    assert_eq!(balance(&source, "a"), 25);
+
+    // Its nodes become a standby again, under the same name.
+    drill.kill();
+    fs::remove_dir_all(&drill.cluster.setups[0].data_dir).unwrap();
+    let standby = drill.following();
+    standby.take_over_from(&source);
+    assert_eq!(balance(&standby, "a"), 25);
+    standby.cli(&DRILL).fails(1, "cannot become a drill");
+}
+
+#[test]
+fn a_drill_never_takes_over() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    point(&mut source.http(), "funded");
+    let drill = source.standby(1);
+
+    source.seal_for(&drill);
+    drill.cli(&DRILL).fails(1, "sealed");
+    source.cli(&["cluster", "unseal"]).ok();
+    drill.catch_up_with(&source);
+    drill.cli(&DRILL).ok();
+    drill.cli(&DRILL).ok();
+
+    promote(drill.address(), source.address()).fails(1, "is a drill");
+    assert_refused(&drill.send(&promote_request(2)), "not-a-standby");
+    source.ok(&client::deposit("a", 1));
+    source.kill();
+    (drill.cli(&["standby", "promote", "--source-lost"])).fails(1, "is a drill");
+}
