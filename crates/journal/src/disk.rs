@@ -13,6 +13,7 @@ pub(super) mod memory;
 pub(super) mod overlay;
 mod reclaim;
 pub(super) mod rocks;
+pub(super) mod rocks_errors;
 mod rocks_options;
 pub(super) mod wal;
 

@@ -17,7 +17,7 @@ use phalanx_actors::names::ShardId;
 use rocksdb::{DB, LiveFile};
 
 use super::reclaim::{files_of, handle};
-use super::rocks::is_corruption;
+use super::rocks_errors::is_corruption;
 use super::{log_tables, wal};
 use crate::format::disk::{DiskError, Table};
 

@@ -12,7 +12,7 @@ use phalanx_actors::replay::ports::JournalError;
 use super::log::{ReadError, read_rows};
 use crate::Journal;
 use crate::disk::derived;
-use crate::disk::rocks::is_bad_sector;
+use crate::disk::rocks_errors::is_bad_sector;
 use crate::format::disk::{DiskError, Scan};
 use crate::format::rows;
 use crate::format::types::LogEntry;

@@ -17,7 +17,7 @@ use super::expiry_clock::ExpiryClock;
 use super::queue::{Queue, Taken};
 use super::shard::Shard;
 use super::writer::Writer;
-use crate::disk::rocks::is_bad_sector;
+use crate::disk::rocks_errors::is_bad_sector;
 use crate::disk::wal;
 use crate::format::disk::{Disk, DiskError};
 use crate::format::entries::Damage;
