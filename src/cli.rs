@@ -30,6 +30,7 @@ mod messaging;
 mod modules;
 mod new;
 mod output;
+mod parked;
 mod progress;
 mod projections;
 mod recover;

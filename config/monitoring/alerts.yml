@@ -213,7 +213,7 @@ groups:
         expr: max by (job, projection) (phalanx_projection_dead_letters) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.projection }} of {{ $labels.job }} has dead letters."
+          summary: "{{ $labels.projection }} of {{ $labels.job }} has parked events."
           runbook: docs/runbook.md#read-models
 
       - alert: PhalanxReadModelStoreDown

@@ -9,6 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::parked::{Owner, Selection};
 use super::table::table;
 use super::{output, refusal};
 use crate::cli::client::{self, NodeUrl};
@@ -16,6 +17,7 @@ use crate::cli::client::{self, NodeUrl};
 /// The request timeout. It is slightly longer than a node's default request timeout, so that the CLI receives the
 /// node's timeout response instead of giving up first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_PAGE_SIZE: u16 = 1000;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments.")]
@@ -33,8 +35,8 @@ pub(crate) struct Arguments {
 enum Command {
     /// List pending commands and timers
     List {
-        /// List parked effects instead, which need an operator
-        #[arg(long)]
+        /// The older form of `effects parked`
+        #[arg(long, hide = true)]
         parked: bool,
         #[command(flatten)]
         paging: Paging,
@@ -55,29 +57,24 @@ enum Command {
     },
     /// List the calls to external services, with their circuit breakers and last errors
     Calls,
+    /// List the parked effects and their reasons
+    Parked,
     /// Retry a parked effect and those parked behind it, or all parked effects
-    Retry(Parked),
+    Retry(Selection),
+    /// Skip one or all parked effects for good; the issuing aggregate gets no reply
+    Skip(Selection),
     /// Reject a parked effect as `given-up`, so that the aggregate that issued it can compensate
     Reject {
-        /// Effect id, from the first column of `list --parked`
+        /// The id, from the first column of `parked`
         id: String,
     },
-    /// Permanently discard one parked effect or all of them; the issuing aggregate gets no reply
-    Discard(Parked),
+    /// The older name of `skip`
+    #[command(hide = true)]
+    Discard(Selection),
     /// Pause delivery; commands still store their effects
     Pause,
     /// Resume delivery
     Resume,
-}
-
-#[derive(Debug, Args)]
-struct Parked {
-    /// Effect id, from the first column of `list --parked`
-    #[arg(required_unless_present = "all")]
-    id: Option<String>,
-    /// All parked effects, including those parked behind another
-    #[arg(long, conflicts_with = "id")]
-    all: bool,
 }
 
 #[derive(Debug, Args)]
@@ -166,7 +163,7 @@ impl Arguments {
             client::post(url, &format!("/v1/effects/{action}"), "{}", REQUEST_TIMEOUT)
         };
         let act = |id: &str, action: &str| post(&format!("{}/{action}", encoded(id)));
-        let resolve = |parked: &Parked, action: &str| match &parked.id {
+        let resolve = |parked: &Selection, action: &str| match &parked.id {
             Some(id) => act(id, action),
             None => post(action),
         };
@@ -188,10 +185,11 @@ impl Arguments {
                 parameter("aggregate_id", id.as_deref()),
                 parameter("principal", principal.as_deref()),
             )),
+            Command::Parked => return self.list_parked(),
             Command::Calls => get("/v1/calls".to_owned()),
             Command::Retry(parked) => resolve(parked, "retry"),
             Command::Reject { id } => act(id, "reject"),
-            Command::Discard(parked) => resolve(parked, "discard"),
+            Command::Skip(parked) | Command::Discard(parked) => resolve(parked, "discard"),
             Command::Pause => post("pause"),
             Command::Resume => post("resume"),
         };
@@ -201,21 +199,43 @@ impl Arguments {
         };
         match self.command {
             _ if self.json => output::result(&[&body[..], b"\n"].concat()),
-            Command::List { .. } => show(&body, "list of effects", render),
+            Command::List { .. } | Command::Parked => show(&body, "list of effects", render),
             Command::Scheduled { .. } => show(&body, "list of schedules", render_schedules),
             Command::Calls => show(&body, "list of calls", render_calls),
             Command::Reject { .. } => show(&body, "outcome", render_outcome),
-            Command::Retry(Parked { all: true, .. }) => show(&body, "count", |it: Resolved| {
+            Command::Retry(Selection { all: true, .. }) => show(&body, "count", |it: Resolved| {
                 format!("{} parked effects are pending again\n", it.count)
             }),
-            Command::Discard(Parked { all: true, .. }) => show(&body, "count", |it: Resolved| {
-                format!("{} parked effects are discarded\n", it.count)
+            Command::Discard(Selection { all: true, .. }) => {
+                show(&body, "count", |it: Resolved| {
+                    format!("{} parked effects are discarded\n", it.count)
+                })
+            }
+            Command::Skip(Selection { all: true, .. }) => show(&body, "count", |it: Resolved| {
+                format!("{} parked effects are skipped\n", it.count)
             }),
+            Command::Skip(_) => output::result(b"the effect was skipped\n"),
             Command::Retry(_) => output::result(b"the effect is pending again\n"),
             Command::Discard(_) => output::result(b"the effect was discarded\n"),
             Command::Pause => output::result(b"effects are paused\n"),
             Command::Resume => output::result(b"effect delivery has resumed\n"),
         }
+    }
+
+    fn list_parked(&self) -> ExitCode {
+        let url = &self.node.url;
+        let list = Owner::Effects.list(self.json, |cursor| {
+            let cursor = parameter("cursor", cursor);
+            let path = format!("/v1/effects?state=parked&limit={MAX_PAGE_SIZE}{cursor}");
+            let body = client::get(url, &path, REQUEST_TIMEOUT)
+                .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
+            serde_json::from_slice(&body).map_err(|error| {
+                output::failed(&format_args!(
+                    "failed to parse the list of effects: {error}"
+                ))
+            })
+        });
+        list.map_or_else(|code| code, |text| output::result(text.as_bytes()))
     }
 }
 

@@ -7,7 +7,7 @@
 
 mod rebuild;
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::parked::{Owner, Selection};
 use super::table::table;
 use super::{output, refusal};
 use crate::cli::client::{self, NodeUrl, RequestError};
@@ -42,7 +43,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the node's projections with their state, lag and dead letters
+    /// List the node's projections with their state, lag and parked events
     List(Node),
     /// Pause the projection; queries return stale rows
     Pause(Named),
@@ -50,11 +51,14 @@ enum Command {
     Resume(Named),
     /// Rebuild the projection; the old rows serve queries until the new ones have caught up
     Rebuild(rebuild::Arguments),
-    /// List the projection's dead letters and their errors
+    /// List the parked events and their reasons
+    Parked(Named),
+    /// The older form of `parked`
+    #[command(hide = true)]
     DeadLetters(Letters),
-    /// Retry one dead letter or all of them, then process the aggregate's later events
+    /// Retry one or all parked events, then apply their aggregates' later events
     Retry(Letter),
-    /// Skip one dead letter or all of them, then process the aggregate's later events
+    /// Skip one or all parked events, then apply their aggregates' later events
     Skip(Letter),
 }
 
@@ -82,12 +86,8 @@ struct Named {
 struct Letter {
     #[command(flatten)]
     named: Named,
-    /// Dead letter id, from the first column of `dead-letters`
-    #[arg(allow_negative_numbers = false, required_unless_present = "all")]
-    letter: Option<u64>,
-    /// Every dead letter, the oldest first
-    #[arg(long, conflicts_with = "letter")]
-    all: bool,
+    #[command(flatten)]
+    selection: Selection<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -247,6 +247,7 @@ impl Arguments {
             Command::Pause(named) => named.node.end(named.switch("pause")),
             Command::Resume(named) => named.node.end(named.switch("resume")),
             Command::Rebuild(rebuild) => rebuild.named.node.end(rebuild.run()),
+            Command::Parked(named) => named.node.end(named.parked()),
             Command::DeadLetters(letters) => letters.named.node.end(letters.show()),
             Command::Retry(letter) => letter.named.node.end(letter.attempt("retry")),
             Command::Skip(letter) => letter.named.node.end(letter.attempt("skip")),
@@ -338,6 +339,17 @@ impl Named {
         })
     }
 
+    fn parked(&self) -> Result<String, Failed> {
+        Owner::Projection.list(self.node.json, |after| read(&self.page(after)?))
+    }
+
+    /// The parked events after the one with this id.
+    fn page(&self, after: Option<impl Display>) -> Result<Vec<u8>, Failed> {
+        let after = after.map_or_else(String::new, |after| format!("&after={after}"));
+        let rest = format!("/dead-letters?limit={DEAD_LETTER_PAGE_SIZE}{after}");
+        self.node.get(&self.path(&rest))
+    }
+
     /// Retries or skips all dead letters, page by page. `--json` prints one response per line.
     fn attempt_all(&self, what: &str) -> Result<String, Failed> {
         let path = self.path(&format!("/dead-letters/{what}?limit={RETRY_PAGE_SIZE}"));
@@ -371,7 +383,7 @@ impl Named {
             (true, _) => Err(Failed::Incomplete(answers)),
             (false, 0) => Ok(summary + "\n"),
             (false, _) => Err(Failed::Incomplete(format!(
-                "{summary}; the first failure: {}\n`phalanx projections dead-letters {} {}` shows the rest",
+                "{summary}; the first failure: {}\n`phalanx projections parked {} {}` shows the rest",
                 output::printable(&reason.unwrap_or_default()),
                 self.name,
                 self.node.node_flags()
@@ -383,11 +395,7 @@ impl Named {
 impl Letters {
     fn show(&self) -> Result<String, Failed> {
         let Self { named, after } = self;
-        let after = after.map_or_else(String::new, |after| format!("&after={after}"));
-        let path = named.path(&format!(
-            "/dead-letters?limit={DEAD_LETTER_PAGE_SIZE}{after}"
-        ));
-        let answer = named.node.get(&path)?;
+        let answer = named.page(*after)?;
         named
             .node
             .show(&answer, |letters| letter_table(letters, named))
@@ -396,7 +404,7 @@ impl Letters {
 
 impl Letter {
     fn attempt(&self, what: &str) -> Result<String, Failed> {
-        let (named, Some(letter)) = (&self.named, self.letter) else {
+        let (named, Some(letter)) = (&self.named, self.selection.id) else {
             return self.named.attempt_all(what);
         };
         let path = named.path(&format!("/dead-letters/{letter}/{what}"));

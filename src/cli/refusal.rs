@@ -107,7 +107,7 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
         {
             format!(
                 "`phalanx subscriptions list {node_flags}` shows the subscriptions, and `phalanx \
-                 subscriptions dead-letters NAME {node_flags}` shows their dead letters."
+                 subscriptions parked NAME {node_flags}` shows their parked messages."
             )
         }
         ("not-found", _) if matches!(subject, Subject::Sources(_)) => format!(
@@ -146,8 +146,8 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
         ("unknown-aggregate-type", _) => format!("{url}/v1/types lists the node's aggregate types."),
         ("sequence-not-reached", _) => "ask for a sequence number that exists.".to_owned(),
         ("not-found" | "unknown-view", _) => format!(
-            "{projections} shows the projections, and `phalanx projections dead-letters NAME {node_flags}` \
-             shows their dead letters."
+            "{projections} shows the projections, and `phalanx projections parked NAME {node_flags}` \
+             shows their parked events."
         ),
         ("rebuild-running", _) => format!(
             "`phalanx projections rebuild NAME --wait {node_flags}` waits for the running rebuild, and \

@@ -1,5 +1,7 @@
 //! Lays out text in columns.
 
+use serde_json::Value;
+
 use super::output::printable;
 
 /// A column's alignment and width in characters. A cell that exceeds the width is not truncated.
@@ -36,5 +38,14 @@ pub(crate) fn table(text: &mut String, header: &[&str], rows: Vec<Vec<String>>) 
     for cells in &all {
         text.push_str(&row(&columns, cells));
         text.push('\n');
+    }
+}
+
+/// A JSON value as the text of a cell.
+pub(crate) fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Null => "-".to_owned(),
+        other => other.to_string(),
     }
 }

@@ -134,7 +134,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, tol
   await command("sale/broken", "Sell", { cents: 1 });
   await until("a dead letter", async () => (await ask("GET", "/v1/views/sales?group[select]=count")).lag.dead_letters);
   await open("views/sales?group[by]=shop");
-  await see("The view has 1 dead letter, so these figures are missing some events.");
+  await see("The view has 1 parked event, so these figures are missing some events.");
   await download();
   await see("but may be incomplete");
 

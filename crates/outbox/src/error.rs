@@ -32,7 +32,7 @@ pub enum Refusal {
     UnknownPublication(Vec<String>),
     #[error("there is no such sink; this node's settings define: {}", listed(.0))]
     UnknownSink(Vec<String>),
-    #[error("the subscription has no such dead letter")]
+    #[error("the subscription has no such parked message")]
     UnknownLetter,
     #[error(
         "the subscription already exists with a different publication or sink; delete it first"
@@ -42,7 +42,7 @@ pub enum Refusal {
     TooMany(usize),
     #[error("the subscription delivers to a sink; only subscriptions without a sink can be pulled")]
     NotPulled,
-    #[error("the dead letter is being retried; you can skip it only if that retry fails")]
+    #[error("the parked message is being retried; you can skip it only if that retry fails")]
     Retrying,
     #[error("this token's lease has ended; unacknowledged messages will be delivered again")]
     StaleToken,

@@ -38,7 +38,7 @@ impl DeliveryMetrics {
         describe_gauge!(LAG_SECONDS, "Age of the oldest unacknowledged message");
         describe_gauge!(
             PARKED,
-            "Aggregates whose deliveries are blocked by a dead letter"
+            "Aggregates whose deliveries are blocked by a parked message"
         );
         describe_gauge!(BREAKER_OPEN, "Whether the circuit breaker is open");
         describe_gauge!(PAUSED, "Whether the subscription is paused");

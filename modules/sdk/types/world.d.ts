@@ -131,7 +131,7 @@ export interface World<M> {
   presented(type: Types<M>, id: string, caller?: Identity): unknown;
   events<Type extends Types<M>>(type: Type, id: string): Events<M, Type>[];
   isErased(type: Types<M>, id: string): boolean;
-  /** Runs the view over the events so far. Throws if an event fails, which on a node would become a dead letter. */
+  /** Runs the view over the events so far. Throws if an event fails, which on a node would be parked. */
   view<Name extends Names<M, "views">>(name: Name): Part<M, "views", Name>;
   /** The messages published so far. */
   publication<Name extends Names<M, "publications">>(name: Name): Part<M, "publications", Name>;

@@ -174,7 +174,7 @@ fn warn_of_effects(report: &ErasureReport) {
     warn_of(
         "some sagas cannot finish as they originally did, because the sender or target of an effect was erased after \
          the restore point. These effects will not be sent until you resolve them with `phalanx effects reject`, \
-         `retry` or `discard`",
+         `retry` or `skip`",
         &held.collect::<Vec<String>>(),
     );
     warn_of(

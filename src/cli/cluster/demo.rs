@@ -117,7 +117,7 @@ Things to try:
     {url}/#/views/seats
   Purge the data of a customer who was erased
     {url}/#/aggregates/customer/otto/erasure
-  Deposit 1000000 cents or more: the subscription `billing` gets a dead letter that you can retry
+  Deposit 1000000 cents or more: the subscription `billing` parks a message that you can retry
     {url}/#/aggregates/account/grace/commands?command=Deposit
   Watch a failover in the overview; the node is back after {RESTART_DELAY:?}
     kill -9 {}

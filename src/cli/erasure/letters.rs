@@ -107,7 +107,7 @@ pub(super) fn new_among(mut letters: Vec<Letter>, before: &[Letter]) -> Vec<Lett
 
 pub(super) fn describe(letters: &[Letter]) -> String {
     let mut text = format!(
-        "the views have {} new dead letters, so they are missing these events and all later events of the \
+        "the views have {} newly parked events, so they are missing these events and all later events of the \
          same aggregates:\n",
         letters.len()
     );
@@ -116,5 +116,5 @@ pub(super) fn describe(letters: &[Letter]) -> String {
         let line = format!("{view}: event {sequence} of {kind}/{id}: {}", letter.reason);
         writeln!(text, "  {}", output::printable(&line)).ok();
     }
-    text + "a view's handlers must not assume that an erased aggregate's row exists; `phalanx projections dead-letters VIEW` lists all dead letters"
+    text + "a view's handlers must not assume that an erased aggregate's row exists; `phalanx projections parked VIEW` lists all parked events"
 }

@@ -25,7 +25,7 @@ const MAX_FAILURES: u32 = 60;
 /// Exit code for a purge that completed, but caused dead letters when it rebuilt the views.
 const EXIT_NEW_LETTERS: u8 = 3;
 const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed or refused, 2 wrong arguments, 3 with --status: not purged \
-                          yet, 3 with --wait: purged, but views have new dead letters.";
+                          yet, 3 with --wait: purged, but views have newly parked events.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{REQUEST_TIMEOUT, cell, parse, path};
 use crate::cli::client::{self, NodeUrl, RequestError};
+use crate::cli::parked::{Owner, Selection};
 use crate::cli::table::table;
 use crate::cli::{output, refusal};
 
@@ -15,7 +16,6 @@ const SOURCE_FIELDS: &[&str] = &[
     "name", "kind", "topic", "inbox", "state", "node", "lag", "parked", "reason",
 ];
 const PARTITION_FIELDS: &[&str] = &["partition", "offset", "end", "lag", "state", "reason"];
-const PARKED_FIELDS: &[&str] = &["id", "parked_at", "reason"];
 /// How long a retry or a skip waits for a node that is not ready, for example just after a deployment.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -54,27 +54,23 @@ enum Command {
         #[arg(long)]
         accept_gap: bool,
     },
-    /// List the parked messages and their errors
+    /// List the parked messages and their reasons
     Parked {
         /// Name of the source
         name: String,
     },
     /// Read one or all parked messages from the broker again, and apply them
-    Retry(Selection),
+    Retry(Messages),
     /// Skip one or all parked messages without applying them
-    Skip(Selection),
+    Skip(Messages),
 }
 
 #[derive(Debug, Args)]
-struct Selection {
+struct Messages {
     /// Name of the source
     name: String,
-    /// Message id, from the first column of `parked`
-    #[arg(required_unless_present = "all")]
-    id: Option<String>,
-    /// Every parked message
-    #[arg(long, conflicts_with = "id")]
-    all: bool,
+    #[command(flatten)]
+    selection: Selection,
 }
 
 /// A method here that returns `Err(ExitCode)` has already printed the error.
@@ -87,7 +83,10 @@ impl Arguments {
         let (answer, render): (Value, fn(&Value) -> String) = match &self.command {
             None | Some(Command::List) => (self.get(&[])?, render_list),
             Some(Command::Show { name }) => (self.get(&[name])?, render_source),
-            Some(Command::Parked { name }) => (self.get(&[name, "parked"])?, render_parked),
+            Some(Command::Parked { name }) => {
+                let text = Owner::Source.list(self.json, |_| self.get(&[name, "parked"]))?;
+                return Ok(output::result(text.as_bytes()));
+            }
             Some(Command::Pause { name }) => {
                 let response = self.post(&[name, "pause"], "");
                 (self.checked(response)?, render_source)
@@ -97,8 +96,8 @@ impl Arguments {
                 let response = self.post(&[name, "resume"], query);
                 (self.checked(response)?, render_source)
             }
-            Some(Command::Retry(selection)) => return self.resolve(selection, "retry", "handled"),
-            Some(Command::Skip(selection)) => return self.resolve(selection, "skip", "skipped"),
+            Some(Command::Retry(messages)) => return self.resolve(messages, "retry", "handled"),
+            Some(Command::Skip(messages)) => return self.resolve(messages, "skip", "skipped"),
         };
         Ok(self.print(&answer, &render(&answer)))
     }
@@ -106,11 +105,10 @@ impl Arguments {
     /// Retries or skips the selected parked messages. If one of them fails, the rest are still processed.
     fn resolve(
         &self,
-        selection: &Selection,
+        Messages { name, selection }: &Messages,
         action: &str,
         outcome: &str,
     ) -> Result<ExitCode, ExitCode> {
-        let name = selection.name.as_str();
         let attempt = |id: &str| self.post_when_ready(&[name, "parked", id, action]);
         if let (Some(id), false) = (&selection.id, selection.all) {
             let answer = self.checked(attempt(id))?;
@@ -197,11 +195,6 @@ fn render_source(source: &Value) -> String {
     let partitions = items(&source["partitions"]);
     let partitions = tabulate(partitions, PARTITION_FIELDS, "no partitions are known\n");
     format!("{summary}\n{partitions}")
-}
-
-fn render_parked(answer: &Value) -> String {
-    let parked = items(&answer["parked"]);
-    tabulate(parked, PARKED_FIELDS, "no parked messages\n")
 }
 
 fn items(list: &Value) -> &[Value] {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{REQUEST_TIMEOUT, cell, parse};
 use crate::cli::client::{self, NodeUrl, RequestError};
+use crate::cli::parked::{Owner, Selection};
 use crate::cli::table::table;
 use crate::cli::{output, refusal};
 
@@ -27,7 +28,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the subscriptions with their state, lag, circuit breaker and parked aggregates
+    /// List the subscriptions with their state, lag, circuit breaker and parked messages
     List,
     /// Show one subscription
     Show {
@@ -48,7 +49,7 @@ enum Command {
         #[arg(long, default_value = "now")]
         start: String,
     },
-    /// Delete a subscription with its checkpoints and dead letters
+    /// Delete a subscription with its checkpoints and parked messages
     Delete {
         /// Name of the subscription
         name: String,
@@ -63,21 +64,27 @@ enum Command {
         /// Name of the subscription
         name: String,
     },
-    /// Make delivery continue from other positions, and delete the dead letters of the affected shards
+    /// Make delivery continue from other positions, and drop the parked messages of the affected shards
     Seek {
         /// Name of the subscription
         name: String,
         /// `now`, `start`, or positions such as 0:17,3:908
         to: String,
     },
-    /// List the parked aggregates and their errors
+    /// List the parked messages and their reasons
+    Parked {
+        /// Name of the subscription
+        name: String,
+    },
+    /// The older form of `parked`
+    #[command(hide = true)]
     DeadLetters {
         /// Name of the subscription
         name: String,
     },
-    /// Retry delivery for a parked aggregate, or for all
+    /// Retry one or all parked messages, then deliver their aggregates' later messages
     Retry(Letters),
-    /// Skip the failed message of one or all parked aggregates, and deliver the later messages
+    /// Skip one or all parked messages, then deliver their aggregates' later messages
     Skip(Letters),
 }
 
@@ -85,28 +92,31 @@ enum Command {
 struct Letters {
     /// Name of the subscription
     name: String,
-    /// Dead letter id, from the first column of `dead-letters`
-    #[arg(required_unless_present = "all")]
-    letter: Option<String>,
-    /// Every dead letter that is not being retried already
-    #[arg(long, conflicts_with = "letter")]
-    all: bool,
+    #[command(flatten)]
+    selection: Selection,
 }
 
 impl Arguments {
     pub(crate) fn run(self) -> ExitCode {
-        let answer = match self.ask() {
-            Ok(answer) => answer,
-            Err(error) => {
-                let subject = refusal::Subject::Subscriptions(&self.node.url);
-                return refusal::show(&error, subject, self.json);
-            }
-        };
-        match parse(&self.node.url, &answer) {
-            Ok(_) if self.json => output::result(&[answer.as_slice(), b"\n"].concat()),
-            Ok(answer) => output::result(self.render(&answer).as_bytes()),
-            Err(code) => code,
+        self.execute()
+            .map_or_else(|code| code, |printed| output::result(&printed))
+    }
+
+    /// Returns what to print. After an `Err`, the error has been printed.
+    fn execute(&self) -> Result<Vec<u8>, ExitCode> {
+        let subject = refusal::Subject::Subscriptions(&self.node.url);
+        let body = self
+            .ask()
+            .map_err(|error| refusal::show(&error, subject, self.json))?;
+        let answer = parse(&self.node.url, &body)?;
+        if matches!(self.command, Command::Parked { .. }) {
+            let list = Owner::Subscription.list(self.json, |_| Ok(answer.clone()));
+            return list.map(String::into_bytes);
         }
+        Ok(match self.json {
+            true => [body.as_slice(), b"\n"].concat(),
+            false => self.render(&answer).into_bytes(),
+        })
     }
 
     fn ask(&self) -> Result<Vec<u8>, RequestError> {
@@ -114,7 +124,7 @@ impl Arguments {
         let post = |segments: &[&str], body: &str| {
             client::post(&self.node.url, &path(segments), body, REQUEST_TIMEOUT)
         };
-        let attempt = |Letters { name, letter, .. }: &Letters, action: &str| match letter {
+        let attempt = |Letters { name, selection }: &Letters, action: &str| match &selection.id {
             Some(letter) => post(&[name, "dead-letters", letter, action], ""),
             None => post(&[name, "dead-letters", action], ""),
         };
@@ -141,7 +151,9 @@ impl Arguments {
             Command::Pause { name } => post(&[name, "pause"], ""),
             Command::Resume { name } => post(&[name, "resume"], ""),
             Command::Seek { name, to } => post(&[name, "seek"], &json!({"to": to}).to_string()),
-            Command::DeadLetters { name } => get(&[name, "dead-letters"]),
+            Command::Parked { name } | Command::DeadLetters { name } => {
+                get(&[name, "dead-letters"])
+            }
             Command::Retry(letters) => attempt(letters, "retry"),
             Command::Skip(letters) => attempt(letters, "skip"),
         }
@@ -153,7 +165,7 @@ impl Arguments {
             Command::List => subscriptions(&list("subscriptions")),
             Command::Delete { name } => format!("deleted {}\n", output::printable(name)),
             Command::DeadLetters { .. } => dead_letters(&list("dead_letters")),
-            Command::Retry(letters) | Command::Skip(letters) if letters.all => {
+            Command::Retry(letters) | Command::Skip(letters) if letters.selection.all => {
                 match list("dead_letters").len() {
                     0 => "no dead letters are waiting\n".to_owned(),
                     count if matches!(self.command, Command::Skip(_)) => format!(

@@ -224,7 +224,7 @@ fn what_goes_wrong_says_what_to_do_and_has_an_exit_code() {
     );
     let (code, _, error) = phalanx(&url, &["retry", "accounts", "7"]);
     assert_eq!(code, 1);
-    assert!(error.contains("no dead letter"), "{error}");
+    assert!(error.contains("no parked event"), "{error}");
     assert_eq!(phalanx(&url, &["retry", "accounts", "x"]).0, 2);
     assert_eq!(phalanx(&url, &["rebuild"]).0, 2);
     assert_eq!(phalanx("ftp://x", &["list"]).0, 2);

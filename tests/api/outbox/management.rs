@@ -115,7 +115,7 @@ fn wrong_requests_name_their_cause() {
         (
             post("s/dead-letters/0-1-0/skip", ""),
             404,
-            "no such dead letter",
+            "no such parked message",
         ),
         (post("t/pull", ""), 404, "unknown-subscription"),
         (post("t/pause", ""), 404, "unknown-subscription"),

@@ -21,7 +21,10 @@ fn many_dead_letters_are_all_counted_and_few_are_logged() {
         (status["dead_letters"] == ACCOUNTS).then_some(())
     });
     let lines = wait::until("one is logged", SOON, || {
-        let lines = node.log().matches("set aside as a dead letter").count();
+        let lines = node
+            .log()
+            .matches("could not be applied and was parked")
+            .count();
         (lines > 0).then_some(lines)
     });
     assert!(lines <= 3, "{}", node.log());

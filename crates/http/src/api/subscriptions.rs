@@ -59,7 +59,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::SUBSCRIPTIONS, summary)
-        .reply_schema(200, "The dead letter.", reference("ParkedAggregate"))
+        .reply_schema(200, "The parked message.", reference("ParkedAggregate"))
     };
     let attempt_all = |path, skip, id, summary| {
         Endpoint::post(path, move |app, name, query| {
@@ -67,10 +67,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Any)
         .describe(id, Tag::SUBSCRIPTIONS, summary)
-        .details("Ignores dead letters that are already being retried.")
+        .details("Ignores parked messages that are already being retried.")
         .reply_schema(
             200,
-            "The dead letters whose retry has started.",
+            "The parked messages whose retry has started.",
             list_of("dead_letters", "ParkedAggregate"),
         )
     };
@@ -132,7 +132,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
                 Tag::SUBSCRIPTIONS,
                 "Move a subscription to other positions in the log",
             )
-            .details("Drops the subscription's dead letters in each shard whose position changes.")
+            .details("Drops the subscription's parked messages in each shard whose position changes.")
             .body::<SeekBody>()
             .reply_schema(200, "The subscription's new state.", subscription()),
         Endpoint::get(
@@ -143,7 +143,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         .describe(
             "listParkedAggregates",
             Tag::SUBSCRIPTIONS,
-            "List the dead letters",
+            "List the parked messages",
         )
         .reply_schema(
             200,
@@ -352,7 +352,7 @@ async fn retry_all(
         Ok(started) => letter_list(&started),
         Err(OutboxError::Failed(failure)) => {
             let partly =
-                "some retries may have started: list the dead letters, and repeat the request";
+                "some retries may have started: list the parked messages, and repeat the request";
             Err(Problem::from(failure).and(partly).into())
         }
         Err(refused) => Err(refused.into()),

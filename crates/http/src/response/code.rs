@@ -172,7 +172,7 @@ codes! {
         "Take the id from the 202 reply, or follow its `Location`.";
     EffectNotFound "effect-not-found" NOT_FOUND false NotApplied
         "There is no such effect"
-        "The effect is complete, was discarded, or never existed."
+        "The effect is complete, was skipped, or never existed."
         "`GET /v1/effects?state=parked` lists the effects that wait for an operator.";
     UnknownNode "unknown-node" NOT_FOUND false NotApplied
         "There is no such member of the cluster"
@@ -225,7 +225,7 @@ codes! {
     SubscriptionConflict "subscription-conflict" CONFLICT false NotApplied
         "The request does not fit the subscription"
         "The name belongs to a subscription with another publication or sink, the cluster has reached its \
-         limit of 100 subscriptions, the subscription has a sink and cannot be pulled, or the dead letter \
+         limit of 100 subscriptions, the subscription has a sink and cannot be pulled, or the parked message \
          is being retried. `detail` says which."
         "GET /v1/subscriptions shows what exists. To change a definition, delete it and create it again.";
     SourceConflict "source-conflict" CONFLICT false NotApplied
@@ -256,7 +256,7 @@ codes! {
         "The event cannot be skipped"
         "The access policy takes callers' permissions from this view. Skipping the event could leave a revoked \
          permission in force."
-        "Fix the view's handler, and retry the dead letter.";
+        "Fix the view's handler, and retry the parked event.";
     MembershipRefused "membership-refused" CONFLICT false NotApplied
         "This change of the members is refused"
         "`rejection` says why. `id-taken`: another member has this id, or the member is known at another \
@@ -276,7 +276,7 @@ codes! {
         "`GET` the schedule to see its outcome.";
     EffectNotParked "effect-not-parked" CONFLICT false NotApplied
         "The effect is not parked"
-        "Only a parked effect can be rejected or discarded, because a pending one may already be in flight."
+        "Only a parked effect can be rejected or skipped, because a pending one may already be in flight."
         "Wait for its outcome. `POST /v1/effects/pause` pauses all effects.";
     BackupRefused "backup-refused" CONFLICT false NotApplied
         "The backup point is refused"
@@ -451,7 +451,7 @@ codes! {
     ViewBehind "view-behind" GATEWAY_TIMEOUT true NotApplied
         "The view has not caught up in time"
         "The view did not reach the requested position before the wait ended; `lag` says how far it is behind. \
-         The cause may be a dead letter of the same aggregate, at or before that position; `detail` then says so. \
+         The cause may be a parked event of the same aggregate, at or before that position; `detail` then says so. \
          This error is also returned if the answer may be older than `Phalanx-Max-Lag` allows."
         "Retry with the same position, wait longer with `wait=`, or read the aggregate itself with \
          `after=`. If the lag persists, check /v1/projections and /v1/projections/{name}/dead-letters.";

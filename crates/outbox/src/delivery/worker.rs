@@ -395,7 +395,7 @@ impl<'a> Worker<'a> {
         if self.letters.park(message, attempts, reason, probe_at) {
             let provisional = probe_at.is_some();
             // Omit the reason: it may quote the message, and log output is never purged.
-            phalanx_base::warn!(subscription, %stream, provisional, "parked an aggregate; its dead letter says why");
+            phalanx_base::warn!(subscription, %stream, provisional, "parked an aggregate; `phalanx subscriptions parked` says why");
             self.window.discard(stream);
             self.failing.take_if(|(failing, _)| failing == stream);
             let soon = Instant::now() + CHECKPOINT_DELAY;

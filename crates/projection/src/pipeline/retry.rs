@@ -28,7 +28,7 @@ const MAX_BATCH_RECORDS: usize = 512;
 /// A `StreamPage` ends once its records reach this size.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
-const CANNOT_SKIP: &str = "a state view cannot skip an event; the dead letter will be resolved when a later \
+const CANNOT_SKIP: &str = "a state view cannot skip an event; the parked event will be resolved when a later \
     event or a code change makes the aggregate's state produce a valid row";
 
 /// The outcome of retrying or skipping a dead letter.

@@ -433,7 +433,7 @@ impl Writer {
         {
             phalanx_base::error!(
                 projection = build.name, %stream, event = letter.sequence_number, dead_letters = letters,
-                "an event could not be applied and was set aside as a dead letter; list the dead letters to see why \
+                "an event could not be applied and was parked; `phalanx projections parked` says why \
                  (logged at most once a minute)"
             );
         }

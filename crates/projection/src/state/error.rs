@@ -170,7 +170,7 @@ pub enum OperationError {
     #[error("this node has no such projection; /v1/projections lists them")]
     Unknown,
     /// There is no such dead letter.
-    #[error("the projection has no dead letter with this number")]
+    #[error("the projection has no parked event with this number")]
     NoLetter,
     /// A rebuild is already running.
     #[error("the projection is already being rebuilt")]

@@ -59,7 +59,7 @@ impl Default for WriterMetrics {
             "Age in seconds of the oldest event that a view does not show yet"
         );
         describe_counter!(EVENTS_TOTAL, "Events that a projection handled");
-        describe_gauge!(DEAD_LETTERS, "Aggregates with a dead letter");
+        describe_gauge!(DEAD_LETTERS, "Aggregates with a parked event");
         describe_gauge!(
             EVENTS_PER_SECOND,
             "Recent rate of handled events per second"

@@ -62,14 +62,14 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     let attempt_all = |path, skip, id, summary| {
         let limit = query(
             "limit",
-            "The maximum number of dead letters to attempt.",
+            "The maximum number of parked events to attempt.",
             at_least(1),
         );
         Endpoint::post(path, move |app, name, uri| retry_all(app, name, uri, skip))
             .access(Permission::Operate, NodeRole::Projections)
             .describe(id, Tag::OPERATION, summary)
             .details(
-                "Attempts each dead letter once, oldest first. If that takes over 10 seconds, the response has a \
+                "Attempts each parked event once, oldest first. If that takes over 10 seconds, the response has a \
                  `next_cursor` from which to continue.",
             )
             .forward_timeout(RETRY_TIMEOUT)
@@ -114,11 +114,11 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         ),
         Endpoint::get("/v1/projections/{projection}/dead-letters", dead_letters)
             .access(Permission::Operate, NodeRole::Projections)
-            .describe("listDeadLetters", Tag::OPERATION, "List the dead letters")
+            .describe("listDeadLetters", Tag::OPERATION, "List the parked events")
             .parameters([
                 node(),
                 limit(100),
-                query("after", "Only dead letters with a larger id.", after),
+                query("after", "Only parked events with a larger id.", after),
             ])
             .reply_schema(
                 200,
@@ -130,7 +130,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "/v1/projections/{projection}/dead-letters/{letter}/retry",
             false,
             "retryDeadLetter",
-            "Retry a dead letter and its aggregate's later events",
+            "Retry a parked event and its aggregate's later events",
         ),
         attempt(
             "/v1/projections/{projection}/dead-letters/{letter}/skip",
@@ -142,13 +142,13 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "/v1/projections/{projection}/dead-letters/retry",
             false,
             "retryDeadLetters",
-            "Retry all dead letters",
+            "Retry all parked events",
         ),
         attempt_all(
             "/v1/projections/{projection}/dead-letters/skip",
             true,
             "skipDeadLetters",
-            "Skip the failed event of each dead letter, and retry the later events",
+            "Skip all parked events, and retry the later events",
         ),
     ]
 }

@@ -108,7 +108,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "/v1/effects/{effect}/discard",
             Resolution::Discard,
             "discardEffect",
-            "Discard a parked effect",
+            "Skip a parked effect",
         ),
         all_parked(
             "/v1/effects/retry",
@@ -120,7 +120,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             "/v1/effects/discard",
             Resolution::Discard,
             "discardEffects",
-            "Discard all parked effects",
+            "Skip all parked effects",
         ),
         Endpoint::post("/v1/effects/{effect}/reject", reject)
             .access(Permission::Operate, NodeRole::Any)
@@ -211,7 +211,7 @@ async fn resolve(
     let resolved = client(&app).resolve(id.clone(), resolution).await;
     let state = match (resolved.map_err(Problem::from)?, resolution) {
         (Resolved::NotFound, _) => return Err(not_found().into()),
-        (Resolved::NotParked, Resolution::Discard) => return Err(not_parked("discarded").into()),
+        (Resolved::NotParked, Resolution::Discard) => return Err(not_parked("skipped").into()),
         (Resolved::Done, Resolution::Discard) => "discarded",
         (_, Resolution::Retry) => "pending",
     };

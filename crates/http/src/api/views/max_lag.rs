@@ -89,9 +89,9 @@ impl MaxLag {
             _ if seconds > self.0.as_secs_f64() => &format!("the view is {seconds:.3} s behind"),
             _ if is_stale && seconds == 0.0 => "the view has not caught up, and its lag is unknown",
             None => {
-                "the member that serves the view runs an older release that does not report dead letters"
+                "the member that serves the view runs an older release that does not report parked events"
             }
-            Some(1..) => "the view has dead letters",
+            Some(1..) => "the view has parked events",
             Some(0) => return Ok(()),
         };
         Err(behind(cause).with("lag", lag))

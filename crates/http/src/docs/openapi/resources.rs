@@ -138,7 +138,7 @@ fn add_projections(components: &mut Components) {
     let retried = json!({
         "cluster_wide": cluster_wide,
         "node": node,
-        "resolved": {"type": "boolean", "description": "Whether the dead letter is gone."},
+        "resolved": {"type": "boolean", "description": "Whether the parked event is gone."},
         "handled": count,
         "reason": string(),
     });
@@ -146,11 +146,11 @@ fn add_projections(components: &mut Components) {
     let all = json!({
         "cluster_wide": cluster_wide,
         "node": node,
-        "attempted": described(count.clone(), "The number of dead letters that this request tried to resolve."),
-        "failed": described(count.clone(), "The number of dead letters that this request failed to resolve."),
+        "attempted": described(count.clone(), "The number of parked events that this request tried to resolve."),
+        "failed": described(count.clone(), "The number of parked events that this request failed to resolve."),
         "handled": described(count, "Events that were applied."),
         "reason": described(nullable_string(), "The first failure's reason."),
-        "next_cursor": described(nullable_string(), "Null when no dead letters are left to attempt. Otherwise, send it as `cursor` to the same node."),
+        "next_cursor": described(nullable_string(), "Null when no parked events are left to attempt. Otherwise, send it as `cursor` to the same node."),
     });
     let required = ["node", "attempted", "failed", "handled", "next_cursor"];
     components.add("RetriedAll", object(&required, all));

@@ -28,6 +28,7 @@ function shorten(text, length) {
 
 /** @param {SagaStep} step */
 function outcomeOf({ state, rejection }) {
+  if (state === "discarded") return "skipped";
   return state === "rejected" ? `rejected: ${rejection}` : state;
 }
 

@@ -1,5 +1,5 @@
 // The effects page: undelivered effects, timers, schedules and calls. Parked effects can be retried, rejected or
-// discarded.
+// skipped.
 
 import { href, withQuery } from "../app/router.js";
 import { aggregateLink, may, serves } from "../app/session.js";
@@ -32,8 +32,8 @@ function buttons({ id, command, target }) {
   return h("div", { class: "actions end" },
     action("Retry", () => post(path`/v1/effects/${id}/retry`).then(() => `${command} is attempted again.`)),
     action("Reject", reject, { ask: { title: "Reject this effect?", text: compensates, verb: "Reject" } }),
-    action("Discard", () => post(path`/v1/effects/${id}/discard`).then(() => `${command} is discarded.`),
-      { ask: { title: "Discard this effect?", text, verb: "Discard" } }));
+    action("Skip", () => post(path`/v1/effects/${id}/discard`).then(() => `${command} is skipped.`),
+      { ask: { title: "Skip this effect?", text, verb: "Skip" } }));
 }
 
 function buttonsForAll() {
@@ -45,7 +45,7 @@ function buttonsForAll() {
   const text = "None of the parked effects will be sent, including those that are only queued behind another parked effect. Sagas waiting for them will get no reply.";
   return [
     action("Retry all", resolve("retry", "attempted again")),
-    action("Discard all", resolve("discard", "discarded"), { ask: { title: "Discard all parked effects?", text, verb: "Discard all" } }),
+    action("Skip all", resolve("discard", "skipped"), { ask: { title: "Skip all parked effects?", text, verb: "Skip all" } }),
   ];
 }
 

@@ -1,4 +1,4 @@
-// The subscription list, and each subscription's lag and dead letters.
+// The subscription list, and each subscription's lag and parked messages.
 
 import { href } from "../app/router.js";
 import { call, path, post } from "../lib/api.js";
@@ -7,7 +7,7 @@ import { action } from "../lib/feedback.js";
 import { count, lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { alarm, badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
-import { deadLetters } from "../views/dead-letters.js";
+import { parkedCard } from "../views/parked.js";
 
 /** @import { DeadLetter, Page, Subscription } from "../lib/types.js" */
 
@@ -21,7 +21,7 @@ async function list() {
   /** @type {{subscriptions: Subscription[]}} */
   const { subscriptions } = await call("/v1/subscriptions");
   if (!subscriptions.length) return empty("No subscriptions", ["Create one with ", h("code", {}, "PUT /v1/subscriptions/{name}"), "."]);
-  return table(["Name", "Publication", "Sink", "State", "Lag", "Dead letters"], subscriptions.map((one) => [
+  return table(["Name", "Publication", "Sink", "State", "Lag", "Parked"], subscriptions.map((one) => [
     h("a", { class: "id", href: href(["subscriptions", one.name]) }, one.name), one.publication, one.sink ?? "pull consumer",
     stateBadge(one), lag(one.lag), alarm(one.parked)]));
 }
@@ -38,11 +38,11 @@ async function details(name) {
       one.state === "paused"
         ? action("Resume", () => post(`${target}/resume`).then(() => `Subscription ${name} is running.`))
         : action("Pause", () => post(`${target}/pause`).then(() => `Subscription ${name} is paused.`)),
-      stats([["State", stateBadge(one)], ["Publication", one.publication], ["Sink", one.sink ?? "pull consumer"], ["Lag", lag(one.lag)], ["Dead letters", alarm(one.parked)]]),
+      stats([["State", stateBadge(one)], ["Publication", one.publication], ["Sink", one.sink ?? "pull consumer"], ["Lag", lag(one.lag)], ["Parked", alarm(one.parked)]]),
       one.paused_reason && notice("warn", `Paused: ${one.paused_reason}`),
       one.last_error && notice("warn", `Last error: ${one.last_error}`),
       one.unavailable_shards.length > 0 && notice("warn", `These figures leave out shards ${one.unavailable_shards.join(", ")}, which did not answer.`)),
-    deadLetters(target, letters.dead_letters, one.parked, async (verb) => {
+    parkedCard("Parked messages", target, letters.dead_letters, one.parked, async (verb) => {
       /** @type {{dead_letters: DeadLetter[]}} */
       const started = await post(`${target}/dead-letters/${verb}`);
       return `Resumed delivering the events of ${count(started.dead_letters.length, "aggregate")}.`;

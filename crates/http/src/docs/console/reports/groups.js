@@ -160,7 +160,7 @@ export function groupsOf(view, { query, signal }) {
     const found = await call(`${path`/v1/views/${view}`}?${request}`);
     const { groups } = found;
     const setAside = found.lag.dead_letters ?? 0;
-    const incomplete = setAside > 0 && notice("warn", `The view has ${count(setAside, "dead letter")}, so these figures are missing some events.`);
+    const incomplete = setAside > 0 && notice("warn", `The view has ${count(setAside, "parked event")}, so these figures are missing some events.`);
     if (!groups.length) return [incomplete, empty(query.has("group[having]") ? "No groups" : "No rows")];
     const zone = keys.some(bucketOf) && ` in ${query.get("group[zone]") ?? "UTC"}`;
     return [

@@ -8,7 +8,7 @@ import { action } from "../lib/feedback.js";
 import { compact, count, duration, lag } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { alarm, badge, card, empty, heading, notice, stats, table } from "../lib/widgets.js";
-import { deadLetters } from "./dead-letters.js";
+import { parkedCard } from "./parked.js";
 import { rowsCard } from "./rows.js";
 
 /** @import { DeadLetter, Page, Projection, Projections, RetriedAll } from "../lib/types.js" */
@@ -56,7 +56,7 @@ async function list() {
   const hasStores = projections.some((one) => storeOf(one) !== DEFAULT_STORE);
   return [
     unavailable.map(({ name, reason }) => notice("bad", `View ${name} is unavailable: ${reason}`)),
-    table(["View", ...(hasStores ? ["Store"] : []), "State", "Lag", "Events/s", "Dead letters"], projections.map((one) => [
+    table(["View", ...(hasStores ? ["Store"] : []), "State", "Lag", "Events/s", "Parked"], projections.map((one) => [
       title(one.name), ...(hasStores ? [storeOf(one)] : []),
       [stateBadge(one), one.kept_rows && [" ", badge("warn", "kept rows")]], lag(one.lag), compact(one.events_per_second), alarm(one.dead_letters)])),
   ];
@@ -73,8 +73,8 @@ async function attemptAll(target, node, verb) {
     reason ||= part.reason ?? "";
     cursor = part.next_cursor ?? "";
   } while (cursor);
-  if (failed) throw new Error(`${failed} of ${count(attempted, "dead letter")} failed again: ${reason}`);
-  return `${count(attempted, "dead letter")} resolved.`;
+  if (failed) throw new Error(`${failed} of ${count(attempted, "parked event")} failed again: ${reason}`);
+  return `${count(attempted, "parked event")} resolved.`;
 }
 
 /** @param {string} name */
@@ -93,13 +93,13 @@ async function operations(name) {
       state === "paused" ? action("Resume", order("resume", "is running")) : action("Pause", order("pause", "is paused")),
       !rebuild && action("Rebuild", order("rebuild", "is being rebuilt"), { ask: { title: `Rebuild ${name}?`, text, verb: "Rebuild" } }),
     ],
-    stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Dead letters", alarm(projection.dead_letters)]]),
+    stats([["State", stateBadge(projection)], ["Lag", lag(projection.lag)], ["Events/s", compact(projection.events_per_second)], ["Parked", alarm(projection.dead_letters)]]),
     placement(projection),
     rebuild && h("div", {}, h("progress", { max: 100, value: rebuild.percent, "aria-label": "Rebuild" }),
       h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
     projection.kept_rows && notice("warn", "A deployment has kept rows that earlier code wrote. They may differ from a replay until the view is rebuilt."),
     [...failures].map((reason) => notice("bad", reason))),
-    deadLetters(target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb)),
+    parkedCard("Parked events", target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb)),
   ];
 }
 

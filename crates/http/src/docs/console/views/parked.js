@@ -1,4 +1,4 @@
-// The dead letters of a view or a subscription, with buttons to retry or skip them.
+// The parked events of a view, or the parked messages of a subscription, with buttons to retry or skip them.
 
 import { aggregateLink } from "../app/session.js";
 import { path, post } from "../lib/api.js";
@@ -9,17 +9,17 @@ import { badge, card, table, time } from "../lib/widgets.js";
 /** @import { DeadLetter } from "../lib/types.js" */
 
 /**
- * @param {string} owner The path of the projection or subscription. @param {DeadLetter[]} letters @param {number} total
+ * @param {string} title @param {string} owner The path of the projection or subscription. @param {DeadLetter[]} letters @param {number} total
  * @param {(verb: "retry" | "skip") => Promise<string>} attemptAll
  */
-export function deadLetters(owner, letters, total, attemptAll) {
+export function parkedCard(title, owner, letters, total, attemptAll) {
   const rows = letters.map((letter) => {
     const name = `${letter.aggregate_type}/${letter.aggregate_id}`;
     const attempt = (/** @type {"retry" | "skip"} */ verb) => async () => {
       /** @type {{resolved?: boolean, reason?: string}} */
       const { resolved, reason } = await post(owner + path`/dead-letters/${letter.id}/${verb}`);
       if (resolved === false) throw new Error(`${name} failed again: ${reason}`);
-      if (resolved) return `The dead letter of ${name} is resolved.`;
+      if (resolved) return `The parked event of ${name} is resolved.`;
       // A subscription's response has no `resolved`, because it retries the delivery in the background.
       return verb === "skip" ? `Delivery of ${name} continues without this event.` : `Delivery of ${name} is being retried.`;
     };
@@ -31,10 +31,10 @@ export function deadLetters(owner, letters, total, attemptAll) {
         action("Retry", attempt("retry")), action("Skip", attempt("skip"), { ask: { title: "Skip this event?", text, verb: "Skip" } })),
     ];
   });
-  const each = "The failed event of every dead letter will be skipped, and the later events will be processed.";
-  return rows.length > 0 && card("Dead letters", [
+  const each = "Every parked event will be skipped, and the later events will be processed.";
+  return rows.length > 0 && card(title, [
     total > rows.length && `the first ${rows.length} of ${total}`,
     action("Retry all", () => attemptAll("retry")),
-    action("Skip all", () => attemptAll("skip"), { ask: { title: "Skip all failed events?", text: each, verb: "Skip all" } }),
+    action("Skip all", () => attemptAll("skip"), { ask: { title: "Skip all parked events?", text: each, verb: "Skip all" } }),
   ], table(["Aggregate", "Event", "Reason", "Attempts", "Since", ""], rows));
 }
