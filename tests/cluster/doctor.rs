@@ -1,6 +1,7 @@
 //! `phalanx doctor` on the cluster of the manual, and on clusters whose members have faults.
 
 mod health;
+mod verdict;
 
 use std::fs;
 use std::path::Path;

@@ -35,8 +35,8 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await follow("3 effects parked.");
     await see("may be a loop");
     await look("parked");
-    await press("Discard", page.getByRole("row", { name: "transfer/discarded" }));
-    await confirm("Discard");
+    await press("Skip", page.getByRole("row", { name: "transfer/discarded" }));
+    await confirm("Skip");
     await page.getByRole("row", { name: "transfer/discarded" }).waitFor({ state: "detached" });
     await press("Reject", page.getByRole("row", { name: "transfer/rejected" }));
     await confirm("Reject");
@@ -44,11 +44,11 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await until("the rejected transfer is refunded", async () => (await ask("GET", "/v1/aggregates/transfer/rejected/events")).length === 4);
     await press("Retry");
     await see("Nothing is parked");
-    for (const verb of ["Retry all", "Discard all"]) {
+    for (const verb of ["Retry all", "Skip all"]) {
       await command(`transfer/${verb.replace(" ", "-")}`, "StartTransfer", { from: "a", to: "retried", amount_cents: 1 });
       await see("may be a loop");
       await press(verb);
-      if (verb === "Discard all") await confirm(verb);
+      if (verb === "Skip all") await confirm(verb);
       await see("Nothing is parked");
     }
     await until("the transfer of “Retry all” ends", async () => (await ask("GET", "/v1/aggregates/transfer/Retry-all/events")).length === 3);
@@ -65,7 +65,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     await press("Drain node 2");
     await look("confirmation");
     await confirm("Drain");
-    await see("Node 2 is draining.", card("Health"));
+    await see("Node 2: the member is draining.", card("Health"));
     await until("node 2 leads nothing", async () => (await leads(2)) === 0);
     await page.getByRole("button", { name: /^Transfer shard \d+ to node 3$/ }).first().click();
     await confirm("Transfer");
@@ -75,7 +75,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
 
     await page.getByRole("img", { name: /on node 3: leader/ }).first().waitFor();
     process.kill(third, "SIGKILL");
-    await see("Node 3 is unreachable", card("Health"));
+    await see("Node 3: seen from node 1, the member does not answer", card("Health"));
     await see("Node 3: could not check a member", card("Health"));
     await see("moved from node 3", card("Leader changes"));
     await see("Degraded", card("Health"));
@@ -86,7 +86,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
     // After the second kill, node 1 still believes that it leads some shards, but has no quorum.
     await until("node 1 leads something", async () => (await leads(1)) > 0);
     process.kill(second, "SIGKILL");
-    await see("No leader with a quorum for 4 shards", card("Health"));
+    await see("cannot reach a majority of the voters of the shards [0, 1, 2, 3]", card("Health"));
     assert.equal(await page.getByRole("img", { name: /on node 1: leader/ }).count(), 0);
     await look("no-quorum");
 

@@ -21,9 +21,11 @@ function answer(method, path) {
 
 await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerating, look }) => {
   await page.route(/\/v1\/sources/, (route, request) => route.fulfill(answer(request.method(), request.url().split("/v1/sources")[1])));
+  const reasons = [{ code: "source-parked", detail: "parked messages of the source `bank`: 3", remedy: "", nodes: [], name: "bank" }];
+  await page.route("**/v1/doctor?*", (route) => route.fulfill({ json: { findings: [], searching: false, verdict: "degraded", reasons } }));
   await open("overview");
-  await see("Source bank is failing: the broker is unreachable");
-  await see("Source bank has 3 parked messages.");
+  await follow("Parked messages of the source bank: 3.");
+  await see("the broker is unreachable", card("Status"));
   await follow("Sources");
   await see("unknown", card("All sources"));
   await look("sources");

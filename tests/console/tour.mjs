@@ -169,11 +169,11 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await command("account/big", "Deposit", '{"amount_cents":9223372036854775807}');
   await follow("Overview");
   await see("Degraded", card("Health"));
-  await follow("View account_totals has 1 dead letter.");
+  await follow("Node 1: parked events of the view account_totals: 1.");
   await press("Retry");
   await see("account/big failed again");
   await press("Retry all");
-  await see("1 of 1 dead letter failed again");
+  await see("1 of 1 parked event failed again");
   await look("dead-letter");
   const { position } = await command("account/bob+1@x", "Withdraw", '{"amount_cents":9007199254740993}');
   await ask("GET", `/v1/views/account_totals/USD?after=${position}&wait=5s`);
@@ -199,7 +199,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
   await see("pull consumer");
   await look("subscriptions");
   await follow("billing");
-  await see("account/ada-1", card("Dead letters"));
+  await see("account/ada-1", card("Parked messages"));
   await look("subscription");
   await press("Skip");
   await confirm("Skip");
@@ -216,7 +216,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, fill, choose, con
     if (ackToken) await ask("POST", "/v1/subscriptions/billing/ack", { ack_token: ackToken, refused });
     return refused.length > 0;
   });
-  await see("account/cy", card("Dead letters"));
+  await see("account/cy", card("Parked messages"));
   await press("Skip all");
   await confirm("Skip all");
   await see("Resumed delivering the events of 1 aggregate.");

@@ -57,9 +57,18 @@ impl Subscription {
         self.paused_reason.is_some()
     }
 
+    pub fn is_breaker_closed(&self) -> bool {
+        self.status.breaker == BreakerState::Closed
+    }
+
+    /// The age of the oldest unacknowledged message.
+    pub fn lag_seconds(&self) -> f64 {
+        self.status.lag.seconds
+    }
+
     /// The age of the oldest message that an open breaker holds up; 0 if there is none.
     pub fn blocked_seconds(&self) -> f64 {
-        match self.is_paused() || self.status.breaker == BreakerState::Closed {
+        match self.is_paused() || self.is_breaker_closed() {
             true => 0.0,
             false => self.status.lag.seconds,
         }

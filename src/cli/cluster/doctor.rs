@@ -1,4 +1,4 @@
-//! `phalanx doctor`: prints the findings of `GET /v1/doctor`.
+//! `phalanx doctor`: prints the verdict and the findings of `GET /v1/doctor`.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -20,7 +20,7 @@ const EXIT_FINDINGS: u8 = 3;
     after_help = "Exit codes: 0 no findings, 1 failed or refused, 2 wrong arguments, 3 findings."
 )]
 pub(crate) struct Arguments {
-    /// Print the findings as JSON
+    /// Print the verdict and the findings as JSON
     #[arg(long)]
     json: bool,
     /// Leave out the findings with this code; may be repeated
@@ -46,7 +46,7 @@ impl Arguments {
         let text = if self.json {
             format!("{:#}\n", json!(report))
         } else {
-            render(&report.findings, all - report.findings.len())
+            render_verdict(&report) + &render(&report.findings, all - report.findings.len())
         };
         let written = output::result(text.as_bytes());
         if report.findings.is_empty() {
@@ -74,18 +74,39 @@ impl Arguments {
     }
 }
 
+/// Renders the verdict, with those of its reasons that are not findings. Empty for a node that gives no verdict.
+fn render_verdict(report: &DoctorReport) -> String {
+    let Some(verdict) = report.verdict else {
+        return String::new();
+    };
+    let mut text = format!("verdict: {}\n", verdict.name());
+    for reason in report.reasons.iter().flatten() {
+        if !report
+            .findings
+            .iter()
+            .any(|it| it.code == reason.found.code)
+        {
+            text += &format!("  {}\n", headline(&reason.found));
+        }
+    }
+    text + "\n"
+}
+
+fn headline(finding: &Finding) -> String {
+    let nodes: Vec<String> = finding.nodes.iter().map(u64::to_string).collect();
+    let place = match nodes.as_slice() {
+        [] => String::new(),
+        [node] => format!(" (node {node})"),
+        nodes => format!(" (nodes {})", nodes.join(", ")),
+    };
+    output::printable(&format!("{}{place}: {}", finding.code, finding.detail))
+}
+
 fn render(findings: &[Finding], ignored: usize) -> String {
     let mut text = String::new();
     for finding in findings {
-        let nodes: Vec<String> = finding.nodes.iter().map(u64::to_string).collect();
-        let place = match nodes.as_slice() {
-            [] => String::new(),
-            [node] => format!(" (node {node})"),
-            nodes => format!(" (nodes {})", nodes.join(", ")),
-        };
-        let [code, detail, remedy] =
-            [&finding.code, &finding.detail, &finding.remedy].map(|it| output::printable(it));
-        text += &format!("{code}{place}: {detail}\n  {remedy}\n\n");
+        let remedy = output::printable(&finding.remedy);
+        text += &format!("{}\n  {remedy}\n\n", headline(finding));
     }
     text += &match findings.len() {
         0 => "no findings".to_owned(),
@@ -96,4 +117,18 @@ fn render(findings: &[Finding], ignored: usize) -> String {
         text += &format!(", {ignored} ignored");
     }
     text + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_answer_of_an_earlier_release_gains_no_verdict() {
+        let finding = json!({"code": "no-auth", "detail": "d", "remedy": "r", "nodes": [1]});
+        let answer = json!({"findings": [finding], "searching": false});
+        let report: DoctorReport = serde_json::from_value(answer.clone()).unwrap();
+        assert_eq!(json!(report), answer);
+        assert_eq!(render_verdict(&report), "");
+    }
 }

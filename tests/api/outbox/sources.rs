@@ -8,6 +8,7 @@ mod operating;
 mod parking;
 mod restored;
 mod scenarios;
+mod vocabulary;
 
 use std::ops::RangeInclusive;
 

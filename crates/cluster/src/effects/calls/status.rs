@@ -16,7 +16,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state of a circuit breaker, ordered from best to worst. Nodes exchange it and `CallStatus` as bincode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Breaker {
+pub enum Breaker {
     Closed,
     /// The circuit breaker is open, but a trial call is running.
     HalfOpen,
@@ -24,13 +24,13 @@ pub(crate) enum Breaker {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct CallStatus {
-    pub(crate) name: String,
-    pub(crate) has_handler: bool,
-    pub(crate) breaker: Breaker,
+pub struct CallStatus {
+    pub name: String,
+    pub has_handler: bool,
+    pub breaker: Breaker,
     pub(crate) in_flight: u64,
     pub(crate) waiting: u64,
-    pub(crate) last_error: Option<String>,
+    pub last_error: Option<String>,
 }
 
 /// The status of the calls on one node. It is the same for every shard that the node leads.
@@ -38,9 +38,9 @@ pub(in crate::effects) type NodeCalls = (NodeId, Vec<CallStatus>);
 
 #[derive(Debug, Serialize)]
 pub struct ClusterCalls {
-    calls: Vec<CallStatus>,
+    pub calls: Vec<CallStatus>,
     /// Whether the leader of every shard has answered.
-    complete: bool,
+    pub complete: bool,
 }
 
 pub async fn of_cluster(client: EffectsClient<'_>) -> ClusterCalls {

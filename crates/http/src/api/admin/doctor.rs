@@ -1,24 +1,28 @@
 //! `GET /v1/doctor`: whether the cluster is fit for production.
 //!
 //! Each member checks itself, and shard leaders report on the data, so every node gives the same result.
-//! Invariant: a check that cannot run is a finding.
+//! Invariants: a check that cannot run is a finding; the verdict rests on the same checks with and without
+//! `health_only`; what passes by itself is a reason for the verdict, but never a finding.
 
 mod finding;
 mod health;
 mod member;
+mod progress;
 mod sources;
 mod standby;
+mod verdict;
+mod views;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::Duration;
 
 use axum::extract::State;
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use http::Uri;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_base::timeline::Mode;
-use phalanx_cluster::effects::client::EffectsClient;
 use phalanx_cluster::membership::advice::too_few_shards;
 use phalanx_cluster::unique::{self, UniqueStatus};
 use phalanx_erasure::Leftovers;
@@ -31,6 +35,7 @@ pub use self::finding::{DoctorReport, Finding};
 pub use self::member::Doctor;
 pub(crate) use self::member::answer_member;
 use self::member::{Digest, MemberReport};
+pub use self::verdict::{Reason, Verdict};
 use crate::api::Endpoint;
 use crate::api::app::App;
 use crate::api::extract::AppState;
@@ -59,10 +64,10 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             )
             .parameters([operation::query(
                 "health_only",
-                "Run only the quick checks, for faults that would page an operator.",
+                "Run only the quick checks: those for the verdict, and for faults that would page an operator.",
                 json!({"type": "boolean"}),
             )])
-            .reply::<DoctorReport>(200, "The findings, each with its remedy.")
+            .reply::<DoctorReport>(200, "The verdict, and the findings with their remedies.")
             .problems(&[400, 404]),
     ]
 }
@@ -77,31 +82,42 @@ async fn answer(State(app): AppState, uri: Uri) -> Answered {
         )
     };
     let doctor = app.doctor.as_ref().ok_or_else(missing)?;
-    let (findings, searching) = match health_only {
-        true => (Box::pin(health::check(&app)).await, false),
-        false => Box::pin(check_all(&app, doctor)).await,
+    let within = match health_only {
+        true => health::time_limit(&app),
+        false => time_limit(&app),
     };
-    let findings = Finding::merged(findings);
+    let rest = OptionFuture::from((!health_only).then(|| Box::pin(check_rest(&app, doctor))));
+    let (mut findings, work, progress, rest) = tokio::join!(
+        Box::pin(health::check(&app)),
+        Box::pin(work::check(&app, within)),
+        Box::pin(progress::check(&app)),
+        rest,
+    );
+    let reasons = [findings.clone(), work.stuck.clone(), work.slow, progress].concat();
+    let (verdict, reasons) = verdict::judge(app.timeline.mode(), reasons);
+    let mut searching = false;
+    if let Some((more, is_searching)) = rest {
+        findings.extend([work.stuck, more].concat());
+        searching = is_searching;
+    }
     rendered(&DoctorReport {
-        findings,
+        findings: Finding::merged(findings),
         searching,
+        verdict: Some(verdict),
+        reasons: Some(reasons),
     })
 }
 
-/// Returns the findings, and whether the search for erasure leftovers is unfinished.
-async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
-    let within = time_limit(app);
-    let ((members, mut findings), health, search, effects, values, backlog, subscriptions, shape) = tokio::join!(
+/// Runs the checks that the verdict does not rest on. Returns their findings, and whether the search for erasure
+/// leftovers is unfinished.
+async fn check_rest(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
+    let ((members, mut findings), search, values, shape) = tokio::join!(
         Box::pin(ask_members(app)),
-        Box::pin(health::check(app)),
         Box::pin(search_leftovers(app, doctor)),
-        Box::pin(of_effects(app)),
         Box::pin(of_unique_values(app)),
-        Box::pin(sources::check_backlog(app, within)),
-        timeout(within, Box::pin(of_subscriptions(app))),
-        timeout(within, Box::pin(of_topology(app))),
+        timeout(time_limit(app), Box::pin(of_topology(app))),
     );
-    findings.extend([health, effects, values, backlog].concat());
+    findings.extend(values);
     // Check for damaged storage again, because the search for erasure leftovers may just have found some.
     let damage = health::of_damage(app, doctor).into_iter();
     findings.extend(damage.map(|it| it.at(app.node_id)));
@@ -111,9 +127,7 @@ async fn check_all(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
                 .found("this cluster is a test restore (--drill), so it writes no backup"),
         );
     }
-    for (what, found) in [("the subscriptions", subscriptions), ("the zones", shape)] {
-        findings.extend(found.unwrap_or_else(|_| vec![unchecked(what, "timed out")]));
-    }
+    findings.extend(shape.unwrap_or_else(|_| vec![unchecked("the zones", "timed out")]));
     match &search {
         Ok(Some(leftovers)) => findings.extend(of_erasures(leftovers)),
         Ok(None) => findings.push(unchecked(
@@ -261,54 +275,6 @@ fn of_unique_type(status: &UniqueStatus) -> Vec<Finding> {
             "cannot compute the unique values of some `{kind}` aggregates, including {ids}"
         );
         findings.push(finding::UNIQUE_UNREADABLE.found(detail));
-    }
-    findings
-}
-
-async fn of_effects(app: &App) -> Vec<Finding> {
-    if !is_serving(app) {
-        return Vec::new();
-    }
-    let (router, within) = (&app.router, time_limit(app));
-    let counts = match (EffectsClient { router, within }).counts().await {
-        Ok(counts) => counts,
-        Err(failure) => return vec![unchecked("the effects", failure)],
-    };
-    let mut findings = Vec::new();
-    if counts.paused && !is_drill(app) {
-        findings.push(
-            finding::EFFECTS_PAUSED
-                .found("effects are paused, so no saga, timer or schedule advances"),
-        );
-    }
-    if counts.parked > 0 {
-        findings.push(finding::EFFECTS_PARKED.found(format!("parked effects: {}", counts.parked)));
-    }
-    findings
-}
-
-async fn of_subscriptions(app: &App) -> Vec<Finding> {
-    let Some(outbox) = app.outbox.as_ref().filter(|_| is_serving(app)) else {
-        return Vec::new();
-    };
-    let subscriptions = match outbox.operations.list(None).await {
-        Ok(subscriptions) => subscriptions,
-        Err(error) => return vec![unchecked("the subscriptions", error)],
-    };
-    let mut findings = Vec::new();
-    for subscription in subscriptions {
-        let what = format!("the subscription `{}`", subscription.name);
-        if subscription.is_paused() && !is_drill(app) {
-            findings.push(finding::SUBSCRIPTION_PAUSED.found(format!("{what} is paused")));
-        }
-        match subscription.dead_letters() {
-            Some(0) => {}
-            Some(count) => {
-                let detail = format!("dead letters of {what}: {count}");
-                findings.push(finding::SUBSCRIPTION_DEAD_LETTERS.found(detail));
-            }
-            None => findings.push(unchecked(what, "a shard did not answer")),
-        }
     }
     findings
 }

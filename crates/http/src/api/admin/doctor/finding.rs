@@ -7,6 +7,8 @@ use phalanx_net::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::verdict::{Reason, Verdict};
+
 /// What keeps a cluster from being fit for production.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct DoctorReport {
@@ -14,6 +16,14 @@ pub struct DoctorReport {
     pub findings: Vec<Finding>,
     /// Whether the check of erasures is unfinished. Ask the same node again within a minute to resume it.
     pub searching: bool,
+    /// The cluster's health, the same with `health_only`. Release 0.5.0 and earlier omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Verdict")]
+    pub verdict: Option<Verdict>,
+    /// What the verdict rests on, the worst first. It includes what passes by itself, which is never a finding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<Reason>")]
+    pub reasons: Option<Vec<Reason>>,
 }
 
 /// One fault, or one check that could not run.
@@ -26,12 +36,27 @@ pub struct Finding {
     pub remedy: String,
     /// The affected members; empty for the whole cluster.
     pub nodes: Vec<NodeId>,
+    /// The affected view, subscription or source, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub name: Option<String>,
 }
 
 impl Finding {
     pub(super) fn at(mut self, node: NodeId) -> Self {
         self.nodes.push(node);
         self
+    }
+
+    /// Names the affected view, subscription or source, also in the commands of the remedy.
+    pub(super) fn about(mut self, name: &str) -> Self {
+        self.remedy = self.remedy.replace("NAME", name);
+        self.name = Some(name.to_owned());
+        self
+    }
+
+    pub(super) fn is(&self, kind: &Kind) -> bool {
+        self.code == kind.0
     }
 
     /// Sorts the findings, and merges identical ones from different members.
@@ -59,6 +84,7 @@ impl Kind {
             detail: detail.to_string(),
             remedy: self.1.to_owned(),
             nodes: Vec::new(),
+            name: None,
         }
     }
 }
@@ -162,11 +188,13 @@ pub(super) const VIEW_STOPPED: Kind = Kind(
 );
 pub(super) const VIEW_DEAD_LETTERS: Kind = Kind(
     "view-dead-letters",
-    "Correct the handler, then retry or skip the dead letters with `phalanx projections`.",
+    "`phalanx projections parked NAME` shows why. Correct the handler, then run `phalanx projections retry NAME \
+     --all`, or give the events up with `phalanx projections skip NAME --all`.",
 );
 pub(super) const SUBSCRIPTION_DEAD_LETTERS: Kind = Kind(
     "subscription-dead-letters",
-    "Correct the receiver or the mapping, then retry or skip the dead letters with `phalanx subscriptions`.",
+    "`phalanx subscriptions parked NAME` shows why. Correct the receiver or the mapping, then run `phalanx \
+     subscriptions retry NAME --all`, or give the messages up with `phalanx subscriptions skip NAME --all`.",
 );
 pub(super) const SUBSCRIPTION_PAUSED: Kind = Kind(
     "subscription-paused",
@@ -192,8 +220,8 @@ pub(super) const SOURCE_BEHIND: Kind = Kind(
 );
 pub(super) const SOURCE_PARKED: Kind = Kind(
     "source-parked",
-    "Remove the cause, then retry or skip the parked messages with `phalanx sources`. A retry works only while the \
-     broker retains the message.",
+    "`phalanx sources parked NAME` shows why. Remove the cause, then run `phalanx sources retry NAME --all`, or give \
+     the messages up with `phalanx sources skip NAME --all`. A retry works only while the broker retains the message.",
 );
 pub(super) const ENDPOINT_MISSING: Kind = Kind(
     "endpoint-missing",
@@ -202,7 +230,8 @@ pub(super) const ENDPOINT_MISSING: Kind = Kind(
 pub(super) const EFFECTS_PAUSED: Kind = Kind("effects-paused", "Run `phalanx effects resume`.");
 pub(super) const EFFECTS_PARKED: Kind = Kind(
     "effects-parked",
-    "Remove the cause, then retry, reject or discard the parked effects with `phalanx effects`.",
+    "`phalanx effects parked` shows why. Remove the cause, then run `phalanx effects retry --all`, or give the effects \
+     up with `phalanx effects skip --all`. To have a saga compensate instead, run `phalanx effects reject ID`.",
 );
 pub(super) const ZONE_HOLDS_QUORUM: Kind = Kind(
     "zone-holds-quorum",
@@ -304,4 +333,39 @@ pub(super) const SUCCESSOR_EXISTS: Kind = Kind(
     "successor-exists",
     "Move all clients to the cluster that has taken over, and stop this one. Commands that this cluster still \
      accepts never reach its successor.",
+);
+
+// The kinds below are only reasons for the verdict. They are never findings, so they change no exit code.
+
+pub(super) const NOT_READY: Kind = Kind(
+    "not-ready",
+    "Wait if the node is starting or catching up. `/readyz?verbose` lists its checks.",
+);
+pub(super) const NO_LEADER: Kind = Kind(
+    "no-leader",
+    "Wait for the election. `phalanx cluster status` shows the members and leaders.",
+);
+pub(super) const REPLICA_BEHIND: Kind = Kind(
+    "replica-behind",
+    "Wait while the lag that `phalanx cluster status` shows is shrinking.",
+);
+pub(super) const MEMBERS_CHANGING: Kind = Kind(
+    "members-changing",
+    "`phalanx cluster status` shows the progress.",
+);
+pub(super) const VIEW_BEHIND: Kind = Kind(
+    "view-behind",
+    "Wait while the lag that `phalanx projections list` shows is shrinking.",
+);
+pub(super) const VIEW_REBUILDING: Kind = Kind(
+    "view-rebuilding",
+    "`phalanx projections list` shows the progress.",
+);
+pub(super) const SUBSCRIPTION_BEHIND: Kind = Kind(
+    "subscription-behind",
+    "`phalanx subscriptions show NAME` shows the lag and the last error.",
+);
+pub(super) const CALL_WAITING: Kind = Kind(
+    "call-waiting",
+    "`phalanx effects calls` shows the last error. Calls resume once they have a handler and the endpoint works.",
 );

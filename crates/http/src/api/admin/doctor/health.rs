@@ -12,7 +12,7 @@ use phalanx_net::status::{MemberState, ShardView};
 use tokio::time::timeout;
 
 use super::finding::{self, Finding, unchecked};
-use super::{Doctor, has_backup, is_serving, sources, standby, time_limit};
+use super::{Doctor, has_backup, is_serving, sources, standby};
 use crate::api::admin::activity;
 use crate::api::app::App;
 use crate::api::inbox::refusals::Refused;
@@ -27,8 +27,12 @@ const MIN_CERTIFICATE_LIFE: SignedDuration = SignedDuration::from_hours(14 * 24)
 /// Shorter outages of a sink or endpoint are ignored as likely restarts.
 const MAX_OUTAGE_S: f64 = 60.0;
 
+pub(super) fn time_limit(app: &App) -> Duration {
+    super::time_limit(app).min(MAX_DURATION)
+}
+
 pub(super) async fn check(app: &App) -> Vec<Finding> {
-    let within = time_limit(app).min(MAX_DURATION);
+    let within = time_limit(app);
     let ask = |node| ask_member(app, node, within);
     let (members, replicas, stalled, sinks, purges, standbys) = tokio::join!(
         join_all(super::member_ids(app).into_iter().map(ask)),
@@ -189,13 +193,14 @@ async fn of_sinks(app: &App) -> Vec<Finding> {
         Err(error) => return vec![unchecked("the subscriptions", error)],
     };
     failing.retain(|it| it.blocked_seconds() > MAX_OUTAGE_S);
-    let details = failing.iter().map(|it| {
-        format!(
+    let findings = failing.iter().map(|it| {
+        let detail = format!(
             "the sink of the subscription `{}` is failing, and a message has waited for over a minute",
             it.name
-        )
+        );
+        finding::SINK_FAILING.found(detail).about(&it.name)
     });
-    details.map(|it| finding::SINK_FAILING.found(it)).collect()
+    findings.collect()
 }
 
 async fn of_purges(app: &App, within: Duration) -> Vec<Finding> {

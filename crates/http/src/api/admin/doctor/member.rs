@@ -18,8 +18,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::finding::{self, Finding, unchecked};
+use super::views::{parked, stopped_rebuild};
 use super::{health, time_limit};
 use crate::api::admin::activity;
+use crate::api::admin::projections::listing;
 use crate::api::app::App;
 
 /// The internal path that members query. No route serves it to clients.
@@ -93,12 +95,12 @@ pub(super) async fn ask(app: &App, node: NodeId) -> Option<MemberReport> {
     activity::ask(app, node, MEMBER_PATH, time_limit(app)).await
 }
 
-/// Runs this node's doctor or health checks at another member's request. Returns `None` if `target` is the
-/// path of neither.
+/// Runs one of this node's checks at another member's request. Returns `None` if `target` is the path of none.
 pub(crate) async fn answer_member(app: &App, target: &str) -> Option<QueryResponse> {
     let body = match target {
         MEMBER_PATH => serde_json::to_vec(&Box::pin(examine(app)).await?),
         health::MEMBER_PATH => serde_json::to_vec(&health::examine(app)?),
+        super::views::MEMBER_PATH => serde_json::to_vec(&Box::pin(listing(app)).await),
         _ => return None,
     };
     Some(QueryResponse {
@@ -210,7 +212,7 @@ fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
     findings
 }
 
-async fn of_backup(app: &App) -> Option<Finding> {
+pub(super) async fn of_backup(app: &App) -> Option<Finding> {
     // A standby has no backup until it is promoted.
     if app.timeline.mode() == Mode::Standby {
         return None;
@@ -236,7 +238,7 @@ async fn of_backup(app: &App) -> Option<Finding> {
 
 async fn of_views(app: &App) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let listed = crate::api::admin::projections::listing(app).await;
+    let listed = listing(app).await;
     for view in listed["unavailable"].as_array().into_iter().flatten() {
         let [name, reason] = ["name", "reason"].map(|key| view[key].as_str().unwrap_or_default());
         findings.push(unchecked(format!("the view `{name}`"), reason));
@@ -254,10 +256,7 @@ async fn of_views(app: &App) -> Vec<Finding> {
         views.look();
         for view in views.statuses() {
             let what = format!("the view `{}`", view.name);
-            if view.dead_letters > 0 {
-                let detail = format!("dead letters of {what}: {}", view.dead_letters);
-                findings.push(finding::VIEW_DEAD_LETTERS.found(detail));
-            }
+            findings.extend(parked(view.name, view.dead_letters));
             findings.extend(view.rebuild.as_ref().and_then(|it| of_rebuild(&what, it)));
             findings.push(match view.state {
                 Activity::Running => continue,
@@ -273,8 +272,7 @@ async fn of_views(app: &App) -> Vec<Finding> {
 }
 
 fn of_rebuild(what: &str, rebuild: &RebuildStatus) -> Option<Finding> {
-    let cause = rebuild.failure.as_ref()?;
-    Some(finding::VIEW_STOPPED.found(format!("the rebuild of {what} has stopped: {cause}")))
+    Some(stopped_rebuild(what, rebuild.failure.as_ref()?))
 }
 
 fn of_view_definitions(app: &App) -> Vec<Finding> {

@@ -9,7 +9,7 @@ use super::finding::{self, Finding, unchecked};
 use super::{is_drill, is_serving};
 use crate::api::app::App;
 
-/// A source that lags by more messages is reported. The console and the alert rules use the same limit.
+/// A source that lags by more messages is reported. The alert rules use the same limit.
 const MAX_LAG_MESSAGES: u64 = 10_000;
 
 /// Finds the sources that cannot make progress.
@@ -56,8 +56,11 @@ async fn check_each(
     let Some(outbox) = app.outbox.as_ref().filter(|_| is_serving(app)) else {
         return Vec::new();
     };
+    let named = |source: &SourceStatus| {
+        Vec::from_iter(check(source).into_iter().map(|it| it.about(&source.name)))
+    };
     match timeout(within, Box::pin(outbox.sources.list())).await {
-        Ok(Ok(sources)) => sources.iter().flat_map(check).collect(),
+        Ok(Ok(sources)) => sources.iter().flat_map(named).collect(),
         Ok(Err(error)) => vec![unchecked("the sources", error)],
         Err(_) => vec![unchecked("the sources", "timed out")],
     }

@@ -8,11 +8,11 @@ import { poll } from "../lib/live.js";
 import { rates } from "./metrics.js";
 import { may, serves } from "./session.js";
 
-/** @import { Activity, Backup, Calls, Cluster, Effects, Projections, Shard, Source, Subscription } from "../lib/types.js" */
-/** @import { Finding } from "../views/doctor.js" */
+/** @import { Activity, Cluster, Projections, Shard } from "../lib/types.js" */
+/** @import { Report } from "../views/doctor.js" */
 /** @import { Reading } from "./metrics.js" */
 
-/** The polling interval for routes that ask every shard's leader. */
+/** The polling interval for the doctor, which asks every member and every shard's leader. */
 const SLOW_INTERVAL_MS = 5000;
 const TIMEOUT_MS = 8000;
 const MAX_MOVES = 8;
@@ -23,12 +23,7 @@ const MAX_MOVES = 8;
  * @property {Cluster} [cluster]
  * @property {{shards: Shard[]}} [shards]
  * @property {Projections} [projections]
- * @property {Effects} [effects]
- * @property {Calls} [calls]
- * @property {{subscriptions: Subscription[]}} [subscriptions]
- * @property {{sources: Source[]}} [sources]
- * @property {Backup} [backup]
- * @property {{findings: Finding[]}} [health]
+ * @property {Report} [health]
  */
 
 /** Fires `update` after each poll. */
@@ -82,14 +77,6 @@ async function update(part, target) {
   }
 }
 
-/** Polls `status[part]`, or clears it on a standby or a sealed cluster. @param {keyof Status} part @param {string} target */
-async function updateIfServing(part, target) {
-  if (!idleMode()) await update(part, target);
-  if (!idleMode()) return;
-  delete monitor.status[part];
-  monitor.errors.delete(part);
-}
-
 /** @param {Map<number, number>} leaders The last known leader of each shard. */
 function recordMoves(leaders) {
   for (const { shard, leader } of monitor.status.shards?.shards ?? []) {
@@ -141,15 +128,9 @@ export function startMonitor(signal) {
     }
     monitor.dispatchEvent(new Event("update"));
   });
-  if (!may("operate")) return;
+  if (!may("operate") || !serves("/v1/doctor")) return;
   poll(signal, async () => {
-    // Sequential: without a quorum these requests hang, and would exhaust the browser's six connections.
-    if (serves("/v1/doctor")) await update("health", "/v1/doctor?health_only=true");
-    if (serves("/v1/effects")) await updateIfServing("effects", "/v1/effects?state=parked&limit=1");
-    if (serves("/v1/calls")) await updateIfServing("calls", "/v1/calls");
-    if (serves("/v1/subscriptions")) await updateIfServing("subscriptions", "/v1/subscriptions");
-    if (serves("/v1/sources")) await updateIfServing("sources", "/v1/sources");
-    if (serves("/v1/backup")) await update("backup", "/v1/backup");
+    await update("health", "/v1/doctor?health_only=true");
     monitor.dispatchEvent(new Event("update"));
   }, SLOW_INTERVAL_MS);
 }

@@ -1,5 +1,6 @@
-// The findings of `phalanx doctor`.
+// The verdict and the findings of `phalanx doctor`.
 
+import { VERDICTS } from "../app/health.js";
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { clock } from "../lib/format.js";
@@ -7,7 +8,9 @@ import { live } from "../lib/live.js";
 import { badge, card, empty, heading, table } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/types.js" */
-/** @typedef {{code: string, detail: string, remedy: string, nodes: number[]}} Finding */
+/** @typedef {{code: string, detail: string, remedy: string, nodes: number[], name?: string}} Finding */
+/** @typedef {"healthy" | "standby" | "degraded" | "unavailable" | "sealed"} Verdict */
+/** @typedef {{findings: Finding[], searching: boolean, verdict?: Verdict, reasons?: Finding[]}} Report */
 
 // Refresh rarely, because a check may scan every unique-value claim.
 const REFRESH_MS = 600_000;
@@ -27,10 +30,11 @@ function list(findings) {
 /** @param {Page} page */
 export function doctorView({ signal }) {
   const { element, refresh } = live(signal, async () => {
-    /** @type {{findings: Finding[], searching: boolean}} */
-    const { findings, searching } = await call("/v1/doctor");
+    /** @type {Report} */
+    const { findings, searching, verdict } = await call("/v1/doctor");
     if (searching) refresh();
-    return card("Findings", searching ? "still searching" : `checked ${clock(new Date().toISOString())}`, list(findings));
+    const state = searching ? "still searching" : `checked ${clock(new Date().toISOString())}`;
+    return card("Findings", [verdict && badge(VERDICTS[verdict].tone, VERDICTS[verdict].title), state], list(findings));
   }, REFRESH_MS);
   const again = h("button", { type: "button" }, "Check again");
   again.addEventListener("click", refresh);

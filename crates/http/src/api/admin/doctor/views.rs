@@ -1,0 +1,167 @@
+//! The reasons for the verdict in each member's views, as its `GET /v1/projections` lists them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use phalanx_net::NodeId;
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use super::finding::{self, Finding, unchecked};
+use crate::api::admin::{activity, projections};
+use crate::api::app::App;
+
+/// The internal path that members query. No route serves it to clients.
+pub(super) const MEMBER_PATH: &str = "/members/views";
+const MAX_LAG_S: f64 = 10.0;
+
+#[derive(Deserialize)]
+struct Listing {
+    projections: Vec<View>,
+    #[serde(default)]
+    stores: Vec<Store>,
+    #[serde(default)]
+    unavailable: Vec<Unavailable>,
+}
+
+#[derive(Deserialize)]
+struct View {
+    name: String,
+    state: String,
+    whole: Option<bool>,
+    lag: Lag,
+    dead_letters: u64,
+    rebuild: Option<Rebuild>,
+}
+
+#[derive(Deserialize)]
+struct Lag {
+    seconds: f64,
+}
+
+#[derive(Deserialize)]
+struct Rebuild {
+    failure: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Store {
+    name: String,
+    standing: Standing,
+}
+
+#[derive(Deserialize)]
+struct Standing {
+    state: String,
+    reason: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Unavailable {
+    name: String,
+    reason: String,
+}
+
+pub(super) async fn check(app: &App, within: Duration) -> Vec<Finding> {
+    let members = super::member_ids(app).into_iter();
+    let found = join_all(members.map(|node| of_member(app, node, within)));
+    found.await.concat()
+}
+
+async fn of_member(app: &App, node: NodeId, within: Duration) -> Vec<Finding> {
+    let found = match timeout(within, Box::pin(ask(app, node, within))).await {
+        Ok(Some(listing)) => of_listing(&listing),
+        // The member is down, which the health checks report, or it runs an earlier release and keeps no views.
+        Ok(None) => Vec::new(),
+        Err(_) => vec![finding::unchecked_member()],
+    };
+    found.into_iter().map(|it| it.at(node)).collect()
+}
+
+async fn ask(app: &App, node: NodeId, within: Duration) -> Option<Listing> {
+    if node == app.node_id {
+        return serde_json::from_value(projections::listing(app).await).ok();
+    }
+    match activity::ask(app, node, MEMBER_PATH, within).await {
+        Some(listing) => Some(listing),
+        // Release 0.5.0 lacks that path, but serves the same listing here while it has a working store.
+        None => activity::ask(app, node, "/v1/projections", within).await,
+    }
+}
+
+fn of_listing(listing: &Listing) -> Vec<Finding> {
+    let mut found = Vec::from_iter(listing.projections.iter().flat_map(of_view));
+    for Store { name, standing } in &listing.stores {
+        if standing.state == "away" {
+            let reason = standing.reason.as_deref().unwrap_or("no connection");
+            found.push(unchecked(
+                format!("the views of the store `{name}`"),
+                reason,
+            ));
+        }
+    }
+    for Unavailable { name, reason } in &listing.unavailable {
+        found.push(unchecked(format!("the view `{name}`"), reason));
+    }
+    found
+}
+
+fn of_view(view: &View) -> Vec<Finding> {
+    let what = format!("the view `{}`", view.name);
+    let is = |kind: finding::Kind, state: &str| Some(kind.found(format!("{what} is {state}")));
+    let state = match view.state.as_str() {
+        state @ ("paused" | "failing") => is(finding::VIEW_STOPPED, state),
+        "running" if view.whole == Some(false) => is(finding::VIEW_BEHIND, "catching up"),
+        "running" if view.lag.seconds > MAX_LAG_S => is(finding::VIEW_BEHIND, "over 10 s behind"),
+        "running" => None,
+        state => is(finding::VIEW_BEHIND, state),
+    };
+    let rebuild = view.rebuild.as_ref().and_then(|it| match &it.failure {
+        Some(cause) => Some(stopped_rebuild(&what, cause)),
+        None => is(finding::VIEW_REBUILDING, "being rebuilt"),
+    });
+    let named = state
+        .into_iter()
+        .chain(rebuild)
+        .map(|it| it.about(&view.name));
+    named.chain(parked(&view.name, view.dead_letters)).collect()
+}
+
+pub(super) fn parked(name: &str, count: u64) -> Option<Finding> {
+    let detail = format!("parked events of the view `{name}`: {count}");
+    (count > 0).then(|| finding::VIEW_DEAD_LETTERS.found(detail).about(name))
+}
+
+pub(super) fn stopped_rebuild(what: &str, cause: &str) -> Finding {
+    finding::VIEW_STOPPED.found(format!("the rebuild of {what} has stopped: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_state_of_a_view_has_its_reason() {
+        for (field, value, expected) in [
+            ("lag", json!({"seconds": 10.0}), ""),
+            ("lag", json!({"seconds": 10.1}), "view-behind"),
+            ("whole", json!(false), "view-behind"),
+            ("state", json!("repairing"), "view-behind"),
+            ("state", json!("paused"), "view-stopped"),
+            ("dead_letters", json!(1), "view-dead-letters"),
+            ("rebuild", json!({}), "view-rebuilding"),
+            ("rebuild", json!({"failure": "no space"}), "view-stopped"),
+        ] {
+            let mut view =
+                json!({"name": "a", "state": "running", "lag": {"seconds": 0}, "dead_letters": 0});
+            view[field] = value;
+            let found = of_view(&serde_json::from_value(view).unwrap());
+            assert_eq!(
+                String::from_iter(found.into_iter().map(|it| it.code)),
+                expected
+            );
+        }
+    }
+}

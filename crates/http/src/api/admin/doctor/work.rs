@@ -1,0 +1,117 @@
+//! The checks of effects, calls, subscriptions and sources for work that is stuck or slow.
+
+use std::time::Duration;
+
+use phalanx_cluster::effects::calls::status::{self, Breaker};
+use phalanx_cluster::effects::client::EffectsClient;
+use tokio::time::timeout;
+
+use super::finding::{self, Finding, unchecked};
+use super::{is_drill, is_serving, sources};
+use crate::api::app::App;
+
+const MAX_DELIVERY_LAG_S: f64 = 60.0;
+
+/// Both lists are reasons for the verdict.
+#[derive(Default)]
+pub(super) struct Work {
+    /// These are findings too, but not with `health_only`, because they need not page an operator.
+    pub(super) stuck: Vec<Finding>,
+    /// These are never findings.
+    pub(super) slow: Vec<Finding>,
+}
+
+pub(super) async fn check(app: &App, within: Duration) -> Work {
+    if !is_serving(app) {
+        return Work::default();
+    }
+    let (mut work, effects, backlog, calls) = tokio::join!(
+        Box::pin(of_subscriptions(app, within)),
+        Box::pin(of_effects(app, within)),
+        Box::pin(sources::check_backlog(app, within)),
+        Box::pin(of_calls(app, within)),
+    );
+    work.stuck.extend([effects, backlog].concat());
+    work.slow.extend(calls);
+    work
+}
+
+async fn of_effects(app: &App, within: Duration) -> Vec<Finding> {
+    let router = &app.router;
+    let counts = match (EffectsClient { router, within }).counts().await {
+        Ok(counts) => counts,
+        Err(failure) => return vec![unchecked("the effects", failure)],
+    };
+    let mut findings = Vec::new();
+    if counts.paused && !is_drill(app) {
+        findings.push(
+            finding::EFFECTS_PAUSED
+                .found("effects are paused, so no saga, timer or schedule advances"),
+        );
+    }
+    if counts.parked > 0 {
+        findings.push(finding::EFFECTS_PARKED.found(format!("parked effects: {}", counts.parked)));
+    }
+    findings
+}
+
+async fn of_calls(app: &App, within: Duration) -> Vec<Finding> {
+    let router = &app.router;
+    let status = status::of_cluster(EffectsClient { router, within }).await;
+    let mut found = Vec::new();
+    for call in &status.calls {
+        let what = format!("the call `{}`", call.name);
+        if !call.has_handler {
+            found.push(finding::CALL_WAITING.found(format!("{what} has no handler")));
+        } else if call.breaker != Breaker::Closed {
+            found.push(finding::CALL_WAITING.found(format!("the breaker of {what} is open")));
+        }
+    }
+    if !status.complete && !status.calls.is_empty() {
+        found.push(unchecked("the calls", "a shard did not answer"));
+    }
+    found
+}
+
+async fn of_subscriptions(app: &App, within: Duration) -> Work {
+    let mut work = Work::default();
+    let Some(outbox) = &app.outbox else {
+        return work;
+    };
+    let subscriptions = match timeout(within, Box::pin(outbox.operations.list(None))).await {
+        Ok(Ok(subscriptions)) => subscriptions,
+        Ok(Err(error)) => {
+            work.stuck.push(unchecked("the subscriptions", error));
+            return work;
+        }
+        Err(_) => {
+            work.stuck.push(unchecked("the subscriptions", "timed out"));
+            return work;
+        }
+    };
+    for subscription in subscriptions {
+        let name = &subscription.name;
+        let what = format!("the subscription `{name}`");
+        let found = |kind: finding::Kind, detail: String| kind.found(detail).about(name);
+        if subscription.is_paused() {
+            let paused = found(finding::SUBSCRIPTION_PAUSED, format!("{what} is paused"));
+            work.stuck.extend((!is_drill(app)).then_some(paused));
+        } else if !subscription.is_breaker_closed() {
+            let detail = format!("the breaker of {what} is open");
+            work.slow.push(found(finding::SUBSCRIPTION_BEHIND, detail));
+        } else if subscription.lag_seconds() > MAX_DELIVERY_LAG_S {
+            let detail = format!("{what} is over a minute behind");
+            work.slow.push(found(finding::SUBSCRIPTION_BEHIND, detail));
+        }
+        match subscription.dead_letters() {
+            Some(0) => {}
+            Some(count) => {
+                let detail = format!("parked messages of {what}: {count}");
+                work.stuck
+                    .push(found(finding::SUBSCRIPTION_DEAD_LETTERS, detail));
+            }
+            None => work.stuck.push(unchecked(what, "a shard did not answer")),
+        }
+    }
+    work
+}
