@@ -124,7 +124,7 @@ async fn check_rest(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     if is_drill(app) {
         findings.push(
             finding::DRILL
-                .found("this cluster is a test restore (--drill), so it writes no backup"),
+                .found("this cluster was made with --drill, so it writes no backup"),
         );
     }
     findings.extend(shape.unwrap_or_else(|_| vec![unchecked("the zones", "timed out")]));

@@ -139,7 +139,7 @@ pub(super) const NO_BACKUP: Kind = Kind("no-backup", "Set the same `backup.url` 
 pub(super) const DRILL: Kind = Kind(
     "drill",
     "Leave effects, subscriptions and sources paused: they would reach production's providers, sinks and \
-     brokers. For production, restore without `--drill`.",
+     brokers. A drill never becomes production, and no purge reaches it, so delete it afterwards.",
 );
 pub(super) const BACKUP_FAILING: Kind = Kind(
     "backup-failing",
