@@ -32,7 +32,7 @@ await inBrowser(async ({ page, open, see, card, press, follow, confirm, tolerati
       await command(`transfer/${id}`, "StartTransfer", { from: id, to: "a", amount_cents: 100 });
     }
     await open("");
-    await follow("3 effects parked.");
+    await follow("Parked effects: 3.");
     await see("may be a loop");
     await look("parked");
     await press("Skip", page.getByRole("row", { name: "transfer/discarded" }));
