@@ -138,13 +138,14 @@ impl Host for NodeHost {
     }
 
     fn code_faults(&self) -> Vec<String> {
-        let checks = self.model.failed_code_checks();
-        let failed = checks.filter_map(|(_, check)| check.err());
-        failed.chain(self.modules.load_failures()).collect()
+        self.modules.load_failures()
     }
 
     fn blockers(&self) -> Vec<String> {
-        let mut blockers = self.code_faults();
+        // These pass by themselves, at the latest with the promotion. A build that cannot read the events exits.
+        let checks = self.model.failed_code_checks();
+        let mut blockers: Vec<String> = checks.filter_map(|(_, check)| check.err()).collect();
+        blockers.extend(self.code_faults());
         for (store, views) in &self.views.directory().stores {
             if matches!(
                 views.standing().state,

@@ -67,25 +67,28 @@ pub(super) fn describe(status: &SwitchStatus) -> String {
 
 pub(super) fn describe_promotion(status: &SwitchStatus, is_repeat: bool) -> String {
     let mut text = describe(status);
-    if status.drill {
-        return text
-            + "The source goes on serving, and no longer has this standby. Commands and fresh reads need the header \
-               `Phalanx-Drill: true`, and /readyz stays 503. No backup is written. Effects, subscriptions and \
-               sources are paused.\n\
-               Next: after the drill, stop these nodes and delete their data directories and their views in \
-               PostgreSQL, because no purge reaches them. Then start them again as a standby.\n";
-    }
-    if !status.source_lost {
-        text += "The new backup restores no time before the switch. Keep the old backup for as long as you may need \
-            one, and then delete it, because no purge reaches it.\n";
-        return text;
-    }
     let until = status
         .complete_until
         .map(|time| format!("at least {time:.0}"));
     let until = until
         .as_deref()
         .unwrap_or("the last backup that was copied");
+    if status.drill {
+        text += &format!(
+            "This cluster has the source's data up to {until}. The source is left alone, and no longer has this \
+             standby.\n\
+             Commands and fresh reads need the header `Phalanx-Drill: true`, and /readyz stays 503. No backup is \
+             written. Effects, subscriptions and sources are paused.\n\
+             Next: after the drill, stop all its nodes and delete their data directories and their views in \
+             PostgreSQL, because no purge reaches them. Then start them again as a standby.\n"
+        );
+        return text;
+    }
+    if !status.source_lost {
+        text += "The new backup restores no time before the switch. Keep the old backup for as long as you may need \
+            one, and then delete it, because no purge reaches it.\n";
+        return text;
+    }
     text += &format!(
         "This cluster has the source's data up to {until}. If aggregates were erased on the source after that, \
          erase them here too.\n"

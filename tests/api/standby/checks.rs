@@ -1,10 +1,13 @@
 //! What a planned switch does before it seals the source.
 
 use std::fs;
+use std::time::Duration;
 
+use harness::backup::point;
 use harness::cluster::SOON;
 use harness::http::Request;
-use harness::standby::{Site, promote, was_blocked};
+use harness::standby::{Site, is_ready, promote, was_blocked};
+use harness::store::TestStore;
 use harness::unique::{USERS, deployment};
 use harness::{client, wait};
 
@@ -89,6 +92,21 @@ fn a_module_that_does_not_load_on_the_standby_is_an_objection() {
     source.kill();
     let refused = standby.cli(&["standby", "promote", "--source-lost"]);
     refused.fails(1, "--ignore code-unusable");
+}
+
+#[test]
+fn a_new_standby_has_no_objection_while_it_waits_for_the_event_shapes() {
+    let source = Site::source(1);
+    let store = TestStore::serve(&source.store());
+    point(&mut source.http(), "founded");
+    store.set_latency(Duration::from_millis(100));
+    let standby = Site::new(1, 1).standby_of(&source);
+    let mut standby = standby.with(|setup| store.followed_by(setup));
+    standby.restart();
+    standby.status_when(|it| {
+        assert_eq!(it["findings"], serde_json::json!([]));
+        is_ready(it)
+    });
 }
 
 #[test]

@@ -1,11 +1,13 @@
 //! `standby promote --drill`: the standby serves those who ask for the drill, and production notices nothing.
 
-use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, thread};
 
 use harness::backup::point;
-use harness::client;
-use harness::http::Request;
+use harness::cluster::SOON;
+use harness::http::{Client, Request};
 use harness::standby::{Site, assert_refused, promote, promote_request};
+use harness::{client, wait};
 use serde_json::json;
 
 use super::{balance, fund, post};
@@ -35,7 +37,6 @@ fn a_drill_serves_only_those_who_ask_for_it_and_leaves_the_source_alone() {
         for request in [
             deposit.clone(),
             Request::get("/v1/aggregates/account/a").header("Phalanx-Justification", "operator"),
-            Request::get(&format!("{row}?after={position}")),
             Request::get(row).header("Phalanx-Max-Lag", "5s"),
             post("/v1/effects/resume"),
             post("/v1/subscriptions/pulled/resume"),
@@ -45,6 +46,8 @@ fn a_drill_serves_only_those_who_ask_for_it_and_leaves_the_source_alone() {
         let served = drill.ok(&for_drill(deposit));
         assert_eq!(served.header("Phalanx-Standby"), None);
         drill.wait_for(row, "/balance_cents", total);
+        let after_production = Request::get(&format!("{row}?after={position}"));
+        assert_eq!(drill.send(&after_production).code(), "position-unknown");
         let read = drill.ok(&Request::get(row));
         assert_eq!(read.header("Phalanx-Standby"), Some("true"));
         drill.assert_unavailable(&for_drill(Request::get("/readyz")), "not-ready");
@@ -87,4 +90,45 @@ fn a_drill_never_takes_over() {
     source.ok(&client::deposit("a", 1));
     source.kill();
     (drill.cli(&["standby", "promote", "--source-lost"])).fails(1, "is a drill");
+}
+
+#[test]
+fn a_drill_beside_a_busy_source_leaves_nothing_out_and_can_be_exported() {
+    let source = Site::source(8);
+    let accounts = source.cluster.open_accounts(16);
+    let drill = source.standby(8);
+    let source_address = source.address();
+    let is_done = AtomicBool::new(false);
+    let ran = thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut http = Client::new(source_address);
+            for round in (0..1000_u32).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                for (id, _) in &accounts {
+                    client::expect_success(&mut http, &client::deposit(id, 1));
+                }
+                point(&mut http, &format!("p-{round}"));
+            }
+        });
+        let ran = drill.cli(&DRILL);
+        is_done.store(true, Ordering::Relaxed);
+        ran
+    });
+    ran.ok();
+    drill.ok(&for_drill(client::open("practised")));
+    assert!(drill.cli(&["export"]).ok().contains("practised"));
+}
+
+#[test]
+fn a_standby_whose_source_is_silent_is_not_used_up() {
+    let mut source = Site::source(1);
+    fund(&source, "a", 5);
+    let standby = source.standby(1);
+    let pulse = source.store().join("timeline-0/shipped/pulse");
+    wait::until("the source has a pulse", SOON, || {
+        pulse.exists().then_some(())
+    });
+    source.kill();
+    standby.status_when(|it| it["lag_seconds"].as_f64() > Some(8.0));
+    standby.cli(&DRILL).fails(1, "may be lost");
+    standby.cli(&["standby", "promote", "--source-lost"]).ok();
 }

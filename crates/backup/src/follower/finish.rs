@@ -42,7 +42,8 @@ pub(super) async fn run(
         };
         let loss = match end.ending {
             Ending::Sealed => Loss::default(),
-            Ending::Lost | Ending::Drill => Box::pin(lost::copy_rest(plan, logs, &mut end)).await?,
+            Ending::Drill => Loss::of_stopping(logs.states()),
+            Ending::Lost => Box::pin(lost::copy_rest(plan, logs, &mut end)).await?,
         };
         let batches = Box::pin(final_batches(plan, logs, &end, &complete, loss)).await?;
         logs.append_decision(batches).await?;
@@ -64,7 +65,9 @@ async fn decide(plan: &Plan, states: &[State], ending: Ending) -> Result<End, Co
     let rest = match ending {
         Ending::Sealed if states.iter().all(|it| it.seal.is_some()) => None,
         Ending::Sealed => return Err(CopyError::NotSealed),
-        Ending::Lost | Ending::Drill => Box::pin(lost::find_rest(plan, states)).await?,
+        // The backup still grows, so an event whose cause it lacks is not lost, only late.
+        Ending::Drill => None,
+        Ending::Lost => Box::pin(lost::find_rest(plan, states)).await?,
     };
     let time_us = Timestamp::now().as_microsecond();
     Ok(End {

@@ -238,6 +238,14 @@ async fn load(reader: &mut ShardReader, required: u64) -> Result<(), BackupError
 }
 
 impl Loss {
+    /// What is wrong with a copy that just stops, and reads nothing more.
+    pub(super) fn of_stopping(states: &[State]) -> Self {
+        match mark::is_torn(states) {
+            true => Self::reporting(TORN.to_owned()),
+            false => Self::default(),
+        }
+    }
+
     fn reporting(line: String) -> Self {
         Self {
             left_out: vec![line],

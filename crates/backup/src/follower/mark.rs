@@ -51,7 +51,7 @@ pub(super) struct Seal {
     pub(super) position: u64,
 }
 
-/// Why the standby stops copying: its source cluster was sealed or lost, or a drill acts as if it were lost.
+/// Why the standby stops copying: its source cluster was sealed or lost, or the standby becomes a drill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ending {
     Sealed,
@@ -65,7 +65,7 @@ pub(crate) enum Ending {
 pub(super) struct End {
     pub(super) ending: Ending,
     pub(super) time_us: i64,
-    /// The part of the backup still to be copied. `None` if the source is sealed, or its store has failed.
+    /// The part of the backup still to be copied. `None` unless the source is lost and its store works.
     pub(super) rest: Option<Rest>,
 }
 

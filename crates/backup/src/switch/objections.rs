@@ -193,6 +193,14 @@ pub(super) async fn is_source_alive(context: &Context, origin: Origin) -> bool {
     timeout(watch, advance).await.is_ok()
 }
 
+/// Whether a source that had a pulse has been silent for so long that it may be lost. Does not wait.
+pub(super) fn has_fallen_silent(context: &Context) -> bool {
+    context.read(|it| {
+        let (pulse, silence) = (it.lag.heartbeats.pulse, it.lag.silence(&it.lag.heartbeats));
+        pulse.is_some_and(|pulse| silence > required_silence(Some(pulse.interval_s)))
+    })
+}
+
 /// Two and a half intervals of the source's pulse, within bounds.
 fn required_silence(interval_s: Option<u64>) -> Duration {
     let silence = interval_s.map(|it| Duration::from_millis(it.saturating_mul(2500)));

@@ -175,8 +175,8 @@ pub(super) async fn unplanned(
     Ok(Some(seal))
 }
 
-/// Refuses a drill if a takeover would be refused for another reason than a live source, or if the source may be
-/// waiting for this standby to take over.
+/// Refuses a drill if a takeover would be refused for another reason than a live source, or if the source may
+/// need this standby to take over.
 pub(super) async fn check_drill(
     context: &Context,
     origin: Origin,
@@ -194,6 +194,11 @@ pub(super) async fn check_drill(
     }
     if copied.seals.iter().any(Option::is_some) {
         let why = "its source is sealed; finish or cancel that switch";
+        return Err(Refusal::NotReady(why.to_owned()));
+    }
+    if objections::has_fallen_silent(context) {
+        let why = "its source is silent and may be lost, and a drill would use up the standby. To practise with a \
+                   backup alone, use `phalanx restore --drill`";
         return Err(Refusal::NotReady(why.to_owned()));
     }
     let objections = [found.objections, context.code_objections()].concat();

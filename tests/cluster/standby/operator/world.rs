@@ -423,7 +423,8 @@ impl World {
     fn drill(&mut self) {
         self.prepare_standby();
         let ran = self.standby.cli(&["standby", "promote", "--drill"]);
-        if ran.code == Some(1) && !self.is_drill && (self.excuses.refusal || self.excuses.seal) {
+        let may_refuse = self.excuses.refusal || self.excuses.seal || ran.err.contains("is silent");
+        if ran.code == Some(1) && !self.is_drill && may_refuse {
             return;
         }
         assert!(matches!(ran.code, Some(0 | 3)), "{ran:?}");

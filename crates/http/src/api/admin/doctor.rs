@@ -123,8 +123,7 @@ async fn check_rest(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
     findings.extend(damage.map(|it| it.at(app.node_id)));
     if is_drill(app) {
         findings.push(
-            finding::DRILL
-                .found("this cluster was made with --drill, so it writes no backup"),
+            finding::DRILL.found("this cluster was made with --drill, so it writes no backup"),
         );
     }
     findings.extend(shape.unwrap_or_else(|_| vec![unchecked("the zones", "timed out")]));

@@ -18,9 +18,6 @@ const MANAGEMENT: [&str; 5] = [
     "/v1/projections",
     "/v1/stream-tickets",
 ];
-/// With these, a client expects the history of the cluster that it has used before.
-const EXPECTING_HEADERS: [&str; 3] = ["phalanx-timeline", "phalanx-max-lag", "last-event-id"];
-const EXPECTING_PARAMETERS: [&str; 2] = ["after=", "lastEventId="];
 
 const REFUSAL: &str =
     "this cluster is a drill, and serves this request only with the header `Phalanx-Drill: true`";
@@ -46,17 +43,16 @@ fn is_harmless(rules: &Rules, parts: &request::Parts) -> bool {
     if !mode::uses_data(rules) {
         return rules.is_read_only || MANAGEMENT.iter().any(|it| rules.template.starts_with(it));
     }
-    let has_parameter = |names: &[&str]| {
-        let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-        pairs.any(|pair| names.iter().any(|name| pair.starts_with(name)))
-    };
     let is_served = match rules.permission {
-        Permission::State => has_parameter(&["at_sequence=", "as_of="]),
+        Permission::State => {
+            let mut pairs = parts.uri.query().unwrap_or_default().split('&');
+            pairs.any(|it| it.starts_with("at_sequence=") || it.starts_with("as_of="))
+        }
         Permission::OperateOnData => rules.is_read_only,
         // The application's handler may send commands.
         Permission::Route(_) => false,
         _ => mode::is_served_by_standby(rules),
     };
-    let has_header = |name: &&str| parts.headers.contains_key(*name);
-    is_served && !EXPECTING_HEADERS.iter().any(has_header) && !has_parameter(&EXPECTING_PARAMETERS)
+    // A drill falls ever further behind production.
+    is_served && !parts.headers.contains_key("phalanx-max-lag")
 }
