@@ -16,6 +16,8 @@ ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 120
 METRIC = re.compile(r'((?:^///.*\n)*)^(?:pub\S* )?const (\w+): &str =\s+"(phalanx_\w+)";', re.MULTILINE)
 GLOBAL_OPTION = re.compile(r"^ +--(?:token-file|ca) <FILE> .*\n", re.MULTILINE)
+URL_OPTION = re.compile(r"^ +--url <URL> .*PHALANX_URL.*\n", re.MULTILINE)
+HELP_OPTION = re.compile(r"^ +-h, --help .*\n", re.MULTILINE)
 # The sections of the page of metrics, and the source folders of each.
 AREAS = {
     "Commands and aggregates": ("actors/",),
@@ -83,9 +85,11 @@ def command(binary: Path, words: list[str]) -> Iterator[str]:
     """The help of a command, and of all below it. The help would show the values of environment variables."""
     text = subprocess.check_output([*words, "--help"], executable=binary, env={}, encoding="utf-8")
     about, _, usage = re.sub(r"(?m) +$", "", text).partition("\n\n")
+    if len(words) > 2:
+        usage = URL_OPTION.sub("", usage)
     if len(words) > 1:
-        usage = GLOBAL_OPTION.sub("", usage).replace("\nConnecting to a node:\n\n", "\n")
-        usage = usage.removesuffix("\nConnecting to a node:\n")
+        usage = HELP_OPTION.sub("", GLOBAL_OPTION.sub("", usage))
+        usage = re.sub(r"\n(?:Options|Connecting to a node):\n(?=\n|\Z)", "", usage)
     yield f"{'#' * max(2, len(words))} `{' '.join(words)}`"
     yield markdown(about.removesuffix(".")) + "."
     yield f"```help\n{usage}```"
@@ -97,7 +101,10 @@ def command(binary: Path, words: list[str]) -> Iterator[str]:
 
 def commands(binary: Path) -> Iterator[str]:
     yield "# Commands"
-    yield "This page has what `--help` prints for each command. All of them take `--token-file` and `--ca`."
+    yield (
+        "This page has what `--help` prints for each command. All of them take `--token-file` and `--ca`, "
+        "and a subcommand that asks a node takes its parent's `--url`."
+    )
     yield from command(binary, ["phalanx"])
 
 
