@@ -8,14 +8,14 @@ use super::calls::{BreakerState, ShardStatus};
 const DELIVERED: &str = "phalanx_subscription_delivered_total";
 /// Attempts that failed. Labels: `subscription`.
 const FAILED: &str = "phalanx_subscription_failures_total";
-/// Messages, dead letters and unread events that were dropped because their aggregate is erased. See
+/// Messages, parked messages and unread events that were dropped because their aggregate is erased. See
 /// `docs/outbox.md`. Labels: `subscription`.
 const ERASED: &str = "phalanx_subscription_erased_total";
 /// Unacknowledged messages and unread events, of shards led here; sum over the nodes. Labels: `subscription`.
 const LAG_EVENTS: &str = "phalanx_subscription_lag_events";
 /// Age of the oldest unacknowledged message; alert when it grows. Labels: `subscription`.
 const LAG_SECONDS: &str = "phalanx_subscription_lag_seconds";
-/// Aggregates with a dead letter; alert above 0. Labels: `subscription`.
+/// Aggregates with a parked message; alert above 0. Labels: `subscription`.
 const PARKED: &str = "phalanx_subscription_parked";
 /// 1 while this node's circuit breaker is open or half open. Labels: `subscription`.
 const BREAKER_OPEN: &str = "phalanx_subscription_breaker_open";

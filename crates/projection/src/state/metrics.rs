@@ -17,7 +17,7 @@ pub(crate) const LAG_SECONDS: &str = "phalanx_projection_lag_seconds";
 pub(crate) const EVENTS_TOTAL: &str = "phalanx_projection_events_total";
 /// The recent rate of handled events. Labels: `projection`.
 pub(crate) const EVENTS_PER_SECOND: &str = "phalanx_projection_events_per_second";
-/// Aggregates with a dead letter. Labels: `projection`.
+/// Aggregates with a parked event. Labels: `projection`.
 pub(crate) const DEAD_LETTERS: &str = "phalanx_projection_dead_letters";
 /// Progress of a rebuild, from 0 to 1. It is 1 if no rebuild is running. Labels: `projection`.
 pub(crate) const REBUILD_RATIO: &str = "phalanx_projection_rebuild_ratio";
