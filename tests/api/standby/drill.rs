@@ -79,6 +79,7 @@ fn a_drill_never_takes_over() {
     let drill = source.standby(1);
 
     source.seal_for(&drill);
+    drill.catch_up_with(&source);
     drill.cli(&DRILL).fails(1, "sealed");
     source.cli(&["cluster", "unseal"]).ok();
     drill.catch_up_with(&source);
