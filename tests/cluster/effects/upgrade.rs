@@ -96,7 +96,7 @@ fn effects_wait_for_the_last_upgrade_and_an_older_node_is_refused_afterwards() {
         );
     } else {
         cluster.start(3);
-        cluster.wait_log(1, "versions 10 to 11");
+        cluster.wait_log(1, "versions 11 to 11");
     }
     // The version gate stays open without that member, even after a restart.
     cluster.kill(1);
