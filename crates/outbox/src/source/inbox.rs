@@ -28,10 +28,11 @@ pub struct SourceMessage {
     pub topic: String,
     pub partition: u32,
     pub offset: u64,
-    time_ms: i64,
+    /// Unix time. It is -1 for a Kafka record without a timestamp.
+    pub time_ms: i64,
     /// The Kafka record's key, or the NATS subject.
     pub key: Option<Bytes>,
-    pub headers: Vec<(String, Bytes)>,
+    pub headers: Vec<(String, Option<Bytes>)>,
     /// `None` for a Kafka tombstone: a record whose value is null.
     pub body: Option<Bytes>,
 }

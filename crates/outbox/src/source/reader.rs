@@ -91,8 +91,8 @@ pub(crate) struct Message {
     pub(crate) time_ms: i64,
     /// The Kafka record's key, or the NATS subject.
     pub(crate) key: Option<Bytes>,
-    /// Names keep their case and may repeat. Headers whose value is null are left out.
-    pub(crate) headers: Vec<(String, Bytes)>,
+    /// Names keep their case and may repeat. Only Kafka has null values.
+    pub(crate) headers: Vec<(String, Option<Bytes>)>,
     /// `None` for a Kafka tombstone: a record whose value is null.
     pub(crate) body: Option<Bytes>,
 }

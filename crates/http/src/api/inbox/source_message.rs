@@ -55,9 +55,10 @@ pub(super) async fn map(
 
 /// Converts a message's headers to HTTP headers, and drops those that HTTP does not allow. Kafka's `ce_` headers
 /// hold raw text, so they are renamed to `ce-` and percent-encoded. NATS headers are already in that form.
-fn http_headers(headers: &[(String, Bytes)], is_plain: bool) -> HeaderMap {
+fn http_headers(headers: &[(String, Option<Bytes>)], is_plain: bool) -> HeaderMap {
     let mut converted = HeaderMap::new();
     for (name, value) in headers {
+        let Some(value) = value else { continue };
         let (name, value) = match name.strip_prefix("ce_") {
             Some(attribute) if !is_plain => (
                 HeaderName::try_from(format!("ce-{attribute}")),
@@ -138,7 +139,7 @@ mod tests {
             ("ce_type", "t"),
             ("not a name", "\0"),
         ];
-        let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value)));
+        let headers = headers.map(|(name, value)| (name.to_owned(), Some(Bytes::from(value))));
         let events =
             cloud_event::read(&http_headers(&headers, false), &Bytes::new(), false).unwrap();
         assert_eq!(events[0].attributes.id, id);

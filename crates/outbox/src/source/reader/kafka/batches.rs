@@ -198,9 +198,8 @@ fn read_record(mut record: Bytes, base: u64, base_time_ms: i64) -> io::Result<Me
     let mut headers = Vec::new();
     for _ in 0..varint(&mut record)?.min(MAX_HEADERS) {
         let name = nullable_bytes(&mut record)?.unwrap_or_default();
-        if let Some(value) = nullable_bytes(&mut record)? {
-            headers.push((String::from_utf8_lossy(&name).into_owned(), value));
-        }
+        let name = String::from_utf8_lossy(&name).into_owned();
+        headers.push((name, nullable_bytes(&mut record)?));
     }
     Ok(Message {
         offset,

@@ -92,7 +92,8 @@ fn only_committed_messages_are_read_from_any_offset() {
 #[test]
 fn null_values_and_repeated_headers_are_read() {
     let message = recorded(TRANSACTIONS).decode(9).unwrap().messages.remove(0);
-    let headers = ["1", "2"].map(|value| ("h".to_owned(), Bytes::from(value)));
+    let headers = [("h", Some("1")), ("null", None), ("h", Some("2"))];
+    let headers = headers.map(|(name, value)| (name.to_owned(), value.map(Bytes::from)));
     assert_eq!(message.headers, headers);
     assert_eq!((message.time_ms, message.body), (1234, None));
 }

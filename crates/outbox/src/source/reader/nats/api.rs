@@ -181,7 +181,8 @@ impl StoredMessage {
         for line in block.split(|byte| *byte == b'\n').skip(1) {
             if let Some(colon) = line.iter().position(|byte| *byte == b':') {
                 let name = String::from_utf8_lossy(&line[..colon]).into_owned();
-                headers.push((name, Bytes::copy_from_slice(line[colon + 1..].trim_ascii())));
+                let value = Bytes::copy_from_slice(line[colon + 1..].trim_ascii());
+                headers.push((name, Some(value)));
             }
         }
         Ok(Message {

@@ -158,7 +158,7 @@ impl Consumer {
         let mut headers = Vec::new();
         for (name, values) in delivery.headers.iter().flat_map(|map| map.iter()) {
             for value in values {
-                headers.push((name.to_string(), Bytes::from(value.to_string())));
+                headers.push((name.to_string(), Some(value.to_string().into())));
             }
         }
         Some(Message {

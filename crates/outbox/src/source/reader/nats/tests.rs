@@ -82,7 +82,7 @@ fn a_stored_message_may_have_binary_headers_and_no_body() {
     let message = stored.decode().unwrap();
     assert_eq!(
         message.headers,
-        [("A".to_owned(), Bytes::from_static(b"\xff"))]
+        [("A".to_owned(), Some(Bytes::from_static(b"\xff")))]
     );
     assert_eq!((message.time_ms, message.body), (1500, Some(Bytes::new())));
 }
