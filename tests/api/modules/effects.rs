@@ -141,3 +141,24 @@ fn timers_are_replaced_and_cancelled_and_outlive_a_deployment_and_a_crash() {
     };
     assert!(time(2) >= time(1) + 300, "it fired early: {history}");
 }
+
+#[test]
+fn a_saga_lists_its_deadline_while_that_is_pending() {
+    let site = serving(&["script"]);
+    let send = json!({"send": "script", "id": "other", "command": "Reply", "body": {"text": "x"}});
+    set_off(
+        &site,
+        "s",
+        json!([send, timer("deadline", 3_600_000, "late")]),
+    );
+    let saga = site.get("/v1/aggregates/script/s/saga");
+    assert_eq!(saga["status"], "running", "{saga}");
+    assert_eq!(each(&saga["steps"], "state"), json!(["done", "pending"]));
+    assert_eq!(saga["steps"][1]["timer"], "deadline");
+    assert!(saga["steps"][1]["due"].is_string());
+
+    set_off(&site, "s", json!([{"cancel": "deadline"}]));
+    let saga = site.get("/v1/aggregates/script/s/saga");
+    assert_eq!(saga["status"], "done", "{saga}");
+    assert_eq!(each(&saga["steps"], "state"), json!(["done"]));
+}

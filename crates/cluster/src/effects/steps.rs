@@ -81,7 +81,7 @@ pub struct SagaStep {
     pub reply_refusal: Option<Refusal>,
 }
 
-/// Everything that one command caused, except timers.
+/// Everything that one command caused. A timer is a step until it fires, and then begins a saga of its own.
 #[derive(Debug, Default)]
 pub struct Saga {
     /// In causal order.
@@ -286,9 +286,14 @@ pub(super) async fn read(
         let Change::Add(effect) = change else {
             continue;
         };
-        if effect.delivery.timer.is_none() {
-            let open = service.journal.fetch_effect(shard, &effect.id).await;
-            let open = open.map_err(unreadable)?;
+        let is_timer = effect.delivery.timer.is_some();
+        // A cron timer keeps its schedule in `done`. It never ends, so it is no step.
+        if is_timer && effect.delivery.done.is_some() {
+            continue;
+        }
+        let open = service.journal.fetch_effect(shard, &effect.id).await;
+        let open = open.map_err(unreadable)?;
+        if open.is_some() || !is_timer {
             sent.push(Sent {
                 is_open: open.is_some(),
                 effect: PendingEffect {

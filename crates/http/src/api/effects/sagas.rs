@@ -77,7 +77,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .access(Permission::History, NodeRole::Gateway)
             .describe("readSaga", Tag::AGGREGATES, "List the steps of a saga")
             .details(
-                "The commands that one command caused, including rejected ones. A caller without \
+                "The commands that one command caused, including rejected ones and pending timers. A caller without \
                  `operate` sees the steps of the aggregates whose history it may read.",
             )
             .parameters([query("from_sequence", from, at_least(1))])
@@ -100,6 +100,8 @@ fn step_schema() -> Value {
         "target": string(),
         "command": string(),
         "body": any_object(),
+        "timer": string(),
+        "due": string(),
         "time": nullable_string(),
         "rejection": nullable_string(),
         "reason": nullable_string(),
@@ -148,6 +150,11 @@ struct Shown<'a> {
     /// The name of the command or call, or `transaction:NAME`.
     command: &'a str,
     body: Option<&'a RawValue>,
+    /// The name of the timer that will send the command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timer: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due: Option<Timestamp>,
     time: Option<Timestamp>,
     rejection: Option<&'a str>,
     /// Why the step was parked or rejected.
@@ -280,6 +287,7 @@ fn summarize((start, saga): &(Record, Saga)) -> Summary<'_> {
 /// text and the target's sequence number are included only if `shows_target` is set.
 fn show_step(step: &SagaStep, parked: Option<String>, shows_target: bool) -> Shown<'_> {
     let (effect, delivery) = (&step.effect, &step.effect.delivery);
+    let timer = delivery.timer.as_ref();
     let detail = match &step.refusal {
         Some(Refusal::Rejected { detail, .. }) if shows_target => Some(detail.clone()),
         _ => None,
@@ -292,6 +300,8 @@ fn show_step(step: &SagaStep, parked: Option<String>, shows_target: bool) -> Sho
         target: delivery.target.to_string(),
         command: &delivery.command.name,
         body: serde_json::from_str(&delivery.command.body).ok(),
+        timer: timer.map(|it| it.name.as_str()),
+        due: timer.and_then(|it| Timestamp::from_microsecond(it.due_us).ok()),
         time: (step.time_us).and_then(|us| Timestamp::from_microsecond(us).ok()),
         rejection: step.refusal.as_ref().map(Refusal::code),
         reason: parked.or(detail),

@@ -115,7 +115,7 @@ class Chain {
 
   /**
    * Fetches the saga steps for the events in `links`. One response lists all direct and indirect steps of an event,
-   * except timers, so the events that those steps stored need no request of their own.
+   * except fired timers, so the events that those steps stored need no request of their own.
    * @param {Link[]} links
    */
   async readSteps(links) {
