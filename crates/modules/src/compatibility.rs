@@ -178,7 +178,7 @@ pub(super) fn check_events(
             let remedy = format!("give it `version: {}` and an `upcast`", version + 1);
             let changed = |detail| ReasonCode::SchemaChanged.because(detail);
             let misfit = |counts_loss| Wanted::Misfit {
-                name,
+                name: name.clone(),
                 schemas: [old.schema.clone(), new.schema.clone()],
                 counts_loss,
             };
@@ -186,7 +186,14 @@ pub(super) fn check_events(
                 schemas::difference(&old.schema, &new.schema).filter(|_| !widens),
                 is_rollback(active, next, module),
             ) {
-                (Some(what), false) => reasons.push(changed(format!("{event}: {what}; {remedy}"))),
+                (Some(what), false) => {
+                    let reason = changed(format!("{event}: {what}; {remedy}"));
+                    // A retired event may be replaced by this one, which is then read without having been stored.
+                    match before.events.iter().any(|it| it.is_retired) {
+                        true => reasons.push(reason),
+                        false => refuse_if_stored(Wanted::Event { name, above: 0 }, reason),
+                    }
+                }
                 (Some(what), true) => {
                     refuse_if_stored(misfit(false), changed(format!("{event}: {what}")))
                 }

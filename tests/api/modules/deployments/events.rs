@@ -179,3 +179,23 @@ fn a_new_member_of_a_union_needs_no_version() {
         }
     }
 }
+
+#[test]
+fn an_event_may_gain_a_required_field_until_it_is_stored() {
+    let site = serving(&[]);
+    let module = |required: &str| {
+        format!(
+            "const schema = {{type: 'object', properties: {{a: {{type: 'integer'}}, b: {{type: 'integer'}}}}, required: [{required}]}};
+            export default {{api: 2, aggregates: {{note: {{
+                initial: {{}},
+                commands: {{Write: {{decide: () => [{{type: 'Written', data: {{a: 1, b: 2}}}}]}}}},
+                events: {{Written: {{schema, evolve: (state) => state}}}},
+            }}}}}};"
+        )
+    };
+    site.deploy("notes", &module(""));
+    site.deploy("notes", &module("'a'"));
+    site.run("note/n", "Write", json!({}));
+    let stricter = put("notes", &*module("'a', 'b'"));
+    assert_refused(&site, &stricter, "schema-changed", "`/b` is now required");
+}
