@@ -1,6 +1,8 @@
 //! The ways to send a command to a module's aggregate.
 
+use harness::cluster::SOON;
 use harness::http::Request;
+use harness::wait;
 use serde_json::{Value, json};
 
 use super::{Modules as _, command, each, fund, item, post, serving, tally, text, transaction};
@@ -283,4 +285,35 @@ fn batches_schedules_and_transactions_mix_modules_with_rust() {
         );
     }
     assert_eq!(site.state("tally/a"), json!({"total": 7}));
+}
+
+#[test]
+fn a_first_read_is_told_where_the_row_is_or_what_to_declare() {
+    let site = serving(&[]);
+    let module = |views: &str| {
+        format!(
+            "export default {{api: 2, {views} aggregates: {{lamp: {{
+                initial: {{on: false}},
+                commands: {{Light: {{decide: () => [{{type: 'Lit'}}]}}}},
+                events: {{Lit: {{evolve: () => ({{on: true}})}}}},
+            }}}}}};"
+        )
+    };
+    let read = Request::get("/v1/aggregates/lamp/a%7Cb");
+    site.deploy("lamps", &module(""));
+    site.run("lamp/a%7Cb", "Light", json!({}));
+    let refused = site.send(&read).json();
+    assert!(
+        text(&refused["detail"]).contains(r#"`from: "lamp"`"#),
+        "{refused}"
+    );
+
+    let view = "views: {lamps: {from: 'lamp', key: 'id', columns: {id: 'text', on: 'boolean'}}},";
+    site.deploy("lamps", &module(view));
+    let refused = site.send(&read).json();
+    assert_eq!(refused["status"], 428);
+    let row = Request::get(text(&refused["row_url"]));
+    wait::until("the row is there", SOON, || {
+        (site.send(&row).json()["on"] == true).then_some(())
+    });
 }

@@ -287,6 +287,13 @@ impl Served {
         self.views.iter().find(|it| it.name == name).map(|it| &**it)
     }
 
+    /// A view that derives one row from the state of each aggregate of this type.
+    pub(crate) fn state_view(&self, aggregate_type: &str) -> Option<&'static str> {
+        let mut views = self.views.iter().filter(|it| it.is_of_state());
+        let found = views.find(|it| it.aggregate_types().any(|kind| kind == aggregate_type));
+        found.map(|it| it.name)
+    }
+
     pub(crate) fn is_list(&self, view: &str, column: &str) -> bool {
         let table = self.view(view).and_then(|it| it.tables.first());
         table.is_some_and(|table| table.kind(column) == ColumnKind::List)

@@ -12,6 +12,7 @@ use phalanx_actors::replay::history::At;
 use phalanx_actors::request::{Accepted, Answer, StateView};
 use phalanx_actors::runtime::audience::Audience;
 use phalanx_auth::Caller;
+use phalanx_base::settings::values::public_url::id_in_url;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -203,7 +204,8 @@ fn justify(
         return Err(Problem::new(Code::UnknownAggregateType, detail));
     };
     let Some(after) = after else {
-        return reasons.admit(justification, caller).map(|()| None);
+        let admitted = reasons.admit(justification, caller).map(|()| None);
+        return admitted.map_err(|problem| with_way_to_read(app, stream, problem));
     };
     let position: Position = after.parse().map_err(|_| {
         Problem::query(
@@ -244,11 +246,29 @@ async fn justify_by_write(
         return Ok(());
     }
     reasons.admit(justification, caller).map_err(|problem| {
-        problem.and(&format!(
+        with_way_to_read(app, &view.stream, problem).and(&format!(
             "`after=` justifies a read only within {} s of the aggregate's last write",
             window.as_secs()
         ))
     })
+}
+
+/// Tells a caller who gave no justification where the aggregate's row is, or else what the type could declare.
+fn with_way_to_read(app: &App, stream: &StreamName, problem: Problem) -> Problem {
+    if problem.code() != Code::JustificationRequired {
+        return problem;
+    }
+    let kind = stream.aggregate_type();
+    let Some(view) = app.served().state_view(kind) else {
+        return problem.and(&format!(
+            "to read `{kind}` without a reason, declare a view of its state: `from: \"{kind}\"` in a module, or \
+             `of_state` in Rust"
+        ));
+    };
+    let (prefix, id) = (app.public_url.path(), id_in_url(stream.id()));
+    let url = format!("{prefix}/v1/views/{view}/{id}");
+    let problem = problem.and(&format!("this aggregate's row is at {url}"));
+    problem.with("row_url", url)
 }
 
 fn timestamp(text: &str) -> Result<jiff::Timestamp, Problem> {

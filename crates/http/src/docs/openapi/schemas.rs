@@ -91,6 +91,10 @@ fn problem() -> Value {
             "views",
             json!({"type": "array", "items": {"type": "string"}}),
         ),
+        (
+            "row_url",
+            text("Where the aggregate can be read without a justification."),
+        ),
         ("lag", reference("Lag")),
     ] {
         problem["properties"][name] = member;
