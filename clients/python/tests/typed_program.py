@@ -30,8 +30,10 @@ def mistaken_reports(view: phalanx_client.View) -> None:
 
 async def deposit() -> int:
     async with phalanx_client.connect_async(sys.argv[1]) as db:
-        result = await db.aggregate("account", "typed").send("Deposit", AccountCommandDeposit(5), state=True)
+        account = db.aggregate("account", "typed")
+        result = await account.send("Deposit", AccountCommandDeposit(5), state=True, event_data=True)
     assert result.ok
+    assert result.events[0]["data"] == {"amount_cents": 5}
     return AccountState.from_dict(result.state).balance_cents
 
 

@@ -35,6 +35,8 @@ export interface SendOptions extends WriteOptions {
   latest?: boolean | undefined;
   /** If true, the result includes `state`, the aggregate's state right after this command. */
   state?: boolean | undefined;
+  /** If true, each of the result's `events` includes its `data`, such as an id that the server made. */
+  eventData?: boolean | undefined;
 }
 
 export type ScheduleOptions = Pick<SendOptions, "key" | "resend" | "ordered" | "ifMatch" | "occurredAt" | "signal"> & ({ at: Date | string } | { delayMs: number });
@@ -94,9 +96,10 @@ export class Aggregate<Api, T extends string> extends Handle {
     ...[body, options = {}]: BodyArguments<CommandBody<Api, T, C>, SendOptions>
   ): Promise<SendResult<Api, T>> {
     const request = this.#command(command, body, options.ifMatch, { state: options.state || undefined });
+    const headers = { ...request.headers, Prefer: options.eventData ? "return=representation" : undefined };
     const commands = [{ ...this.#address, command, body: request.body }];
     const series = options.latest && !options.dryRun ? `${this.#transport.credentials.user} ${command}` : undefined;
-    return write(this.#transport, { ...request, commands, series, expects: "position" }, options, (reply) =>
+    return write(this.#transport, { ...request, headers, commands, series, expects: "position" }, options, (reply) =>
       options.dryRun ? dryReply(reply.body, reply.timeline) : noteWrite(this.#transport.session, reply.body, reply.timeline),
     );
   }

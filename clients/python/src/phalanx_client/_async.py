@@ -207,11 +207,13 @@ class AsyncAggregate:
         wait: float | None = None,
         occurred_at: datetime | None = None,
         state: bool = False,
+        event_data: bool = False,
     ) -> Accepted | Rejected:
         """Sends a command, which is stored at most once however often it is retried.
 
         `if_match` is a `version`, a `sequence_number` from this library, or 0 for "does not exist". `wait` waits
         that many seconds for the command's effects. `state` adds the state after the command to the result.
+        `event_data` adds each event's `data`, such as an id that the server made.
         Set `resend` if another client or process may have sent this `key`. A failure is then reported as an
         unknown outcome, because that earlier request may have been stored.
 
@@ -224,6 +226,8 @@ class AsyncAggregate:
             number = condition(if_match)
             request.headers.update({"If-Match": f'"{number:d}"'} if number else {"If-None-Match": "*"})
             request = replace(request, timelines=_commands.timelines_of([number]))
+        if event_data:
+            request.headers["Prefer"] = "return=representation"
         if state:
             request = replace(request, query=[*request.query, ("state", "true")])
         return await _commands.send_command(self._cluster, self._positions, self._name, request, resend)

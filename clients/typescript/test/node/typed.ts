@@ -13,7 +13,8 @@ export async function run(urls: string): Promise<void> {
   const [a, b] = [db.aggregate("account", "acme!a"), db.aggregate("account", "acme!b")];
   for (const account of [a, b]) await account.send("OpenAccount", { owner: "ada", currency: "EUR" }, { ifMatch: 0 });
 
-  const deposit = await a.send("Deposit", { amount_cents: 50 }, { state: true, occurredAt: new Date() });
+  const deposit = await a.send("Deposit", { amount_cents: 50 }, { state: true, eventData: true, occurredAt: new Date() });
+  same<unknown>(deposit.ok ? deposit.events[0]?.data?.["amount_cents"] : undefined, 50);
   same<number | undefined>(deposit.ok ? deposit.state?.balance_cents : undefined, 50);
   const dry = await a.send("Deposit", { amount_cents: 1 }, { dryRun: true });
   const read = await a.read();
