@@ -130,6 +130,10 @@ mod personal_data {}
 mod incoming_events {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/sources/decoding.md")]
+mod raw_records {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/rust/transactions.md")]
 mod transactions {}
 

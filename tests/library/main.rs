@@ -16,6 +16,7 @@ mod client;
 mod cluster;
 mod coherence;
 mod conduit;
+mod decoding;
 mod effects;
 mod example;
 mod generated_clients;

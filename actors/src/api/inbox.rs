@@ -4,6 +4,7 @@
 //! keys that never expire, so they are applied once.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::fmt::Debug;
 
 use jiff::Timestamp;
@@ -64,6 +65,10 @@ pub trait Inbox: Debug + Send + Sync + 'static {
     /// are the `data`. Events of other types are acknowledged and ignored.
     type Event: Debug + DeserializeOwned + JsonSchema;
 
+    /// Reads a source's records in place of the CloudEvents parser. The `source` and `id` of the attributes identify
+    /// the event, and must not be empty.
+    const DECODE: Option<Decode<(Self::Event, Attributes)>> = None;
+
     /// Maps an event to commands. It must depend only on its arguments.
     fn map(event: Self::Event, attributes: &Attributes, commands: &mut Commands);
 }
@@ -82,6 +87,9 @@ pub trait JsonInbox: Debug + Send + Sync + 'static {
     /// provider sends.
     type Body: DeserializeOwned;
 
+    /// Reads a source's records in place of the JSON parser. [`Self::id`] and [`Self::map`] get its result.
+    const DECODE: Option<Decode<Self::Body>> = None;
+
     /// The id by which events are deduplicated. If this returns `None`, an HTTP request gets 400, whereas a message
     /// from Kafka or NATS is identified by its offset in the broker.
     fn id(body: &Self::Body, headers: &Headers) -> Option<String>;
@@ -92,6 +100,62 @@ pub trait JsonInbox: Debug + Send + Sync + 'static {
 
 /// A request's headers by their lower-case names, without credentials and signatures.
 pub type Headers = BTreeMap<String, String>;
+
+/// Reads a record of a source. `None` ignores the record, and an error parks it. The error's text is not stored.
+///
+/// It must depend only on the record, and is never called for an HTTP request.
+pub type Decode<T> = fn(&Record<'_>) -> Result<Option<T>, Box<dyn Error + Send + Sync>>;
+
+/// A record of Kafka or a message of NATS, as its producer wrote it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Record<'a> {
+    /// The Kafka key, or the NATS subject.
+    pub key: Option<&'a [u8]>,
+    /// `None` for a Kafka tombstone.
+    pub value: Option<&'a [u8]>,
+    /// Every header, with its name in the producer's case. A name may repeat.
+    pub headers: Vec<(&'a str, Option<&'a [u8]>)>,
+    /// The Kafka topic, or the NATS stream.
+    pub topic: &'a str,
+    /// Always 0 in NATS.
+    pub partition: u32,
+    /// The Kafka offset, or the NATS sequence number.
+    pub offset: u64,
+    /// The broker's timestamp. A Kafka record may have none.
+    pub time: Option<Timestamp>,
+}
+
+impl<'a> Record<'a> {
+    /// A record for a test. Its other fields are empty or 0, and can be assigned.
+    #[must_use]
+    pub fn new(key: Option<&'a [u8]>, value: Option<&'a [u8]>) -> Self {
+        Self {
+            key,
+            value,
+            ..Self::default()
+        }
+    }
+
+    /// Adds the record's key, topic, partition and offset to `headers`, for a mapping to read. Any such headers from
+    /// the producer are replaced or removed. A key that is not UTF-8 is left out, because a lossy conversion would make
+    /// different keys equal.
+    #[doc(hidden)]
+    pub fn add_broker_headers(&self, headers: &mut Headers) {
+        let key = self.key.and_then(|it| str::from_utf8(it).ok());
+        for (name, value) in [
+            ("phalanx-key", key.map(str::to_owned)),
+            ("phalanx-topic", Some(self.topic.to_owned())),
+            ("phalanx-partition", Some(self.partition.to_string())),
+            ("phalanx-offset", Some(self.offset.to_string())),
+        ] {
+            match value {
+                Some(value) => headers.insert(name.to_owned(), value),
+                None => headers.remove(name),
+            };
+        }
+    }
+}
 
 /// The context attributes of a CloudEvent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -161,6 +161,11 @@ pub(super) fn needs_format_5(record: &Record) -> bool {
     content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":5,"#))
 }
 
+/// Like [`needs_format_4`], for fields that format 5 releases would ignore.
+pub(super) fn needs_format_6(record: &Record) -> bool {
+    content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":6,"#))
+}
+
 /// The first record of a stream of [`ModuleLog`], for a journal that is written without a node.
 ///
 /// # Errors

@@ -24,7 +24,9 @@ pub fn required(record: &Record) -> u32 {
     let has_step_id = record.flags & FLAG_LASTING_KEY != 0
         && RecordView::open(&record.bytes).is_ok_and(|it| matches!(it.step_id(), Ok(Some(_))));
     let section = effects::section(record).unwrap_or_default();
-    if matches!(phase::phase_of(record), Ok(Some(phase)) if phase.is_drill()) {
+    if matches!(phase::phase_of(record), Ok(Some(phase)) if phase.is_drill())
+        || modules::needs_format_6(record)
+    {
         6
     } else if is_command((SCHEDULE_TYPE, SCHEDULE_WITH_AUTHORITY))
         || [unique::UNIQUE_TYPE, unique::PASSES_TYPE, phase::PHASE_TYPE].contains(&kind)

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -11,10 +13,10 @@ use super::manifest::InboxManifest;
 use super::module::Code;
 use super::names::intern;
 use super::request::{Request, ScriptError, Sent};
-use crate::api::inbox::{Attributes, Commands, Headers};
+use crate::api::inbox::{Attributes, Commands, Headers, Record};
 use crate::api::names::StreamName;
 use crate::format::variant::{self, Mismatch, brief};
-use crate::runtime::inboxes::{InboxDefinition, Mapping, MappingError};
+use crate::runtime::inboxes::{InboxDefinition, Mapping, MappingError, RecordId};
 
 #[derive(Debug)]
 pub(crate) struct InboxCode {
@@ -38,9 +40,42 @@ struct ScriptEvent<'a> {
     data: Box<RawValue>,
 }
 
+/// A record for the inbox's `decode` function, with its bytes in base64.
+#[derive(Debug, Serialize)]
+pub(super) struct ScriptRecord<'a> {
+    key: Option<String>,
+    value: Option<String>,
+    headers: Vec<(&'a str, Option<String>)>,
+    topic: &'a str,
+    partition: u32,
+    offset: u64,
+    /// Epoch milliseconds.
+    time: Option<i64>,
+}
+
+impl<'a> ScriptRecord<'a> {
+    fn new(record: &Record<'a>) -> Self {
+        let encode = |bytes: Option<&[u8]>| bytes.map(|it| STANDARD.encode(it));
+        let headers = record.headers.iter();
+        Self {
+            key: encode(record.key),
+            value: encode(record.value),
+            headers: headers.map(|&(name, it)| (name, encode(it))).collect(),
+            topic: record.topic,
+            partition: record.partition,
+            offset: record.offset,
+            time: record.time.map(Timestamp::as_millisecond),
+        }
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Mapped {
+    /// Whether `decode` has returned `undefined`.
+    ignored: bool,
+    /// The attributes of a CloudEvent that `decode` has returned.
+    attributes: Option<BTreeMap<String, String>>,
     refusal: Option<String>,
     id: Option<String>,
     commands: Vec<Sent>,
@@ -54,6 +89,7 @@ impl InboxCode {
             description: intern(&manifest.description),
             events: Vec::new(),
             is_plain: manifest.is_plain,
+            has_decode: manifest.has_decode,
             mapping: Mapping::Module(Self { code, name }),
         }
     }
@@ -88,6 +124,32 @@ impl InboxCode {
         self.map(read_json(body)?.get(), headers, default_id, commands)
     }
 
+    /// Maps a record to `commands`. Returns `None` if `decode` ignores it.
+    pub(crate) fn map_record(
+        &self,
+        record: &Record<'_>,
+        headers: &Headers,
+        default_id: &str,
+        commands: &mut Commands,
+    ) -> Result<Option<RecordId>, MappingError> {
+        let request = Request::Consume {
+            inbox: self.name,
+            record: &ScriptRecord::new(record),
+            headers,
+            default_id,
+        };
+        let mut mapped: Mapped = request.send(&*self.code.script)?;
+        if mapped.ignored {
+            return Ok(None);
+        }
+        let attributes = mapped.attributes.take();
+        let id = self.collect(mapped, commands)?;
+        Ok(Some(match attributes {
+            Some(values) => RecordId::Event(read_attributes(values)?),
+            None => RecordId::Plain(id),
+        }))
+    }
+
     /// The error for a result of `map` that the node refuses.
     pub(crate) fn mistake(&self, reason: &str) -> MappingError {
         let reason = format!("{reason} (in `map` of the inbox {})", self.name);
@@ -107,7 +169,15 @@ impl InboxCode {
             headers,
             default_id,
         };
-        let mapped: Mapped = request.send(&*self.code.script)?;
+        self.collect(request.send(&*self.code.script)?, commands)
+    }
+
+    /// Adds the mapping's result to `commands`, and returns the id that it found.
+    fn collect(
+        &self,
+        mapped: Mapped,
+        commands: &mut Commands,
+    ) -> Result<Option<String>, MappingError> {
         if let Some(reason) = mapped.refusal {
             return Err(MappingError::Refused(brief(reason)));
         }
@@ -133,6 +203,18 @@ impl From<ScriptError> for MappingError {
             ScriptError::Unavailable(reason) => Self::Unavailable(reason),
         }
     }
+}
+
+fn read_attributes(mut values: BTreeMap<String, String>) -> Result<Attributes, MappingError> {
+    let mut take = |name: &str| values.remove(name).unwrap_or_default();
+    let mut attributes = Attributes::new(&take("source"), &take("id"), &take("type"));
+    let time = values.remove("time").map(|it| it.parse::<Timestamp>());
+    attributes.time = time.transpose().map_err(|_| {
+        MappingError::Refused("the `time` of a decoded CloudEvent must be RFC 3339 text".to_owned())
+    })?;
+    attributes.subject = values.remove("subject");
+    attributes.extensions = values;
+    Ok(attributes)
 }
 
 fn read_json(bytes: &[u8]) -> Result<Box<RawValue>, MappingError> {

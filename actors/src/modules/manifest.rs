@@ -138,6 +138,9 @@ pub struct InboxManifest {
     pub description: String,
     /// Whether the inbox has an `id` function and accepts any JSON instead of CloudEvents.
     pub is_plain: bool,
+    /// Whether the inbox has a `decode` function for the records of sources.
+    #[serde(default)]
+    pub has_decode: bool,
 }
 
 #[derive(Debug, Deserialize)]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::calls::HttpReply;
+use super::inboxes::ScriptRecord;
 use super::manifest::Pins;
 use super::transactions::TransactionContext;
 use crate::api::aggregate::Context;
@@ -181,6 +182,14 @@ pub(super) enum Request<'a> {
         headers: &'a Headers,
         #[serde(rename = "defaultId", skip_serializing_if = "Option::is_none")]
         default_id: Option<&'a str>,
+    },
+    /// Runs an inbox's `decode` on a source's record, and then its mapping.
+    Consume {
+        inbox: &'a str,
+        record: &'a ScriptRecord<'a>,
+        headers: &'a Headers,
+        #[serde(rename = "defaultId")]
+        default_id: &'a str,
     },
     Upcast {
         r#type: &'a str,

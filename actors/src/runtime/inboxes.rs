@@ -10,7 +10,9 @@ use super::types::{TypeRegistry, VariantDescription, variants};
 use crate::api::aggregate::Aggregate as _;
 use crate::api::effects::claims::{self, Claim, ClaimCommand};
 use crate::api::effects::{EffectError, delivery};
-use crate::api::inbox::{Attributes, Commands, CommandsError, Headers, Inbox, JsonInbox};
+use crate::api::inbox::{
+    Attributes, Commands, CommandsError, Decode, Headers, Inbox, JsonInbox, Record,
+};
 use crate::api::names::{InvalidId, StreamName};
 use crate::format::effects::JsonCommand;
 use crate::format::variant::{self, Mismatch};
@@ -127,11 +129,25 @@ pub struct InboxDefinition {
     pub events: Vec<VariantDescription>,
     /// Whether the inbox accepts a provider's own JSON instead of CloudEvents.
     pub is_plain: bool,
+    /// Whether the inbox decodes a source's records itself.
+    pub has_decode: bool,
     pub(crate) mapping: Mapping,
 }
 
 /// Maps a request body to commands. Returns the event id that the inbox found in the request, if any.
 type MapJson = fn(&[u8], &Headers, &mut Commands) -> Result<Option<String>, Mismatch>;
+
+/// Decodes a record, and maps it to commands. Returns `None` if the inbox ignores the record.
+type MapRecord = fn(&Record<'_>, &Headers, &mut Commands) -> Result<Option<RecordId>, Mismatch>;
+
+/// What identifies a decoded record.
+#[derive(Debug)]
+pub(crate) enum RecordId {
+    /// The `source` and `id` of a CloudEvent.
+    Event(Attributes),
+    /// The id that the inbox has found, if any.
+    Plain(Option<String>),
+}
 
 #[derive(Debug)]
 pub(crate) enum Mapping {
@@ -140,9 +156,10 @@ pub(crate) enum Mapping {
         /// The event types that the inbox handles, including their aliases.
         event_types: &'static [&'static str],
         map: fn(&Attributes, &[u8], &mut Commands) -> Result<(), Mismatch>,
+        map_record: MapRecord,
     },
     /// A [`JsonInbox`].
-    Json(MapJson),
+    Json(MapJson, MapRecord),
     Module(InboxCode),
 }
 
@@ -156,12 +173,19 @@ impl InboxDefinition {
             description: I::DESCRIPTION,
             events,
             is_plain: false,
+            has_decode: I::DECODE.is_some(),
             mapping: Mapping::Typed {
                 event_types,
                 map: |attributes, data, commands| {
                     let event = variant::parse_variant(&attributes.event_type, data)?;
                     I::map(event, attributes, commands);
                     Ok(())
+                },
+                map_record: |record, _, commands| {
+                    Ok(decode(I::DECODE, record)?.map(|(event, attributes)| {
+                        I::map(event, &attributes, commands);
+                        RecordId::Event(attributes)
+                    }))
                 },
             },
         })
@@ -173,12 +197,17 @@ impl InboxDefinition {
             description: I::DESCRIPTION,
             events: Vec::new(),
             is_plain: true,
-            mapping: Mapping::Json(|body, headers, commands| {
-                let body = variant::parse_object(body)?;
-                let id = I::id(&body, headers);
-                I::map(body, headers, commands);
-                Ok(id)
-            }),
+            has_decode: I::DECODE.is_some(),
+            mapping: Mapping::Json(
+                |body, headers, commands| {
+                    let body = variant::parse_object(body)?;
+                    Ok(map_body::<I>(body, headers, commands))
+                },
+                |record, headers, commands| {
+                    let body = decode(I::DECODE, record)?;
+                    Ok(body.map(|it| RecordId::Plain(map_body::<I>(it, headers, commands))))
+                },
+            ),
         })
     }
 
@@ -200,7 +229,7 @@ impl InboxDefinition {
     pub fn takes(&self, event_type: &str) -> bool {
         match &self.mapping {
             Mapping::Typed { event_types, .. } => event_types.contains(&event_type),
-            Mapping::Json(_) | Mapping::Module(_) => !self.is_plain,
+            Mapping::Json(..) | Mapping::Module(_) => !self.is_plain,
         }
     }
 
@@ -217,10 +246,9 @@ impl InboxDefinition {
         match &self.mapping {
             Mapping::Typed { map, .. } => run(|| map(attributes, data, &mut commands))?,
             Mapping::Module(code) => code.map_event(attributes, data, &mut commands)?,
-            Mapping::Json(_) => commands.refuse("this inbox does not accept CloudEvents"),
+            Mapping::Json(..) => commands.refuse("this inbox does not accept CloudEvents"),
         }
-        let event = digest(&unescaped(&attributes.source), &unescaped(&attributes.id));
-        self.keyed(&event, commands)
+        self.keyed_event(attributes, commands)
     }
 
     /// Maps a request to a [plain](Self::is_plain) JSON inbox, and returns the event's id and its commands.
@@ -246,14 +274,65 @@ impl InboxDefinition {
         headers: &Headers,
         default_id: Option<&str>,
     ) -> Result<(String, Vec<InboxCommand>), MappingError> {
-        let refused = |reason: &str| MappingError::Refused(reason.to_owned());
         let mut commands = Commands::new();
         let id = match &self.mapping {
-            Mapping::Json(map) => run(|| map(body, headers, &mut commands))?,
+            Mapping::Json(map, _) => run(|| map(body, headers, &mut commands))?,
             Mapping::Module(code) => code.map_plain(body, headers, default_id, &mut commands)?,
             Mapping::Typed { .. } => return Err(refused("this inbox accepts only CloudEvents")),
         };
-        let id = id.or_else(|| default_id.map(str::to_owned));
+        self.keyed_plain(id.or_else(|| default_id.map(str::to_owned)), commands)
+    }
+
+    /// Maps a source's record with the inbox's [own decoder](Self::has_decode). Returns the event's attributes, of
+    /// which only `id` is set unless it is a CloudEvent, and its commands. Returns `None` if the decoder ignores it.
+    ///
+    /// # Errors
+    /// See [`MappingError`].
+    #[doc(hidden)]
+    pub fn record_commands(
+        &self,
+        record: &Record<'_>,
+        headers: &Headers,
+        default_id: &str,
+    ) -> Result<Option<(Attributes, Vec<InboxCommand>)>, MappingError> {
+        let mut commands = Commands::new();
+        let id = match &self.mapping {
+            Mapping::Typed { map_record, .. } | Mapping::Json(_, map_record) => {
+                run(|| map_record(record, headers, &mut commands))?
+            }
+            Mapping::Module(code) => code.map_record(record, headers, default_id, &mut commands)?,
+        };
+        match id {
+            None => Ok(None),
+            Some(RecordId::Event(attributes)) => {
+                if attributes.source.trim().is_empty() || attributes.id.trim().is_empty() {
+                    return Err(refused("a decoded CloudEvent needs a `source` and an `id`"));
+                }
+                let commands = self.keyed_event(&attributes, commands)?;
+                Ok(Some((attributes, commands)))
+            }
+            Some(RecordId::Plain(id)) => {
+                let id = id.unwrap_or_else(|| default_id.to_owned());
+                let (id, commands) = self.keyed_plain(Some(id), commands)?;
+                Ok(Some((Attributes::new("", &id, ""), commands)))
+            }
+        }
+    }
+
+    fn keyed_event(
+        &self,
+        attributes: &Attributes,
+        commands: Commands,
+    ) -> Result<Vec<InboxCommand>, MappingError> {
+        let event = digest(&unescaped(&attributes.source), &unescaped(&attributes.id));
+        self.keyed(&event, commands)
+    }
+
+    fn keyed_plain(
+        &self,
+        id: Option<String>,
+        commands: Commands,
+    ) -> Result<(String, Vec<InboxCommand>), MappingError> {
         let id = id.filter(|it| !it.trim().is_empty());
         let id = id.ok_or_else(|| refused("the inbox found no event id in the request"))?;
         // Hash the id with an empty source. A CloudEvent's source is never empty, so these idempotency keys
@@ -286,7 +365,7 @@ impl InboxDefinition {
         let reason = format!("this node does not accept the command `{name}` for `{kind}`");
         Err(match &self.mapping {
             Mapping::Module(code) => code.mistake(&reason),
-            Mapping::Typed { .. } | Mapping::Json(_) => MappingError::Failed(reason),
+            Mapping::Typed { .. } | Mapping::Json(..) => MappingError::Failed(reason),
         })
     }
 
@@ -348,6 +427,29 @@ fn checked_name(name: &'static str) -> Result<&'static str, InboxError> {
     let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
     let is_valid = (1..=64).contains(&name.len()) && name.bytes().all(in_name);
     is_valid.then_some(name).ok_or(InboxError::Name(name))
+}
+
+fn refused(reason: &str) -> MappingError {
+    MappingError::Refused(reason.to_owned())
+}
+
+fn decode<T>(decoder: Option<Decode<T>>, record: &Record<'_>) -> Result<Option<T>, Mismatch> {
+    let decoded = decoder.map_or_else(|| Err("the inbox has no `DECODE`".into()), |it| it(record));
+    decoded.map_err(|error| Mismatch {
+        pointer: String::new(),
+        detail: variant::brief(format!("it cannot be decoded: {error}")),
+    })
+}
+
+/// Maps a body to `commands`, and returns the id that the inbox finds for it.
+fn map_body<I: JsonInbox>(
+    body: I::Body,
+    headers: &Headers,
+    commands: &mut Commands,
+) -> Option<String> {
+    let id = I::id(&body, headers);
+    I::map(body, headers, commands);
+    id
 }
 
 /// Runs a Rust mapping, turning a panic into an error.

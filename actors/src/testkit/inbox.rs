@@ -5,7 +5,7 @@
 use std::fmt::Display;
 
 use super::publication::or_panic;
-use crate::api::inbox::{Attributes, Commands, Headers, Inbox, JsonInbox};
+use crate::api::inbox::{Attributes, Commands, Headers, Inbox, JsonInbox, Record};
 use crate::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
 
 /// Starts a test of an inbox. Events have the source `test` and the id `test-1`.
@@ -92,6 +92,32 @@ impl Receiving {
             mapped
                 .map(|(_, commands)| Some(commands).filter(|it| !it.is_empty()))
                 .transpose()
+        })
+    }
+
+    /// Maps a source's record with the inbox's `DECODE`. A record without commands counts as ignored, and one that a
+    /// source would park as refused.
+    ///
+    /// # Panics
+    /// As [`Self::when`], and when the inbox has no `DECODE`.
+    #[must_use = "nothing is asserted before `then`"]
+    #[track_caller]
+    pub fn when_record(self, record: &Record<'_>) -> Received {
+        assert!(self.inbox.has_decode, "the inbox has no `DECODE`");
+        let mut headers = Headers::new();
+        for (name, value) in &record.headers {
+            if let Some(Ok(text)) = value.map(str::from_utf8) {
+                let entry = headers.entry(name.to_lowercase());
+                entry
+                    .and_modify(|it| it.extend([", ", text]))
+                    .or_insert_with(|| text.to_owned());
+            }
+        }
+        record.add_broker_headers(&mut headers);
+        self.map_twice(|test| {
+            let mapped = test.inbox.record_commands(record, &headers, "test-1");
+            let commands = mapped.transpose()?.map(|(_, commands)| commands);
+            (!commands.as_ref().is_ok_and(Vec::is_empty)).then_some(commands)
         })
     }
 

@@ -128,7 +128,11 @@ class TextDecoder {
 
   /** @param {ArrayBuffer | Uint8Array} input */
   decode(input) {
-    return decodeURIComponent(Array.from(new Uint8Array(input), (byte) => `%${byte.toString(16).padStart(2, "0")}`).join(""));
+    const bytes = new Uint8Array(input);
+    let latin1 = "";
+    // Convert in chunks, because a call takes a limited number of arguments.
+    for (let at = 0; at < bytes.length; at += 4096) latin1 += Reflect.apply(String.fromCharCode, null, bytes.subarray(at, at + 4096));
+    return decodeURIComponent(escape(latin1));
   }
 }
 

@@ -1,4 +1,4 @@
-// Runs `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the Rust side.
+// Runs `decode`, `id` and `map` of a module's inboxes. `actors/src/modules/inboxes.rs` is the Rust side.
 
 import { ContractError, fields, isPlain, kindOf, parseExactly, text } from "./json.js";
 import { isId, readSend, readTransaction } from "./sends.js";
@@ -6,6 +6,21 @@ import { VALUE_TAKEN } from "./unique.js";
 
 /** @typedef {import("./runner.js").Runner} Runner */
 /** @typedef {import("./sends.js").Send & {retryable: string[]}} InboxSend */
+/** @typedef {{refusal: string} | {id: string | null, commands: InboxSend[]}} Mapped */
+/**
+ * @template Bytes
+ * @typedef {object} BrokerRecord
+ * @property {Bytes | null} key
+ * @property {Bytes | null} value
+ * @property {(readonly [string, Bytes | null])[]} headers
+ * @property {string} topic
+ * @property {number} partition
+ * @property {number} offset
+ * @property {number | null} time
+ */
+
+/** The attributes of a decoded CloudEvent that the node uses. */
+const ATTRIBUTES = ["source", "id", "type", "time", "occurredat", "traceparent", "sequence"];
 
 /**
  * @param {Runner} runner
@@ -13,13 +28,75 @@ import { VALUE_TAKEN } from "./unique.js";
  * @param {string} json The request's body, or a CloudEvent.
  * @param {Record<string, string>} headers
  * @param {string} [defaultId] The broker message's id, which is used if the inbox's `id` function finds none.
- * @returns {{refusal: string} | {id: string | null, commands: InboxSend[]}} `id` is null if the inbox has no `id`
- * function. The CloudEvent's own id is then used.
+ * @returns {Mapped} `id` is null if the inbox has no `id` function. The CloudEvent's own id is then used.
  */
 export function receive(runner, name, json, headers, defaultId) {
   const inbox = runner.module.inboxes[name];
   runner.enter(`the inbox ${name}`, "", inbox.id ? "id" : "map");
-  const body = parseExactly(json);
+  return mapBody(runner, name, parseExactly(json), headers, defaultId);
+}
+
+/**
+ * Decodes a source's record, and maps the result.
+ * @param {Runner} runner
+ * @param {string} name
+ * @param {BrokerRecord<Uint8Array>} record
+ * @param {Record<string, string>} headers
+ * @param {string} defaultId
+ * @returns {{ignored: true} | (Mapped & {attributes?: Record<string, string>})} `attributes` is set if the inbox has
+ * no `id` function and `decode` has returned a CloudEvent, whose `source` and `id` then identify it.
+ */
+export function consume(runner, name, record, headers, defaultId) {
+  const inbox = runner.module.inboxes[name];
+  runner.enter(`the inbox ${name}`, "", "decode");
+  const body = inbox.decode(record);
+  if (body === undefined) return { ignored: true };
+  if (body instanceof Promise) throw new ContractError("the function must not be async");
+  const attributes = !inbox.id && isPlain(body) && body.specversion !== undefined ? attributesOf(body) : undefined;
+  if (inbox.id) runner.enter(`the inbox ${name}`, "", "id");
+  return { ...mapBody(runner, name, body, headers, defaultId), ...(attributes && { attributes }) };
+}
+
+/**
+ * @param {Record<string, any>} event
+ * @returns {Record<string, string>}
+ */
+function attributesOf(event) {
+  const present = ATTRIBUTES.filter((name) => (event[name] ?? "") !== "");
+  const asText = (/** @type {string} */ name) => text(isId(event[name]) ? String(event[name]) : event[name], `the CloudEvent's \`${name}\``);
+  const attributes = Object.fromEntries(present.map((name) => [name, asText(name)]));
+  if (!attributes.source?.trim() || !attributes.id?.trim()) throw new ContractError("a decoded CloudEvent needs a `source` and an `id`");
+  return attributes;
+}
+
+/**
+ * @param {BrokerRecord<string>} record Its bytes are in base64.
+ * @returns {BrokerRecord<Uint8Array>}
+ */
+export function readRecord({ key, value, headers, ...place }) {
+  return { key: bytesOf(key), value: bytesOf(value), headers: headers.map(([name, it]) => [name, bytesOf(it)]), ...place };
+}
+
+/** @param {string | null} base64 */
+function bytesOf(base64) {
+  if (base64 === null) return null;
+  /** @type {string} */
+  const latin1 = /** @type {any} */ (globalThis).atob(base64);
+  const bytes = new Uint8Array(latin1.length);
+  for (let at = 0; at < latin1.length; at++) bytes[at] = latin1.charCodeAt(at);
+  return bytes;
+}
+
+/**
+ * @param {Runner} runner
+ * @param {string} name
+ * @param {unknown} body
+ * @param {Record<string, string>} headers
+ * @param {string | undefined} defaultId
+ * @returns {Mapped}
+ */
+function mapBody(runner, name, body, headers, defaultId) {
+  const inbox = runner.module.inboxes[name];
   let id = null;
   if (inbox.id) {
     let found = inbox.id(body, headers);

@@ -2,7 +2,7 @@
 
 import { buildRequest, readResponse } from "./calls.js";
 import { withClock } from "./clock.js";
-import { receive } from "./inboxes.js";
+import { consume, readRecord, receive } from "./inboxes.js";
 import { native, seal } from "./json.js";
 import { describe } from "./manifest.js";
 import { Runner } from "./runner.js";
@@ -120,6 +120,7 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
     participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
     transact: ({ transaction, states, body, context }) => transact(runner, transaction, states, body, context),
     receive: ({ inbox, json, headers, defaultId }) => receive(runner, inbox, json, headers, defaultId),
+    consume: ({ inbox, record, headers, defaultId }) => consume(runner, inbox, readRecord(record), headers, defaultId),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),
     replace: ({ type, event }) => runner.replacement(type, event),
     check({ type, kind, name, data, now }) {

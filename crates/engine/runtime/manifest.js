@@ -45,6 +45,7 @@ export function describe(definition) {
     ...(transactions.length > 0 && { format: 4, transactions }),
     ...(calls.length > 0 && { format: 4, calls }),
     ...(aggregates.some((it) => it.presented || it.unique) && { format: 5 }),
+    ...(inboxes.some((it) => it.hasDecode) && { format: 6 }),
     description: description(module, "the default export"),
     aggregates,
     views,
@@ -151,10 +152,11 @@ function command(value, path) {
  * @param {string} path
  */
 function inbox(value, path) {
-  const it = fields(value, path, ["description", "id", "map"]);
+  const it = fields(value, path, ["description", "decode", "id", "map"]);
+  if (it.decode !== undefined) callable(it.decode, `${path}.decode`);
   if (it.id !== undefined) callable(it.id, `${path}.id`);
   callable(it.map, `${path}.map`);
-  return { description: description(it, path), isPlain: it.id !== undefined };
+  return { description: description(it, path), isPlain: it.id !== undefined, ...(it.decode !== undefined && { hasDecode: true }) };
 }
 
 /**

@@ -322,8 +322,11 @@ impl Modules {
             entry.declared_refold = None;
         }
         let next = self.loader.load_index(&index, texts, before)?;
-        if next.manifests().any(|(_, it)| it.format > 4) {
-            self.router.require_format(5, "this deployment").await?;
+        let formats = next.manifests().map(|(_, it)| it.format);
+        if let Some(format @ 5..) = formats.max() {
+            self.router
+                .require_format(format, "this deployment")
+                .await?;
         }
         let mut unreadable =
             Box::pin(self.check(before, &next, versions, deployment, outbox)).await?;

@@ -8,7 +8,7 @@ import type { Input, Outputs } from "./schema.js";
 
 export type { Aggregate, AnyEffect, Caller, CommandOf, Context, DeclaredEffect, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
 export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
-export type { CloudEvent, Transact, Transaction, TransactionContext } from "./senders.js";
+export type { CloudEvent, SourceRecord, Transact, Transaction, TransactionContext } from "./senders.js";
 export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 

@@ -23,6 +23,21 @@ export interface CloudEvent<Data = any> {
   readonly [extension: string]: unknown;
 }
 
+/** A record of Kafka or a message of NATS, as an inbox's `decode` function receives it. */
+export interface SourceRecord {
+  /** The Kafka key, or the NATS subject. */
+  readonly key: Uint8Array | null;
+  /** Null for a Kafka tombstone. */
+  readonly value: Uint8Array | null;
+  /** Every header, with its name in the producer's case. A name may repeat. */
+  readonly headers: readonly (readonly [name: string, value: Uint8Array | null])[];
+  readonly topic: string;
+  readonly partition: number;
+  readonly offset: number;
+  /** Epoch milliseconds. Null if a Kafka record has no timestamp. */
+  readonly time: number | null;
+}
+
 /** The request's headers, keyed by lower-case name. Headers with credentials or signatures are left out. */
 type Headers = Readonly<Record<string, string>>;
 
@@ -35,6 +50,13 @@ type Mapped<Aggregates> = Retryable & ((Sent<Aggregates> & { id: string | number
 
 export interface Inbox<Aggregates> {
   description?: string;
+  /**
+   * Reads a record of a Kafka or NATS source, in place of the JSON parser. `id` and `map` receive the result.
+   * `undefined` ignores the record, and a throw parks it. It is never called for an HTTP request.
+   *
+   * Without `id`, a result with `specversion` is identified as a CloudEvent, and any other by the record's offset.
+   */
+  decode?: (record: SourceRecord) => unknown;
   /**
    * Returns the id by which duplicate events are detected. If it returns `undefined`, an HTTP request is refused,
    * whereas a message from a Kafka or NATS source is identified by its offset. Without this function, the inbox

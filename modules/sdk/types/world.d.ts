@@ -7,6 +7,23 @@ import type { Empty, Frozen, Json, Outputs } from "./schema.js";
 import type { Transaction } from "./senders.js";
 import type { FixedRandom, Identity, PublicationTest, ViewTest } from "./testing.js";
 
+/** A string stands for its bytes in UTF-8. */
+type Bytes = Uint8Array | string | null;
+
+interface TestRecord {
+  key?: Bytes;
+  /** Defaults to null, which makes a tombstone. */
+  value?: Bytes;
+  headers?: readonly (readonly [name: string, value: Bytes])[];
+  /** Defaults to `test`. */
+  topic?: string;
+  partition?: number;
+  /** Defaults to one more than the highest so far. Repeat an offset to simulate a record that is read again. */
+  offset?: number;
+  /** Epoch milliseconds. Defaults to the world's clock. */
+  time?: number | null;
+}
+
 /** Epoch milliseconds, or RFC 3339 text. */
 export type Time = number | string | Date;
 /** Who sends a request, and when it occurred. Both default to `null`. The request's effects run as the same principal. */
@@ -119,6 +136,14 @@ export interface World<M> {
     body: object | string,
     headers?: Record<string, string>,
     sender?: Pick<Sender, "principal">,
+  ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
+  /**
+   * Delivers a source's record to an inbox with a `decode` function, and answers as `receive` does. An ignored record
+   * yields no events. An error of `decode`, for which a source would park the record, is thrown.
+   */
+  consume(
+    inbox: Names<M, "inboxes">,
+    record: TestRecord,
   ): Answer<Events<M>, RejectionsOf<M> | TransactionRejections<M> | { conflict: Empty; "retryable-rejection": { rejection: string } }>;
   /**
    * Erases an aggregate, leaving it with its initial state and no events. No purge runs, so a view that is not

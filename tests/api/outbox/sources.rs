@@ -1,6 +1,7 @@
 //! Sources, against real brokers and their own clients. Each test has the source `bank`, whose messages are deposits.
 
 pub(crate) mod bus;
+mod decoding;
 mod failover;
 mod kafka;
 mod nats;

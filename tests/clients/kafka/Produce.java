@@ -114,6 +114,7 @@ public class Produce {
                 transactions.get(transaction).abortTransaction();
                 transactions.get(transaction).beginTransaction();
             }
+            case "send_hex" -> sendHex(topic, request.get("messages"));
             case "exists" -> {
                 return exists(admin, topic);
             }
@@ -123,6 +124,19 @@ public class Produce {
             default -> throw new IllegalArgumentException(action);
         }
         return null;
+    }
+
+    // Keys, bodies and the values of headers are hexadecimal, or null.
+    static void sendHex(String topic, JsonNode messages) throws Exception {
+        java.util.function.Function<JsonNode, byte[]> bytes = it -> it.isTextual() ? java.util.HexFormat.of().parseHex(it.asText()) : null;
+        var raw = new org.apache.kafka.common.serialization.ByteArraySerializer();
+        try (var producer = new KafkaProducer<>(connection, raw, raw)) {
+            for (var message : messages) {
+                var record = new ProducerRecord<>(topic, bytes.apply(message.path("key")), bytes.apply(message.path("body")));
+                message.path("headers").properties().forEach(it -> record.headers().add(it.getKey(), bytes.apply(it.getValue())));
+                producer.send(record).get();
+            }
+        }
     }
 
     static boolean exists(Admin admin, String topic) throws Exception {

@@ -150,6 +150,7 @@ impl Modules {
         let (mut reasons, mut if_stored) =
             compatibility::check_events(before, next, options.accept_loss);
         let mut warnings = compatibility::unread_fields(before, next, options.accept_loss);
+        warnings.extend(lost_decoders(before, next));
         for (query, loss) in Box::pin(self.lost_by_upcasters(before, next)).await? {
             if options.accept_loss
                 || next
@@ -338,4 +339,23 @@ async fn subscribers(
         ReasonCode::InUse.because(detail)
     });
     Ok(reasons.collect())
+}
+
+/// Warns of each inbox that loses its `decode`, as it may in a rollback. No source would report the ignored tombstones.
+fn lost_decoders(before: &Installed, next: &Installed) -> Vec<String> {
+    let inboxes = |installed: &Installed, has_decode: bool| -> Vec<String> {
+        let all = installed.manifests().flat_map(|(_, it)| &it.inboxes);
+        let matching = all.filter(|it| it.has_decode == has_decode);
+        matching.map(|it| it.name.clone()).collect()
+    };
+    let decoding = inboxes(before, true);
+    let lost = inboxes(next, false).into_iter();
+    lost.filter(|name| decoding.contains(name))
+        .map(|name| {
+            format!(
+                "the inbox `{name}` loses its `decode`, so its sources will ignore tombstones and park records \
+                 that are not JSON"
+            )
+        })
+        .collect()
 }

@@ -35,7 +35,7 @@ pub(super) enum Form {
     Binary,
     /// The body is a list, with the event at this index.
     Batch(usize),
-    /// A webhook provider's own JSON, not a CloudEvent. Only the `id` attribute is set.
+    /// A webhook provider's own JSON, or a record that the inbox has decoded. Only the `id` attribute need be set.
     Plain,
 }
 
@@ -46,6 +46,17 @@ pub(super) struct Event {
     /// The event's data as JSON, or why it is invalid. That error is reported only if the inbox handles the
     /// event's type.
     pub(super) data: Result<Bytes, Box<Problem>>,
+}
+
+impl Event {
+    /// An event whose attributes are not known until the inbox has read it.
+    pub(super) fn plain() -> Self {
+        Self {
+            form: Form::Plain,
+            attributes: Attributes::new("", "", ""),
+            data: Ok(NO_DATA),
+        }
+    }
 }
 
 impl Form {
@@ -80,6 +91,14 @@ fn malformed(pointer: String, detail: String) -> Box<Problem> {
     Box::new(Problem::new(Code::MalformedBody, detail).with("pointer", pointer))
 }
 
+/// Whether the headers hold the event's attributes.
+pub(super) fn is_binary(headers: &HeaderMap) -> bool {
+    let media_type = headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
+    let media_type = media_type.unwrap_or_default().to_ascii_lowercase();
+    !media_type.starts_with(b"application/cloudevents")
+        && (headers.keys()).any(|name| name.as_str().starts_with(HEADER_PREFIX))
+}
+
 pub(super) fn read(
     headers: &HeaderMap,
     body: &Bytes,
@@ -88,11 +107,8 @@ pub(super) fn read(
     headers::check_encoding(headers)?;
     let media_type = headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
     let is_json = media_type.is_none_or(headers::is_json);
-    let media_type = media_type.unwrap_or_default().to_ascii_lowercase();
-    let is_binary = !media_type.starts_with(b"application/cloudevents")
-        && (headers.keys()).any(|name| name.as_str().starts_with(HEADER_PREFIX));
     let not_json = |detail| Box::new(Problem::media(ACCEPT, MEDIA_TYPES, detail));
-    if !is_binary {
+    if !is_binary(headers) {
         return match is_json {
             true => structured(body),
             false => Err(not_json("CloudEvents must be in the JSON format")),

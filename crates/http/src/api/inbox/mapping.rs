@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use phalanx_actors::inbox::{Attributes, Headers};
+use jiff::Timestamp;
+use phalanx_actors::inbox::{Headers, Record};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition, MappingError};
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -74,14 +75,10 @@ impl Mapper<'_> {
                 "this inbox takes application/json; configure the sender to use that content type";
             return Err(Box::new(Problem::media(ACCEPT, "application/json", detail)));
         }
-        let mut event = Event {
-            form: Form::Plain,
-            attributes: Attributes::new("", "", ""),
-            data: Ok(body.clone()),
-        };
+        let mut event = Event::plain();
         let mut visible = without_credentials(headers);
         if let Some(message) = message {
-            add_broker_headers(&mut visible, message);
+            record(message).add_broker_headers(&mut visible);
         }
         let default_id = message.map(SourceMessage::default_id);
         let mapped = self
@@ -92,6 +89,25 @@ impl Mapper<'_> {
         let mut all = Vec::new();
         self.add(&mut all, 0, &event, commands)?;
         Ok((event, all))
+    }
+
+    /// Maps a message with the inbox's own decoder. Returns no event if that ignores the message.
+    pub(super) fn decoded(
+        &self,
+        headers: &HeaderMap,
+        message: &SourceMessage,
+    ) -> Result<(Vec<Event>, Mapped), Box<Problem>> {
+        let (record, mut visible) = (record(message), without_credentials(headers));
+        record.add_broker_headers(&mut visible);
+        let (mut event, mut all) = (Event::plain(), Vec::new());
+        let default_id = message.default_id();
+        let mapped = self.inbox.record_commands(&record, &visible, &default_id);
+        let Some((attributes, commands)) = mapped.map_err(|it| self.unmapped(&event, it))? else {
+            return Ok((Vec::new(), all));
+        };
+        event.attributes = attributes;
+        self.add(&mut all, 0, &event, commands)?;
+        Ok((vec![event], all))
     }
 
     fn add(
@@ -148,21 +164,16 @@ impl Mapper<'_> {
     }
 }
 
-/// Adds headers with the message's key, topic, partition and offset, for the inbox's mapping to read. Any such headers
-/// from the producer are replaced or removed.
-fn add_broker_headers(headers: &mut Headers, message: &SourceMessage) {
-    let key = message.key.as_deref().map(String::from_utf8_lossy);
-    for (name, value) in [
-        ("phalanx-key", key.map(String::from)),
-        ("phalanx-topic", Some(message.topic.clone())),
-        ("phalanx-partition", Some(message.partition.to_string())),
-        ("phalanx-offset", Some(message.offset.to_string())),
-    ] {
-        match value {
-            Some(value) => headers.insert(name.to_owned(), value),
-            None => headers.remove(name),
-        };
-    }
+fn record(message: &SourceMessage) -> Record<'_> {
+    let mut record = Record::new(message.key.as_deref(), message.body.as_deref());
+    let headers = message.headers.iter();
+    record.headers = headers.map(|(name, it)| (&**name, it.as_deref())).collect();
+    record.topic = &message.topic;
+    record.partition = message.partition;
+    record.offset = message.offset;
+    let time = Timestamp::from_millisecond(message.time_ms).ok();
+    record.time = time.filter(|_| message.time_ms >= 0);
+    record
 }
 
 /// Returns the headers without those that may hold credentials. The values of a repeated header are joined

@@ -1,5 +1,5 @@
-//! Maps a broker's message to commands as if it were an HTTP request to the inbox, and decides which errors
-//! cause the message to be parked.
+//! Maps a broker's message to commands, with the inbox's own decoder or else as if it were an HTTP request. Also
+//! decides which errors cause the message to be parked.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -29,15 +29,19 @@ pub(super) async fn map(
     mapper: &Mapper<'_>,
     message: &SourceMessage,
 ) -> Result<MappedMessage, Box<Problem>> {
-    let Some(body) = &message.body else {
-        return Ok(MappedMessage::default());
-    };
+    let (inbox, no_body) = (mapper.inbox, Bytes::new());
+    let body = message.body.as_ref().unwrap_or(&no_body);
     if body.len() > app.limits.max_body_bytes {
         let detail = "the message is larger than http.max_body_bytes";
         return Err(Box::new(Problem::new(Code::ContentTooLarge, detail)));
     }
-    let headers = http_headers(&message.headers, mapper.inbox.is_plain);
-    let (events, mut commands) = if mapper.inbox.is_plain {
+    let headers = http_headers(&message.headers, inbox.is_plain || inbox.has_decode);
+    let (events, mut commands) = if inbox.has_decode {
+        mapper.decoded(&headers, message)?
+    } else if message.body.is_none() && (inbox.is_plain || !is_binary_event(&headers)) {
+        // A tombstone.
+        return Ok(MappedMessage::default());
+    } else if inbox.is_plain {
         let (event, commands) = mapper.plain(&headers, body, Some(message))?;
         (vec![event], commands)
     } else {
@@ -45,7 +49,7 @@ pub(super) async fn map(
         let commands = mapper.cloud_events(&events).await?;
         (events, commands)
     };
-    app.inboxes.add_retryable(mapper.inbox.name, &mut commands);
+    app.inboxes.add_retryable(inbox.name, &mut commands);
     Ok(MappedMessage {
         headers,
         events,
@@ -53,12 +57,20 @@ pub(super) async fn map(
     })
 }
 
-/// Converts a message's headers to HTTP headers, and drops those that HTTP does not allow. Kafka's `ce_` headers
-/// hold raw text, so they are renamed to `ce-` and percent-encoded. NATS headers are already in that form.
+/// Whether the headers alone make a CloudEvent. Kafka's producers write one without data with a null value.
+fn is_binary_event(headers: &HeaderMap) -> bool {
+    headers.contains_key("ce-specversion") && cloud_event::is_binary(headers)
+}
+
+/// Converts a message's headers to HTTP headers, and drops those that are not UTF-8 or that HTTP does not allow.
+/// Kafka's `ce_` headers hold raw text, so they are renamed to `ce-` and percent-encoded. NATS headers are already in
+/// that form.
 fn http_headers(headers: &[(String, Option<Bytes>)], is_plain: bool) -> HeaderMap {
     let mut converted = HeaderMap::new();
     for (name, value) in headers {
-        let Some(value) = value else { continue };
+        let Some(value) = value.as_ref().filter(|it| str::from_utf8(it).is_ok()) else {
+            continue;
+        };
         let (name, value) = match name.strip_prefix("ce_") {
             Some(attribute) if !is_plain => (
                 HeaderName::try_from(format!("ce-{attribute}")),

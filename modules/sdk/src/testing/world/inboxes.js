@@ -2,13 +2,14 @@
 
 import { isDeepStrictEqual } from "node:util";
 
-import { receive } from "../../../runtime/inboxes.js";
+import { consume, receive } from "../../../runtime/inboxes.js";
 import { ContractError, isPlain } from "../../../runtime/json.js";
 import { transactionIn } from "../../../runtime/sends.js";
 import { rejected } from "../answer.js";
 import { violation } from "../module.js";
 import { lowerCase } from "./endpoints.js";
 import { ERASED, nameOf } from "./journal.js";
+import { completeRecord, textHeaders } from "./records.js";
 import { CROSS_PARTITION } from "./transactions.js";
 
 /** @typedef {import("../answer.js").Reply} Reply */
@@ -30,6 +31,7 @@ export class Inboxes {
    * @type {Map<string, string>}
    */
   #signed = new Map();
+  #nextOffset = 0;
   #modules;
   #journal;
   #transactions;
@@ -66,7 +68,37 @@ export class Inboxes {
       if (first !== mapped.id) return rejected("conflict", `the same signed body was already received with the id ${first}; see "Equal bodies" in the guide to webhooks`);
       this.#signed.set(signed, first);
     }
+    return this.#apply(name, mapped, event, cause);
+  }
 
+  /**
+   * @param {string} name
+   * @param {import("./records.js").TestRecord} given
+   * @param {Cause} cause
+   * @returns {Reply}
+   */
+  consume(name, given, cause) {
+    const module = this.#modules.owner("inboxes", name);
+    if (!module.described("inboxes", name).hasDecode) throw new ContractError(`the inbox ${name} has no \`decode\`; use \`receive\``);
+    const record = completeRecord(given, this.#nextOffset, cause.now);
+    this.#nextOffset = Math.max(this.#nextOffset, record.offset + 1);
+    const visible = Object.fromEntries(textHeaders(record).filter(([header]) => !CREDENTIALS.test(header)));
+    const defaultId = [record.topic, record.partition, record.offset, given.time, record.value].join("/");
+    const mapped = module.run((runner) => consume(runner, name, record, visible, defaultId));
+    if ("ignored" in mapped) return { events: [] };
+    if ("refusal" in mapped) return { invalid: { pointer: "", detail: mapped.refusal } };
+    for (const sent of mapped.commands) this.#check(name, sent);
+    return this.#apply(name, { id: mapped.id ?? defaultId, commands: mapped.commands }, mapped.attributes, cause);
+  }
+
+  /**
+   * @param {string} name
+   * @param {{id: string | null, commands: InboxSend[]}} mapped
+   * @param {Record<string, any> | undefined} event The attributes, if the commands come from a CloudEvent.
+   * @param {Cause} cause
+   * @returns {Reply}
+   */
+  #apply(name, mapped, event, cause) {
     const time = event?.occurredat ?? event?.time;
     const occurredAt = time === undefined ? null : Date.parse(time);
     /** @type {{target: string, reply: Reply}[]} */

@@ -130,6 +130,14 @@ export class World {
   }
 
   /**
+   * @param {string} inbox
+   * @param {import("./records.js").TestRecord} record
+   */
+  consume(inbox, record) {
+    return this.#request(`the record for the inbox ${inbox}`, { principal: `inbox:${inbox}` }, (cause) => this.#inboxes.consume(inbox, record, cause));
+  }
+
+  /**
    * @param {string} type
    * @param {string} id
    * @param {Sender} sender
