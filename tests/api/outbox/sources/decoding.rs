@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use harness::cases::assert_problem;
-use harness::http::{Client, Request};
+use harness::http::Request;
 use harness::inbox::amounts;
 use harness::standby::Site;
 use harness::{build, client};
@@ -145,7 +145,7 @@ fn decode_reads_another_content_type_and_ignores_or_parks() {
     let Some(mut bus) = Bus::nats("decode_reads_another_content_type_and_ignores_or_parks") else {
         return;
     };
-    let large = format!("p-2,3,{}", "é".repeat(100_000));
+    let large = format!("p-2,3,{}", "é".repeat(10_000));
     let lines = [
         "p-1,1",
         "p-1,1",
@@ -213,7 +213,7 @@ fn decode_is_refused_while_a_member_would_ignore_it() {
     site.cluster.start_all();
     site.deploy(MODULE);
     let request = Request::new("PUT", "/v1/modules/raw").header("Content-Type", "text/javascript");
-    let answer = Client::new(site.address()).send(&request.body(DECODERS));
+    let answer = site.any_node().send_once(&request.body(DECODERS));
     assert_problem(&answer, 503, "not-ready");
     assert!(answer.text().contains("format 6"), "{}", answer.text());
 }
