@@ -33,6 +33,12 @@ async def answer(jetstream, request):
             await jetstream.delete_stream(stream)
         case "truncate":
             await jetstream.purge_stream(stream, seq=request["before"])
+        case "purge":
+            await jetstream.purge_stream(stream, subject=f"{stream}.{request['key']}", keep=request["keep"])
+        case "add_consumer":
+            await jetstream.add_consumer(stream, durable_name="other")
+        case "delete_consumer":
+            await jetstream.delete_consumer(stream, "other")
         case "remove":
             await jetstream.delete_msg(stream, request["offset"])
         case "send":

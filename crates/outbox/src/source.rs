@@ -7,6 +7,7 @@ mod calls;
 mod inbox;
 mod progress;
 mod reader;
+mod seek;
 mod status;
 mod worker;
 
@@ -34,6 +35,7 @@ pub use self::calls::{Action as SourceAction, SourceError, SourceRefusal};
 use self::calls::{Reply, Request, not_ready};
 pub use self::inbox::{MessageOutcome, SourceInbox, SourceMessage};
 use self::reader::Reader;
+pub use self::seek::{InvalidSeekTarget, SeekError, SeekRefusal, SeekTarget, SourceMove};
 pub use self::status::{SourcePartition, SourceState, SourceStatus};
 use self::worker::{Source, Worker, WorkerDeps};
 use crate::LOAD_TIMEOUT;
@@ -147,6 +149,22 @@ impl Sources {
             reply,
         })
         .await
+    }
+
+    /// Moves a paused source, and returns what that did to each partition that `to` covers.
+    ///
+    /// # Errors
+    /// If the source is not paused, its topic lacks the target, or a member runs a release without seeks.
+    pub async fn seek(&self, name: &str, to: SeekTarget) -> Result<Vec<SourceMove>, SeekError> {
+        self.deps
+            .context
+            .router
+            .require_format(6, "a seek of a source")
+            .await?;
+        let name = name.to_owned();
+        Ok(self
+            .ask(|reply| Request::Seek { name, to, reply })
+            .await??)
     }
 
     async fn ask<T: DeserializeOwned>(
@@ -289,14 +307,19 @@ impl Sources {
     }
 
     pub(crate) fn measure(&self) {
-        let statuses = self
-            .running()
-            .map(|it| self.statuses(&it))
+        let running = self.running();
+        let statuses = running
+            .as_ref()
+            .map(|it| self.statuses(it))
             .unwrap_or_default();
+        let router = &self.deps.context.router;
+        let leader = router.known_leader(REGISTRY_SHARD);
+        let is_reported =
+            running.is_some() || leader.is_some_and(|it| router.reached_peers().contains(&it));
         let mut measured = self.measured.lock();
         measured.extend(statuses.keys().cloned());
         for name in measured.iter() {
-            status::set_gauges(name, statuses.get(name));
+            status::set_gauges(name, statuses.get(name), is_reported);
         }
     }
 
@@ -345,6 +368,20 @@ impl Sources {
                     Ok(()) => reply.with(Ok(())),
                     Err(SourceError::Refused(refusal)) => reply.with(Err(refusal)),
                     Err(SourceError::Failed(failure)) => Err(failure),
+                }
+            }
+            Request::Seek { name, to, reply } => {
+                term.require_serving()?;
+                let Some(worker) = self.workers_in(&term).await?.remove(&name) else {
+                    return reply.with(Err(SourceRefusal::UnknownSource));
+                };
+                match Box::pin(worker.seek(&to)).await {
+                    Ok(moves) => reply.with(Ok(Ok(moves))),
+                    Err(SeekError::Refused(refusal)) => reply.with(Ok(Err(refusal))),
+                    Err(SeekError::Source(SourceError::Refused(refusal))) => {
+                        reply.with(Err(refusal))
+                    }
+                    Err(SeekError::Source(SourceError::Failed(failure))) => Err(failure),
                 }
             }
         }

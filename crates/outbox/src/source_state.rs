@@ -10,6 +10,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use jiff::Timestamp;
 use phalanx_actors::names::ShardId;
@@ -34,6 +35,8 @@ pub(crate) const MAX_PARKED: usize = 1000;
 /// The most offsets of waiting messages that are stored for one source. It is limited because the whole
 /// outbox store must fit into one log record.
 const MAX_STORED_WAITING: usize = 16_000;
+/// How many of the ranges that seeks have skipped are remembered.
+const MAX_SKIPPED_RANGES: usize = 1000;
 /// The slot of the checkpoint at which reading started. No later checkpoint replaces it.
 const START_SLOT: &str = "start";
 const LAST_SLOT: u32 = 15;
@@ -62,6 +65,10 @@ pub(crate) struct Header {
     /// parked while an earlier one awaited a retry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) last_read: BTreeMap<u32, Fingerprint>,
+    /// The partitions and offsets that seeks have skipped, oldest first. They stay skipped if a restore
+    /// falls back to an earlier checkpoint.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) skipped: Vec<(u32, Range<u64>)>,
 }
 
 /// Distinguishes a message from another one that gets the same offset after the broker has lost the end of its log.
@@ -214,7 +221,35 @@ impl StoredSource {
         self.current.offsets.get(&partition).copied().unwrap_or(0)
     }
 
-    pub(crate) fn advance(&mut self, partition: u32, offset: u64) {
+    /// The end of the skipped range that holds `offset`.
+    pub(crate) fn skipped_until(&self, partition: u32, offset: u64) -> Option<u64> {
+        let mut ranges = self.header.skipped.iter();
+        let found = ranges.find(|it| it.0 == partition && it.1.contains(&offset));
+        found.map(|it| it.1.end)
+    }
+
+    /// Moves a partition's offset either way. Parked messages and `last_read` stay, since the log is the same.
+    pub(crate) fn seek(&mut self, partition: u32, offset: u64) {
+        let (from, skipped) = (self.offset(partition), &mut self.header.skipped);
+        for (_, range) in skipped.iter_mut().filter(|it| it.0 == partition) {
+            range.end = range.end.min(offset);
+        }
+        skipped.push((partition, from..offset));
+        skipped.retain(|it| !it.1.is_empty());
+        skipped.drain(..skipped.len().saturating_sub(MAX_SKIPPED_RANGES));
+        // No checkpoint may stay ahead, or falling back to it would pass messages that are to be read again.
+        for checkpoint in self.history.values_mut().chain([&mut self.current]) {
+            if let Some(stored) = checkpoint.offsets.get_mut(&partition) {
+                *stored = offset.min(*stored);
+            }
+        }
+        self.advance(partition, offset);
+    }
+
+    pub(crate) fn advance(&mut self, partition: u32, mut offset: u64) {
+        while let Some(end) = self.skipped_until(partition, offset) {
+            offset = end;
+        }
         if offset > self.offset(partition) {
             self.current.offsets.insert(partition, offset);
             self.waiting
@@ -337,6 +372,9 @@ impl StoredSource {
             !is_applied && is_passed
         });
         self.start_at(offsets);
+        for (partition, _) in self.header.skipped.clone() {
+            self.advance(partition, self.offset(partition));
+        }
     }
 }
 

@@ -16,7 +16,8 @@ const SOURCE_FIELDS: &[&str] = &[
     "name", "kind", "topic", "inbox", "state", "node", "lag", "parked", "reason",
 ];
 const PARTITION_FIELDS: &[&str] = &["partition", "offset", "end", "lag", "state", "reason"];
-/// How long a retry or a skip waits for a node that is not ready, for example just after a deployment.
+const MOVE_FIELDS: &[&str] = &["partition", "from", "to", "skipped", "repeated"];
+/// How long a retry, a skip or a seek waits for a node that is not ready, for example just after a deployment.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -53,6 +54,13 @@ enum Command {
         /// Skip the messages that the broker no longer has, and continue at its oldest remaining offset
         #[arg(long)]
         accept_gap: bool,
+    },
+    /// Move a paused source to other offsets, and print what it will skip or repeat
+    Seek {
+        /// Name of the source
+        name: String,
+        /// `start`, `end`, an offset, offsets by partition such as 0:17,3:908, or a time such as 2027-01-04T12:00:00Z
+        to: String,
     },
     /// List the parked messages and their reasons
     Parked {
@@ -96,6 +104,11 @@ impl Arguments {
                 let response = self.post(&[name, "resume"], query);
                 (self.checked(response)?, render_source)
             }
+            Some(Command::Seek { name, to }) => {
+                let response =
+                    self.post_when_ready(&[name, "seek"], &json!({"to": to}).to_string());
+                (self.checked(response)?, render_moves)
+            }
             Some(Command::Retry(messages)) => return self.resolve(messages, "retry", "handled"),
             Some(Command::Skip(messages)) => return self.resolve(messages, "skip", "skipped"),
         };
@@ -109,7 +122,7 @@ impl Arguments {
         action: &str,
         outcome: &str,
     ) -> Result<ExitCode, ExitCode> {
-        let attempt = |id: &str| self.post_when_ready(&[name, "parked", id, action]);
+        let attempt = |id: &str| self.post_when_ready(&[name, "parked", id, action], "");
         if let (Some(id), false) = (&selection.id, selection.all) {
             let answer = self.checked(attempt(id))?;
             let text = format!("{outcome} the message {}\n", output::printable(id));
@@ -157,10 +170,15 @@ impl Arguments {
         client::post(&self.node.url, &target, "", REQUEST_TIMEOUT)
     }
 
-    fn post_when_ready(&self, segments: &[&str]) -> Result<Vec<u8>, RequestError> {
+    fn post_when_ready(&self, segments: &[&str], body: &str) -> Result<Vec<u8>, RequestError> {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            let response = self.post(segments, "");
+            let response = client::post(
+                &self.node.url,
+                &path("sources", segments),
+                body,
+                REQUEST_TIMEOUT,
+            );
             let problem = response.as_ref().err().and_then(refusal::problem);
             if problem.is_none_or(|it| it["code"] != "not-ready") || Instant::now() >= deadline {
                 return response;
@@ -195,6 +213,17 @@ fn render_source(source: &Value) -> String {
     let partitions = items(&source["partitions"]);
     let partitions = tabulate(partitions, PARTITION_FIELDS, "no partitions are known\n");
     format!("{summary}\n{partitions}")
+}
+
+fn render_moves(answer: &Value) -> String {
+    let moves = items(&answer["partitions"]);
+    let total = |field: &str| -> u64 { moves.iter().filter_map(|it| it[field].as_u64()).sum() };
+    format!(
+        "{}\noffsets to skip: {}, to repeat: {}; the source stays paused until you resume it\n",
+        tabulate(moves, MOVE_FIELDS, ""),
+        total("skipped"),
+        total("repeated")
+    )
 }
 
 fn items(list: &Value) -> &[Value] {

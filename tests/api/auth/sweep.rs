@@ -124,7 +124,7 @@ fn plant(address: SocketAddr) -> Vec<Value> {
         "activateModule version": 2, "refold": false,
         "publication": "fillings", "readPublicEventSchema event_type": "filled", "event_type": "Filled",
         "subscription": "mail", "ack_token": pulled.json()["ack_token"], "seekSubscription to": "start",
-        "schedule_id": schedule["schedule_id"], "source": "bank", "shard": 0, "name": "point", "standby": "other",
+        "schedule_id": schedule["schedule_id"], "source": "bank", "seekSource to": "start", "shard": 0, "name": "point", "standby": "other",
         "retryEffect effect": effects[0]["id"], "rejectEffect effect": effects[1]["id"],
         "discardEffect effect": effects[2]["id"], "letter": unprojected.unwrap()["id"],
         "retryParkedAggregate letter": unpublished[0]["id"], "skipParkedMessage letter": unpublished[1]["id"],

@@ -1,5 +1,7 @@
 //! Real brokers on loopback: Debian's `nats-server`, and Kafka from Maven Central.
 
+pub(super) mod proxy;
+
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -353,7 +355,7 @@ fn class_path(test: &str) -> Option<String> {
     Some(format!("{}/jars/*", jars.display()))
 }
 
-/// Formats a broker's storage, and starts it.
+/// Formats a broker's storage, and starts it. A line `cluster.id` in `properties` replaces the usual id.
 fn broker(
     class_path: &str,
     directory: TempDir,
@@ -365,7 +367,10 @@ fn broker(
     fs::write(&file, properties).unwrap();
     let mut format = java(class_path);
     format.args(["kafka.tools.StorageTool", "format"]);
-    format.args(["-t", "cGhhbGFueC10ZXN0cy0xMg", "-c"]);
+    let id = properties
+        .lines()
+        .find_map(|it| it.strip_prefix("cluster.id="));
+    format.args(["-t", id.unwrap_or("cGhhbGFueC10ZXN0cy0xMg"), "-c"]);
     tools::run(format.arg(&file).args(format_arguments));
     let mut command = java(class_path);
     command.arg("kafka.Kafka").arg(file);

@@ -3,12 +3,14 @@
 pub(crate) mod bus;
 mod decoding;
 mod failover;
+mod faults;
 mod kafka;
 mod nats;
 mod operating;
 mod parking;
 mod restored;
 mod scenarios;
+mod seeking;
 mod vocabulary;
 
 use std::ops::RangeInclusive;

@@ -20,6 +20,15 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.acl.AccessControlEntry;
+import org.apache.kafka.common.acl.AclBinding;
+import org.apache.kafka.common.acl.AclOperation;
+import org.apache.kafka.common.acl.AclPermissionType;
+import org.apache.kafka.common.quota.ClientQuotaAlteration;
+import org.apache.kafka.common.quota.ClientQuotaEntity;
+import org.apache.kafka.common.resource.PatternType;
+import org.apache.kafka.common.resource.ResourcePattern;
+import org.apache.kafka.common.resource.ResourceType;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
@@ -84,12 +93,25 @@ public class Produce {
             case "create" -> {
                 var config = new HashMap<String, String>();
                 request.path("config").properties().forEach(it -> config.put(it.getKey(), it.getValue().asText()));
-                admin.createTopics(List.of(new NewTopic(topic, partitions, (short) 1).configs(config))).all().get();
+                var replicas = new HashMap<Integer, List<Integer>>();
+                request.path("brokers").forEach(it -> replicas.put(replicas.size(), List.of(it.asInt())));
+                var created = replicas.isEmpty() ? new NewTopic(topic, partitions, (short) 1) : new NewTopic(topic, replicas);
+                admin.createTopics(List.of(created.configs(config))).all().get();
                 awaitExists(admin, topic, true);
             }
             case "delete" -> {
                 admin.deleteTopics(List.of(topic)).all().get();
                 awaitExists(admin, topic, false);
+            }
+            case "deny" -> {
+                var entry = new AccessControlEntry("User:*", "*", AclOperation.ALL, AclPermissionType.DENY);
+                var pattern = new ResourcePattern(ResourceType.TOPIC, topic, PatternType.LITERAL);
+                admin.createAcls(List.of(new AclBinding(pattern, entry))).all().get();
+            }
+            case "quota" -> {
+                var client = new ClientQuotaEntity(Map.of(ClientQuotaEntity.CLIENT_ID, "phalanx"));
+                var limit = new ClientQuotaAlteration.Op("consumer_byte_rate", request.get("bytes").asDouble());
+                admin.alterClientQuotas(List.of(new ClientQuotaAlteration(client, List.of(limit)))).all().get();
             }
             case "grow" -> admin.createPartitions(Map.of(topic, NewPartitions.increaseTo(partitions))).all().get();
             case "truncate" -> {

@@ -231,7 +231,8 @@ codes! {
     SourceConflict "source-conflict" CONFLICT false NotApplied
         "The source cannot continue as requested"
         "The source is stopped, for example because the broker no longer has the next offset to read. Or the \
-         retry of a parked message failed, or the broker no longer has that message. `detail` says which."
+         retry of a parked message failed, or the broker no longer has that message. Or a seek found the source \
+         not paused, or its target missing. `detail` says which."
         "If the broker has dropped unread messages, resume with `accept_gap=true`. If messages are parked, fix \
          the cause and retry them, or skip them.";
     StaleAckToken "stale-ack-token" CONFLICT false NotApplied

@@ -27,6 +27,9 @@ impl<T> Connection<T> {
 
     /// Returns the open connection if `is_usable` accepts it, or a very recent failure to connect. Otherwise
     /// runs `connect` and caches its result.
+    ///
+    /// `connect` must have its own timeout, and the caller must not put one around this call. A cancelled attempt
+    /// leaves no result, so each waiter would start another with the little time that it has left, and none would end.
     pub(crate) async fn get(
         &self,
         is_usable: impl Fn(&T) -> bool,

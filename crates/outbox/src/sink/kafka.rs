@@ -154,7 +154,7 @@ impl Kafka {
             {
                 return Ok((broker, produced));
             }
-            let broker = Broker::connect(address, &self.settings).await?;
+            let broker = self.discovery.connect(address, &self.settings).await?;
             let produced = broker.produce(&self.settings, batches).await?;
             Ok::<_, BrokerError>((broker, produced))
         };
@@ -192,7 +192,7 @@ impl Sink for Kafka {
     fn deliver<'a>(&'a self, runs: &'a [Run]) -> BoxFuture<'a, Vec<Delivery>> {
         Box::pin(async move {
             let metadata = Box::pin(self.metadata.get(Metadata::is_usable, self.read_metadata()));
-            let metadata = match within(self.settings.timeout(), metadata).await {
+            let metadata = match metadata.await {
                 Ok(metadata) => metadata,
                 Err(error) => return vec![Delivery::of(0, Err(error)); runs.len()],
             };

@@ -45,7 +45,8 @@ impl Nats {
     async fn publish(&self, message: &Message) -> Result<(), DeliveryError> {
         let connected = self.client.connected().await?;
         let stored = Box::pin(self.store(&connected.jetstream, message));
-        connected.while_up(stored).await?.map_err(classify)
+        let stored = within(self.settings.timeout(), connected.while_up(stored));
+        stored.await?.map_err(classify)
     }
 
     async fn store(
@@ -77,7 +78,7 @@ impl Sink for Nats {
     fn deliver<'a>(&'a self, runs: &'a [Run]) -> BoxFuture<'a, Vec<Delivery>> {
         let mut sends = Vec::new();
         for message in runs.iter().filter_map(|run| run.first()) {
-            let sent = within(self.settings.timeout(), self.publish(message));
+            let sent = self.publish(message);
             sends.push(async move { Delivery::of(1, sent.await) });
         }
         Box::pin(join_all(sends))

@@ -4,6 +4,7 @@ use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_cluster::routing::calls::{self, Json, ServiceCall};
 use serde::{Deserialize, Serialize};
 
+use super::seek::{SeekRefusal, SeekTarget, SourceMove};
 use super::status::SourceStatus;
 use crate::source_state::ParkedMessage;
 
@@ -29,6 +30,13 @@ pub(super) enum Request {
         action: Action,
         #[serde(skip)]
         reply: Reply<()>,
+    },
+    /// Requires protocol 11.
+    Seek {
+        name: String,
+        to: SeekTarget,
+        #[serde(skip)]
+        reply: Reply<Result<Vec<SourceMove>, SeekRefusal>>,
     },
 }
 

@@ -1,7 +1,7 @@
 //! Tracks a source's offsets and problems, and decides what to read and what to park. It does no I/O.
 //!
 //! Invariant: an offset moves past a message only once it is handled, ignored or parked, unless an operator accepts
-//! the loss of messages with `accept_gap`.
+//! the loss of messages with `accept_gap`, or seeks.
 
 #[cfg(test)]
 mod tests;
@@ -14,8 +14,10 @@ use metrics::Counter;
 use phalanx_base::settings::{SourceSettings, SourceStart};
 use tokio::time::Instant;
 
+use super::calls::not_ready;
 use super::inbox::{MessageOutcome, SourceMessage};
 use super::reader::{Fetched, ReadError, Topic};
+use super::seek::{SeekError, SeekRefusal};
 use super::status::{Blocker, SourcePartition, SourceState, SourceStatus, message_counter};
 use crate::source_state::{Fingerprint, MAX_PARKED, StoredSource};
 
@@ -35,6 +37,10 @@ pub(super) struct Partition {
     /// A fetch has found that the broker dropped the messages before this offset.
     dropped_before: u64,
     pub(super) blocker: Option<Blocker>,
+    /// Why the broker could not describe the partition. It is not read, and its end is unknown.
+    pub(super) unavailable: Option<String>,
+    /// The partition was unavailable when the source started, so its first offset is still unknown.
+    awaits_start: bool,
     /// The offsets of messages that are already handled, ignored or parked, but lie beyond the partition's
     /// stored offset.
     finished: BTreeSet<u64>,
@@ -68,6 +74,8 @@ pub(super) struct Progress {
     pub(super) described_at: Option<Instant>,
     /// How the broker's topic differs from the one that the offsets belong to.
     mismatch: Option<String>,
+    /// See [`Topic::degraded`].
+    degraded: Option<String>,
     pub(super) handled: Counter,
     pub(super) ignored: Counter,
     parked: Counter,
@@ -85,6 +93,7 @@ impl Progress {
             problem: None,
             described_at: None,
             mismatch: None,
+            degraded: None,
             handled: message_counter(name, "handled"),
             ignored: message_counter(name, "ignored"),
             parked: message_counter(name, "parked"),
@@ -141,7 +150,15 @@ impl Progress {
 
     /// Applies the broker's description of the topic. The first description decides where the source starts.
     pub(super) fn observe(&mut self, topic: &Topic) {
+        self.degraded.clone_from(&topic.degraded);
         if self.stored.header.topic.is_none() {
+            // An end that is learnt later would skip the messages that have arrived in between.
+            if self.settings.start == SourceStart::Latest
+                && let Some(reason) = topic.unavailable.values().next()
+            {
+                self.degraded = Some(reason.clone());
+                return;
+            }
             self.start(topic, self.settings.start);
         }
         let name = self.topic_name();
@@ -151,7 +168,8 @@ impl Progress {
             // `recreated` is cleared only if the broker reports the original topic id again, for example after a wrong
             // broker address was corrected.
             header.recreated = identities.map_or(header.recreated, |(old, new)| old != new)
-                || topic.partitions.len() < self.stored.current.offsets.len();
+                || topic.partitions.len() + topic.unavailable.len()
+                    < self.stored.current.offsets.len();
         }
         self.mismatch = match &header.topic {
             Some(old) if *old != name => Some(format!(
@@ -168,9 +186,19 @@ impl Progress {
         // If the broker reports no topic id, this forgets the stored one. After such a report, the same NATS
         // stream may come back with a different id, and must not be mistaken for a recreated stream.
         self.stored.header.identity.clone_from(&topic.identity);
+        for (&partition, reason) in &topic.unavailable {
+            let state = self.partitions.entry(partition).or_default();
+            state.unavailable = Some(reason.clone());
+            // The error of the last fetch is older.
+            state.blocker.take_if(|it| it.0 == SourceState::Failing);
+        }
         for bounds in &topic.partitions {
             let state = self.partitions.entry(bounds.partition).or_default();
             (state.end, state.high_watermark) = (bounds.end, bounds.high_watermark);
+            state.unavailable = None;
+            if std::mem::take(&mut state.awaits_start) {
+                self.stored.advance(bounds.partition, bounds.first);
+            }
             // A paused source does not fetch, so it would otherwise notice dropped messages only after it is resumed.
             let (partition, first) = (bounds.partition, bounds.first);
             if self.stored.header.paused.is_some() && self.stored.offset(partition) < first {
@@ -192,7 +220,32 @@ impl Progress {
         self.stored.header.recreated = false;
         self.stored.header.truncated = None;
         self.stored.header.last_read.clear();
+        self.stored.header.skipped.clear();
         self.partitions.clear();
+        for &partition in topic.unavailable.keys() {
+            self.partitions.entry(partition).or_default().awaits_start = true;
+        }
+    }
+
+    pub(super) fn check_seekable(&self) -> Result<(), SeekError> {
+        if self.stored.header.paused.is_none() {
+            Err(SeekRefusal::NotPaused.into())
+        } else if let Some(reason) = self.replaced() {
+            Err(SeekRefusal::Replaced(reason).into())
+        } else if self.stored.header.topic.is_none() {
+            Err(not_ready("the source has not found its first offsets yet").into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Moves a partition to `offset`. No batch may be in flight.
+    pub(super) fn seek(&mut self, partition: u32, offset: u64) {
+        self.stored.seek(partition, offset);
+        let state = self.partitions.entry(partition).or_default();
+        (state.blocker, state.dropped_before) = (None, 0);
+        state.finished.clear();
+        state.rejected_at.clear();
     }
 
     /// Starts again at the beginning of a replaced topic. No batch may be in flight.
@@ -263,6 +316,7 @@ impl Progress {
                 self.stored.header.truncated = Some(format!("in partition {partition}, {error}"));
                 None
             }
+            ReadError::Throttled(_) => Some((SourceState::Waiting, error.to_string())),
             ReadError::Unavailable(reason) => Some((SourceState::Failing, reason)),
         };
         self.set_blocker(partition, blocker);
@@ -319,9 +373,12 @@ impl Progress {
                 *highest = last;
             }
         }
-        let (offset, entries) = (self.stored.offset(partition), &self.stored.entries);
+        let (offset, stored) = (self.stored.offset(partition), &self.stored);
         let is_finished = |at: u64| {
-            at < offset || state.finished.contains(&at) || entries.contains_key(&(partition, at))
+            at < offset
+                || state.finished.contains(&at)
+                || stored.entries.contains_key(&(partition, at))
+                || stored.skipped_until(partition, at).is_some()
         };
         let topic = self.settings.topic_or_stream();
         let rest = fetched
@@ -402,11 +459,23 @@ impl Progress {
         if let Some((state, reason)) = common.clone() {
             status.report(state, reason);
         }
-        let knows_ends = self.is_described() && self.replaced().is_none();
+        if let Some(reason) = self.degraded.clone() {
+            status.report(SourceState::Failing, reason);
+        }
+        let knows_ends =
+            self.is_described() && self.replaced().is_none() && self.stored.header.topic.is_some();
         for (&partition, progress) in &self.partitions {
             let offset = self.stored.offset(partition);
-            let end = knows_ends.then_some(progress.end.max(progress.high_watermark).max(offset));
-            let own = progress.blocker.clone();
+            let end = progress.end.max(progress.high_watermark).max(offset);
+            let end = (knows_ends && progress.unavailable.is_none()).then_some(end);
+            let failure = progress
+                .unavailable
+                .clone()
+                .or_else(|| self.degraded.clone());
+            let own = progress
+                .blocker
+                .clone()
+                .max(failure.map(|it| (SourceState::Failing, it)));
             let own = own.or_else(|| progress.open_transaction(partition, offset));
             let (state, reason) = common.clone().max(own).unzip();
             let state = state.unwrap_or(SourceState::Running);
@@ -422,8 +491,8 @@ impl Progress {
                 has_gap: state == SourceState::Stopped && is_missing,
             });
         }
-        let lag: u64 = status.partitions.iter().filter_map(|it| it.lag).sum();
-        status.lag = knows_ends.then_some(lag);
+        let lag: Option<u64> = status.partitions.iter().map(|it| it.lag).sum();
+        status.lag = lag.filter(|_| knows_ends);
         status.parked = self.stored.parked().count() as u64;
         status
     }

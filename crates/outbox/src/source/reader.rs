@@ -12,10 +12,12 @@ mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
 #[cfg(any(feature = "kafka", feature = "nats"))]
@@ -43,8 +45,12 @@ type Identity = Option<String>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Topic {
     pub(crate) identity: Identity,
-    /// All partitions, in ascending order. A stream has only partition 0.
+    /// The partitions that can be read, in ascending order. A stream has only partition 0.
     pub(crate) partitions: Vec<Bounds>,
+    /// The other partitions, each with the reason.
+    pub(crate) unavailable: BTreeMap<u32, String>,
+    /// Why the topic can be read only slowly, by a fallback.
+    pub(crate) degraded: Option<String>,
 }
 
 /// The range of offsets that can be read in a partition. In a JetStream stream, offsets are sequence
@@ -123,6 +129,9 @@ pub(crate) enum ReadError {
         "the message that was read at offset {offset} has been lost or replaced, so the topic was truncated, restored or created again"
     )]
     Diverged { offset: u64 },
+    /// The next attempt should wait for so long.
+    #[error("the broker is throttling this client for exceeding a quota")]
+    Throttled(Duration),
     /// A later attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
@@ -146,6 +155,8 @@ trait Backend: Debug + Send + Sync {
     ) -> BoxFuture<'_, Result<(Fetched, Identity), ReadError>>;
 
     fn verify(&self, partition: u32, read: Fingerprint) -> BoxFuture<'_, Result<(), ReadError>>;
+
+    fn offset_at(&self, bounds: Bounds, time_ms: i64) -> BoxFuture<'_, Result<u64, ReadError>>;
 }
 
 /// The client of one source. It connects on first use, and again after a failure. Its calls may run concurrently, are
@@ -195,6 +206,17 @@ impl Reader {
         let first = self.backend.verify(partition, read);
         retry_once(first, self.backend.verify(partition, read)).await
     }
+
+    /// The offset from which to read the first message at or after `time`, or the end if there is none.
+    pub(crate) async fn offset_at(
+        &self,
+        bounds: Bounds,
+        time: Timestamp,
+    ) -> Result<u64, ReadError> {
+        // Kafka gives negative times other meanings.
+        let find = || self.backend.offset_at(bounds, time.as_millisecond().max(0));
+        retry_once(find(), find()).await
+    }
 }
 
 /// Runs `second` if `first` fails quickly. This hides routine failures, such as a closed idle connection or a new
@@ -205,8 +227,11 @@ async fn retry_once<T>(
 ) -> Result<T, ReadError> {
     let started = Instant::now();
     let result = first.await;
-    if matches!(result, Ok(_) | Err(ReadError::Dropped { .. })) || started.elapsed() > RETRY_WITHIN
-    {
+    let is_final = matches!(
+        result,
+        Ok(_) | Err(ReadError::Dropped { .. } | ReadError::Throttled(_))
+    );
+    if is_final || started.elapsed() > RETRY_WITHIN {
         return result;
     }
     tokio::time::sleep(RETRY_PAUSE).await;

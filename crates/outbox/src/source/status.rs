@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Messages that a source has finished with: `handled`, `ignored` or `parked`. Those that are read again after a crash
 /// count again. Labels: `source`, `outcome`.
 const MESSAGES: &str = "phalanx_source_messages_total";
-/// How many offsets the source is behind the broker, or NaN if that is unknown. Only the node that reads the source
-/// reports its gauges, and the others report 0. Labels: `source`.
+/// How many offsets the source is behind the broker, or NaN if that is unknown. The leader of shard 0 reports a
+/// source's gauges, and its followers report 0. They are NaN on a node that reaches no leader, and on a leader that does
+/// not read the source. Labels: `source`.
 const LAG: &str = "phalanx_source_lag_messages";
 /// Parked messages; alert above 0. Labels: `source`.
 const PARKED: &str = "phalanx_source_parked";
@@ -107,21 +108,28 @@ pub(super) fn message_counter(source: &str, outcome: &'static str) -> Counter {
     counter!(MESSAGES, "source" => source.to_owned(), "outcome" => outcome)
 }
 
-/// Sets a source's gauges. Without a status, it resets them.
-pub(super) fn set_gauges(source: &str, status: Option<&SourceStatus>) {
+/// Sets a source's gauges, with NaN for what is unknown. Without a status they are 0 if `is_reported`, which means that
+/// the leader answers for the source, so that a sum over the nodes is the leader's value.
+pub(super) fn set_gauges(source: &str, status: Option<&SourceStatus>, is_reported: bool) {
     describe_gauge!(LAG, "How many offsets the source is behind the broker");
     describe_gauge!(PARKED, "Messages that are parked");
     describe_gauge!(FAILING, "Whether the source is failing or stopped");
     describe_gauge!(PAUSED, "Whether the source is paused");
-    let lag = status.map_or(Some(0), |it| it.lag);
-    let state = status.map_or(SourceState::Running, |it| it.state);
-    let is_failing = matches!(state, SourceState::Failing | SourceState::Stopped);
-    for (name, value) in [
-        (LAG, lag.map_or(f64::NAN, |it| it as f64)),
-        (PARKED, status.map_or(0, |it| it.parked) as f64),
-        (FAILING, f64::from(u8::from(is_failing))),
-        (PAUSED, f64::from(u8::from(state == SourceState::Paused))),
-    ] {
-        gauge!(name, "source" => source.to_owned()).set(value);
+    let values: [Option<u64>; 4] = match status {
+        None => [is_reported.then_some(0); 4],
+        Some(status) => {
+            let is_failing = matches!(status.state, SourceState::Failing | SourceState::Stopped);
+            // A leader without the source's settings has not loaded its state.
+            let is_loaded = status.node.is_some();
+            [
+                status.lag,
+                is_loaded.then_some(status.parked),
+                Some(is_failing.into()),
+                is_loaded.then_some((status.state == SourceState::Paused).into()),
+            ]
+        }
+    };
+    for (name, value) in [LAG, PARKED, FAILING, PAUSED].into_iter().zip(values) {
+        gauge!(name, "source" => source.to_owned()).set(value.map_or(f64::NAN, |it| it as f64));
     }
 }

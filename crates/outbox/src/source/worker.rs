@@ -17,6 +17,7 @@ use super::calls::{Action, SourceError, SourceRefusal, not_ready};
 use super::inbox::{MessageOutcome, SourceInbox, SourceMessage};
 use super::progress::Progress;
 use super::reader::{Fetched, ReadError, Reader, Topic};
+use super::seek::{SeekError, SeekTarget, SourceMove};
 use super::status::SourceState;
 use crate::context::{CALL_TIMEOUT, Context};
 use crate::source_state::{ShardPositions, StoredSource};
@@ -29,6 +30,10 @@ const CONCURRENT_PARTITIONS: u32 = 16;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), REFRESH_INTERVAL);
 /// How long a pause waits for the batches in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The bounds of the pause before a throttled request is repeated.
+const MIN_THROTTLE_PAUSE: Duration = Duration::from_millis(100);
+const MAX_THROTTLE_PAUSE: Duration = Duration::from_secs(5);
+const MAX_THROTTLED_ATTEMPTS: usize = 30;
 const NO_OFFSETS: &str = "this source had no stored offsets, and the cluster's data comes from an import, a restore, \
     a recovery or a standby, so reading may apply messages twice; resume the source to read from the position that \
     its `start` setting selected";
@@ -217,7 +222,7 @@ impl Worker {
         // With more partitions than permits, do not long-poll idle ones: each would hold a permit while it waits.
         let may_poll = progress.partitions.len() <= CONCURRENT_PARTITIONS as usize;
         let is_due = may_poll || state.end != offset || state.blocker.is_some();
-        (is_due && progress.blocker().is_none()).then_some(offset)
+        (is_due && state.unavailable.is_none() && progress.blocker().is_none()).then_some(offset)
     }
 
     /// Fetches from a partition and applies the messages. Returns whether all of them were handled, ignored or
@@ -239,14 +244,41 @@ impl Worker {
     /// Fetches messages, and checks that they continue the log that was read so far. The check comes second, so that
     /// it also notices a truncation during the fetch.
     async fn fetch(&self, partition: u32, offset: u64) -> Result<Fetched, ReadError> {
-        let fetched = self.source.reader.fetch(partition, offset).await?;
+        let reader = &self.source.reader;
+        let fetched = self
+            .despite_quota(partition, || reader.fetch(partition, offset))
+            .await?;
         let is_idle = fetched.next == offset;
         let read = self.progress.lock().message_to_verify(partition, is_idle);
         if let Some(read) = read {
-            self.source.reader.verify(partition, read).await?;
+            self.despite_quota(partition, || reader.verify(partition, read))
+                .await?;
             self.progress.lock().record_verified(partition);
         }
         Ok(fetched)
+    }
+
+    /// Repeats a request while the broker throttles it. Starting over instead might never end, because a fetch can use
+    /// up the quota that its verification needs.
+    async fn despite_quota<T, F>(
+        &self,
+        partition: u32,
+        request: impl Fn() -> F,
+    ) -> Result<T, ReadError>
+    where
+        F: Future<Output = Result<T, ReadError>>,
+    {
+        for _ in 1..MAX_THROTTLED_ATTEMPTS {
+            let time = match request().await {
+                Err(ReadError::Throttled(time)) if self.progress.lock().blocker().is_none() => time,
+                result => return result,
+            };
+            self.progress
+                .lock()
+                .record_read_error(partition, ReadError::Throttled(time));
+            sleep(time.clamp(MIN_THROTTLE_PAUSE, MAX_THROTTLE_PAUSE)).await;
+        }
+        request().await
     }
 
     async fn apply_fetched(&self, partition: u32, fetched: &Fetched, must_save: &mut bool) -> bool {
@@ -325,10 +357,62 @@ impl Worker {
                 self.progress.lock().stored.skip(partition, offset);
             }
         }
+        Ok(self.commit().await?)
+    }
+
+    /// Stores an operator's change, and lets the partitions' tasks see it.
+    async fn commit(&self) -> Result<(), Failure> {
         self.refreshed.send_modify(|_| {});
         // If this write fails, the outcome is unknown, because the next periodic save may still store the change.
         let saved = self.save().await;
-        saved.map_err(|it| Failure::new(FailureKind::OutcomeUnknown, it.detail).into())
+        saved.map_err(|it| Failure::new(FailureKind::OutcomeUnknown, it.detail))
+    }
+
+    /// Moves all of the target's partitions, or none.
+    pub(super) async fn seek(&self, target: &SeekTarget) -> Result<Vec<SourceMove>, SeekError> {
+        self.deps
+            .context
+            .router
+            .require_format(6, "a seek of a source")
+            .await?;
+        self.require_rewound()?;
+        let topic = self.describe().await?;
+        self.progress.lock().check_seekable()?;
+        let offsets = target.resolve(&self.source.reader, &topic).await?;
+        let drained = timeout(
+            DRAIN_TIMEOUT,
+            self.permits.acquire_many(CONCURRENT_PARTITIONS),
+        )
+        .await;
+        let _drained = drained.map_err(|_| not_ready("the source is still finishing a batch"))?;
+        let mut moves = Vec::new();
+        {
+            let mut progress = self.progress.lock();
+            progress.check_seekable()?;
+            for (partition, to) in offsets {
+                let from = progress.stored.offset(partition);
+                phalanx_base::warn!(
+                    source = self.source.name,
+                    partition,
+                    from,
+                    to,
+                    "an operator moved a source"
+                );
+                progress.seek(partition, to);
+                moves.push(SourceMove::new(partition, from, to));
+            }
+        }
+        self.commit().await?;
+        Ok(moves)
+    }
+
+    fn require_rewound(&self) -> Result<(), Failure> {
+        if self.progress.lock().stored.header.timeline == Some(self.deps.timeline.start()) {
+            return Ok(());
+        }
+        Err(not_ready(
+            "the source is still checking its offsets after a recovery",
+        ))
     }
 
     async fn resume(&self, accept_gap: bool) -> Result<(), SourceError> {
@@ -363,11 +447,7 @@ impl Worker {
         let (partition, offset) = self.find_parked(id)?;
         // Refuse until `rewind_after_recovery` has run. It detects losses by looking at the highest position that
         // the source depends on in each shard. A retry would add a higher, intact position, and so hide a loss.
-        if self.progress.lock().stored.header.timeline != Some(self.deps.timeline.start()) {
-            return Err(
-                not_ready("the source is still checking its offsets after a recovery").into(),
-            );
-        }
+        self.require_rewound()?;
         let batch = [self.fetch_parked(partition, offset).await?];
         let (mut outcomes, positions) = self.apply(&batch).await;
         let mut progress = self.progress.lock();
@@ -404,7 +484,9 @@ impl Worker {
         let messages = match self.fetch(partition, offset).await {
             Ok(fetched) if fetched.next > offset => fetched.messages,
             Ok(_) => return Err(not_ready("the broker did not return the message in time").into()),
-            Err(ReadError::Unavailable(reason)) => return Err(not_ready(reason).into()),
+            Err(error @ (ReadError::Unavailable(_) | ReadError::Throttled(_))) => {
+                return Err(not_ready(error).into());
+            }
             Err(error @ ReadError::Diverged { .. }) => {
                 return Err(SourceRefusal::StaysParked(error.to_string()).into());
             }

@@ -161,3 +161,22 @@ fn the_stored_waiting_offsets_are_bounded_and_cover_every_partition() {
     assert_eq!(waiting.len(), MAX_STORED_WAITING);
     assert_eq!(waiting.last(), Some(&(31, 499)));
 }
+
+#[test]
+fn a_seek_holds_when_a_restore_falls_back_to_an_earlier_checkpoint() {
+    let mut source = StoredSource::default();
+    source.start_at([(0, 5), (1, 5), (2, 5)].into());
+    source.advance(0, 7);
+    source.depend_on(&[(0, 100)].into());
+    source.waiting.insert((0, 7));
+    for (partition, offset) in [(0, 20), (0, 15), (1, 2), (2, 9)] {
+        source.seek(partition, offset);
+        source.take_checkpoint();
+    }
+    assert!(source.waiting.is_empty());
+    source.rewind(&[99]);
+    assert_eq!([0, 1, 2].map(|it| source.offset(it)), [5, 2, 9]);
+    // The messages whose outcomes were lost are read again, but not the skipped ones after them.
+    source.advance(0, 7);
+    assert_eq!(source.offset(0), 15);
+}

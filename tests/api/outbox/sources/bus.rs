@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::SocketAddr;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use harness::authority::Files;
@@ -32,6 +33,14 @@ impl Bus {
         let sink = mechanism.map_or_else(|| kafka.plain_sink("x"), |it| kafka.sink("x", it));
         let producer = kafka.producer();
         Some(Self::start(kafka.server, &sink, producer))
+    }
+
+    /// Sources reach this broker at `address`.
+    pub(super) fn kafka_at(kafka: Kafka, address: SocketAddr) -> Self {
+        let sink = kafka.plain_sink("x");
+        let sink = sink.replace(&kafka.server.address.to_string(), &address.to_string());
+        let producer = kafka.producer();
+        Self::start(kafka.server, &sink, producer)
     }
 
     pub(crate) fn nats(test: &str) -> Option<Self> {

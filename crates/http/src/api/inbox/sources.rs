@@ -3,15 +3,16 @@
 use axum::extract::State;
 use http::request::Parts;
 use phalanx_outbox::{
-    ParkedMessage, SourceAction, SourceError, SourceRefusal, SourceStatus, Sources,
+    ParkedMessage, SeekError, SeekTarget, SourceAction, SourceError, SourceMove, SourceRefusal,
+    SourceStatus, Sources,
 };
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::api::Endpoint;
 use crate::api::app::App;
-use crate::api::extract::{AppState, NoQuery, Segments};
+use crate::api::extract::{AppState, JsonBody, NoQuery, RequestBody, Segments};
 use crate::api::segments::decode;
 use crate::request::query;
 use crate::response::code::Code;
@@ -44,6 +45,12 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
             .describe("resumeSource", Tag::INBOXES, "Resume a source")
             .parameters([query("accept_gap", accept_gap, json!({"type": "boolean"}))])
             .reply::<SourceStatus>(200, "The source's new state."),
+        Endpoint::post("/v1/sources/{source}/seek", seek)
+            .access(Permission::Operate, NodeRole::Any)
+            .describe("seekSource", Tag::INBOXES, "Move a paused source to other offsets")
+            .details("The source stays paused, and its parked messages stay parked.")
+            .body::<SeekBody>()
+            .reply::<SourceMoves>(200, "What the source will skip or repeat."),
         Endpoint::get("/v1/sources/{source}/parked", parked)
             .access(Permission::Operate, NodeRole::Any)
             .describe("listSourceMessages", Tag::INBOXES, "List the parked messages")
@@ -71,6 +78,24 @@ struct SourceList {
 #[derive(Serialize, JsonSchema)]
 struct ParkedMessageList {
     parked: Vec<ParkedMessage>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+struct SeekBody {
+    /// `start`, `end`, an offset, offsets by partition such as `0:17,3:908`, or an RFC 3339 time.
+    to: String,
+}
+
+impl RequestBody for SeekBody {
+    const EXPECTED: &str = r#"{"to": "<start, end, offsets or a time>"}"#;
+}
+
+/// The partitions that a seek covered.
+#[derive(Serialize, JsonSchema)]
+struct SourceMoves {
+    partitions: Vec<SourceMove>,
 }
 
 fn sources(app: &App) -> Result<&Sources, Problem> {
@@ -106,6 +131,23 @@ async fn resume(State(app): AppState, Segments([name]): Segments<1>, parts: Part
         .act(&name, SourceAction::Resume { accept_gap })
         .await?;
     rendered(&sources.get(&name).await?)
+}
+
+async fn seek(
+    State(app): AppState,
+    Segments([name]): Segments<1>,
+    _: NoQuery,
+    JsonBody(SeekBody { to }): JsonBody<SeekBody>,
+) -> Answered {
+    let to = to.trim().parse::<SeekTarget>();
+    let to = to.map_err(|error| {
+        Problem::new(Code::MalformedBody, error.to_string()).with("pointer", "/to")
+    })?;
+    match sources(&app)?.seek(&decoded(&name), to).await {
+        Ok(partitions) => rendered(&SourceMoves { partitions }),
+        Err(SeekError::Source(error)) => Err(error.into()),
+        Err(refusal) => Err(Problem::new(Code::SourceConflict, refusal.to_string()).into()),
+    }
 }
 
 async fn parked(State(app): AppState, Segments([name]): Segments<1>, _: NoQuery) -> Answered {

@@ -79,6 +79,15 @@ pub(crate) enum BrokerError {
     Request(#[from] RequestError),
     #[error("the topic is not available: {0}")]
     Topic(ErrorCode),
+    #[error(
+        "it belongs to the Kafka cluster {found:?}, not to {expected:?}; if the cluster was replaced on purpose, restart this node"
+    )]
+    OtherCluster { expected: String, found: String },
+    #[error("no answer within {} ms", .0.as_millis())]
+    Silent(Duration),
+    /// The broker reads nothing more from this connection for so long.
+    #[error("it is throttling this client for exceeding a quota")]
+    Throttled(Duration),
 }
 
 /// TLS and SASL configuration. The files are reread for each connection, so they can be rotated.
@@ -126,6 +135,7 @@ pub(crate) struct Topic {
     pub(crate) leaders: Vec<Option<Address>>,
     /// The brokers that hold any partition.
     pub(super) replicas: BTreeSet<Address>,
+    pub(super) cluster_id: Option<String>,
 }
 
 /// An authenticated connection.
@@ -133,7 +143,7 @@ pub(crate) struct Topic {
 pub(crate) struct Broker(pub(crate) Messenger<Box<dyn Socket>>);
 
 impl Broker {
-    pub(crate) async fn connect(
+    pub(super) async fn connect(
         address: &Address,
         settings: &SinkSettings,
     ) -> Result<Self, BrokerError> {
@@ -153,6 +163,16 @@ impl Broker {
             messenger.do_sasl(sasl).await?;
         }
         Ok(Self(messenger))
+    }
+
+    /// Asks about no topic, so that none is created.
+    pub(super) async fn cluster_id(&self) -> Result<Option<String>, BrokerError> {
+        let request = MetadataRequest {
+            topics: Some(Vec::new()),
+            allow_auto_topic_creation: None,
+        };
+        let response = self.0.request(request).await?;
+        Ok(response.cluster_id.and_then(|it| it.0))
     }
 
     /// Fetches the topic's metadata. With `may_create`, a broker with auto-creation enabled creates a missing
@@ -184,6 +204,7 @@ impl Broker {
         Ok(Topic {
             leaders: partitions.iter().map(|it| address(it.leader_id)).collect(),
             replicas: replicas.copied().filter_map(address).collect(),
+            cluster_id: response.cluster_id.and_then(|it| it.0),
         })
     }
 

@@ -1,27 +1,34 @@
 //! Chooses which brokers to ask for the leaders of a topic's partitions.
 //!
 //! A broker that is cut off from its cluster keeps answering with outdated leaders. The metadata that rskafka reads has
-//! no leader epochs, so such an answer cannot be recognized. After a failure, the next lookup therefore avoids the
-//! brokers involved, until no others are left to ask.
+//! no leader epochs, so such an answer cannot be recognized. After a failure, the next lookup therefore prefers
+//! other brokers than those involved.
+//!
+//! Invariant: once a cluster has answered with the topic, no request about the topic goes to another cluster.
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use phalanx_base::settings::SinkSettings;
+use tokio::time::{Instant, timeout_at};
 
-use super::super::{DeliveryError, within};
+use super::super::DeliveryError;
 use super::broker::{Address, Broker, BrokerError, Topic};
 use super::failed;
 
 /// How long to wait before asking again for a missing topic, since auto-creation takes a moment.
 const NEW_TOPIC_PAUSE: Duration = Duration::from_millis(300);
+/// How long a suspect's answer is held back in favour of another broker's, which may never come.
+const SUSPECT_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
     /// Whether brokers may create the topic if it does not exist.
     may_create: bool,
+    cluster_id: OnceLock<String>,
     /// The brokers that hold a partition of the topic, according to the last metadata response.
     replicas: Mutex<BTreeSet<Address>>,
     /// The brokers to avoid in lookups: partition leaders that have failed, and the brokers that reported
@@ -41,70 +48,94 @@ impl Discovery {
         self.suspects.lock().extend(brokers.into_iter().cloned());
     }
 
-    /// Makes the next lookup prefer any broker but this one.
+    /// Makes the next lookup prefer any broker but this one, if another is known to hold the topic.
     pub(crate) fn suspect_only(&self, broker: &Address) {
-        *self.suspects.lock() = BTreeSet::from([broker.clone()]);
+        let has_others = self.replicas.lock().iter().any(|it| it != broker);
+        *self.suspects.lock() = has_others.then(|| broker.clone()).into_iter().collect();
     }
 
-    /// Returns the broker that answered, and the topic's metadata. `suspects` are asked only if no other
-    /// broker responds.
+    /// Opens a connection, unless the address now belongs to another cluster.
+    pub(crate) async fn connect(
+        &self,
+        address: &Address,
+        settings: &SinkSettings,
+    ) -> Result<Broker, BrokerError> {
+        let broker = Broker::connect(address, settings).await?;
+        if let Some(expected) = self.cluster_id.get()
+            && let Some(found) = broker.cluster_id().await?
+            && found != *expected
+        {
+            let expected = expected.clone();
+            return Err(BrokerError::OtherCluster { expected, found });
+        }
+        Ok(broker)
+    }
+
+    /// Returns the broker that answered, and the topic's metadata. All brokers are asked at once, so that a silent
+    /// one causes no delay. An error has the reason of each, so that a silent one hides no refusal.
     pub(crate) async fn read(
         &self,
         settings: &SinkSettings,
     ) -> Result<(Address, Topic), DeliveryError> {
-        let may_create = self.may_create;
         let mut all = self.replicas.lock().clone();
         all.extend(settings.brokers.iter().filter_map(|it| Address::parse(it)));
-        let others = &all - &*self.suspects.lock();
-        let (source, topic) = if others.len() < all.len()
-            && let Ok(answer) = within(
-                settings.timeout() / 2,
-                ask_any(&others, settings, may_create),
-            )
-            .await
-        {
-            answer
-        } else {
-            self.suspects.lock().clear();
-            ask_any(&all, settings, may_create).await?
-        };
-        self.replicas.lock().clone_from(&topic.replicas);
-        Ok((source, topic))
-    }
-}
-
-/// Asks all brokers concurrently and returns the first success, so that an unresponsive broker causes no delay.
-async fn ask_any(
-    addresses: &BTreeSet<Address>,
-    settings: &SinkSettings,
-    may_create: bool,
-) -> Result<(Address, Topic), DeliveryError> {
-    if addresses.is_empty() {
-        return Err(DeliveryError::unavailable("`brokers` has no address"));
-    }
-    let mut asks = Vec::new();
-    for address in addresses {
-        asks.push(Box::pin(async move {
-            match ask(address, settings, may_create).await {
-                Ok(topic) => Ok((address.clone(), topic)),
-                Err(error) => Err(failed(address, &error)),
-            }
-        }));
-    }
-    Ok(select_ok(asks).await?.0)
-}
-
-async fn ask(
-    address: &Address,
-    settings: &SinkSettings,
-    may_create: bool,
-) -> Result<Topic, BrokerError> {
-    let broker = Broker::connect(address, settings).await?;
-    match broker.topic(&settings.topic, may_create).await {
-        Err(BrokerError::Topic(_)) if may_create => {
-            tokio::time::sleep(NEW_TOPIC_PAUSE).await;
-            broker.topic(&settings.topic, may_create).await
+        let suspects = self.suspects.lock().clone();
+        let mut preferred = &all - &suspects;
+        let mut asks = FuturesUnordered::new();
+        for address in all {
+            asks.push(Box::pin(async move {
+                let ask = Box::pin(self.ask(&address, settings));
+                let answer = tokio::time::timeout(settings.timeout(), ask).await;
+                let answer = answer.unwrap_or(Err(BrokerError::Silent(settings.timeout())));
+                (address, answer)
+            }));
         }
-        topic => topic,
+        let deadline = Instant::now() + SUSPECT_DELAY.min(settings.timeout() / 2);
+        let (mut found, mut reasons) = (None, BTreeSet::new());
+        loop {
+            let next = match found {
+                None => asks.next().await,
+                Some(_) if preferred.is_empty() => None,
+                Some(_) => timeout_at(deadline, asks.next()).await.unwrap_or(None),
+            };
+            let Some((address, answer)) = next else {
+                break;
+            };
+            let is_preferred = preferred.remove(&address);
+            match answer {
+                Ok(topic) if is_preferred => return Ok(self.accept(address, topic)),
+                Ok(topic) => found = found.or(Some((address, topic))),
+                Err(error) => drop(reasons.insert(failed(&address, &error).to_string())),
+            }
+        }
+        self.suspects.lock().clear();
+        match found {
+            Some((address, topic)) => Ok(self.accept(address, topic)),
+            None if reasons.is_empty() => {
+                Err(DeliveryError::unavailable("`brokers` has no address"))
+            }
+            None => Err(DeliveryError::unavailable(
+                Vec::from_iter(reasons).join("; "),
+            )),
+        }
+    }
+
+    fn accept(&self, source: Address, topic: Topic) -> (Address, Topic) {
+        self.replicas.lock().clone_from(&topic.replicas);
+        if let Some(id) = &topic.cluster_id {
+            self.cluster_id.get_or_init(|| id.clone());
+        }
+        (source, topic)
+    }
+
+    async fn ask(&self, address: &Address, settings: &SinkSettings) -> Result<Topic, BrokerError> {
+        let broker = self.connect(address, settings).await?;
+        match broker.topic(&settings.topic, self.may_create).await {
+            Err(BrokerError::Topic(_)) if self.may_create => {
+                tokio::time::sleep(NEW_TOPIC_PAUSE).await;
+                broker.topic(&settings.topic, true).await
+            }
+            topic => topic,
+        }
     }
 }

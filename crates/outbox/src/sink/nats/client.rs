@@ -10,7 +10,7 @@ use phalanx_net::http_client::{describe, tls_config};
 use tokio::sync::watch;
 
 use super::super::connection::Connection;
-use super::super::{DeliveryError, SetupError};
+use super::super::{DeliveryError, SetupError, within};
 
 /// The client reconnects after this many ping intervals of silence.
 const SILENT_PINGS: u32 = 3;
@@ -161,6 +161,7 @@ impl Client {
             it.secret == secret && !matches!(*it.health.borrow(), Health::Ended(_))
         };
         let connect = Box::pin(self.connect(secret.clone()));
+        let connect = within(self.settings.timeout(), connect);
         self.connection.get(is_usable, connect).await
     }
 }

@@ -16,6 +16,8 @@ fn topic(identity: &str, partitions: u32, first: u64, end: u64) -> Topic {
     Topic {
         identity: Some(identity.to_owned()),
         partitions: (0..partitions).map(bounds).collect(),
+        unavailable: std::collections::BTreeMap::new(),
+        degraded: None,
     }
 }
 

@@ -12,25 +12,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_base::settings::{SinkSettings, SourceSettings};
 use phalanx_base::util::blocking;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     Backend, Bounds, FETCH_BYTES, Fetched, Identity, LONG_POLL, RETRY_PAUSE, ReadError, Topic,
+    retry_once,
 };
 use crate::sink::connection::Connection;
 use crate::sink::kafka::broker::{Address, Broker, BrokerError, Security};
 use crate::sink::kafka::discovery::Discovery;
 use crate::sink::kafka::failed;
-use crate::sink::{DeliveryError, SetupError, within};
+use crate::sink::{DeliveryError, SetupError};
 use crate::source_state::Fingerprint;
 
 /// How often the metadata is fetched again from another broker. Without that, a partition leader that is cut off from
 /// its cluster would just seem to have no new messages.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(30);
+/// Once one leader has described its partitions, the others get this long. A silent one then holds up only its own.
+const SLOW_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Kafka {
@@ -98,8 +102,7 @@ impl Kafka {
 
     async fn metadata(&self) -> Result<Arc<Metadata>, DeliveryError> {
         let read = Box::pin(self.read_metadata());
-        let metadata = Box::pin(self.metadata.get(Metadata::is_usable, read));
-        within(self.settings.timeout(), metadata).await
+        Box::pin(self.metadata.get(Metadata::is_usable, read)).await
     }
 
     /// Runs `exchange` on a connection that nothing else is using. The connection is kept for reuse only if
@@ -109,7 +112,7 @@ impl Kafka {
         metadata: &Metadata,
         address: &Address,
         exchange: impl FnOnce(Arc<Broker>) -> F,
-    ) -> Result<T, DeliveryError>
+    ) -> Result<T, ReadError>
     where
         F: Future<Output = Result<T, BrokerError>>,
     {
@@ -117,20 +120,84 @@ impl Kafka {
         let attempt = async {
             let broker = match open {
                 Some(broker) => broker,
-                None => Arc::new(Box::pin(Broker::connect(address, &self.settings)).await?),
+                None => Arc::new(Box::pin(self.discovery.connect(address, &self.settings)).await?),
             };
             let answer = Box::pin(exchange(Arc::clone(&broker))).await?;
             (self.idle.lock().entry(address.clone()).or_default()).push(broker);
             Ok::<_, BrokerError>(answer)
         };
-        let attempt = Box::pin(async { attempt.await.map_err(|error| failed(address, &error)) });
-        let result = within(self.settings.timeout() + LONG_POLL, attempt).await;
-        if result.is_err() {
-            self.idle.lock().remove(address);
-            self.discovery.suspect([address]);
-            metadata.invalidate();
+        let limit = self.settings.timeout() + LONG_POLL;
+        let result = timeout(limit, Box::pin(attempt)).await;
+        match result.unwrap_or(Err(BrokerError::Silent(limit))) {
+            Ok(answer) => Ok(answer),
+            Err(BrokerError::Throttled(time)) => Err(ReadError::Throttled(time)),
+            Err(error) => {
+                self.give_up(metadata, address);
+                Err(failed(address, &error).into())
+            }
         }
-        result
+    }
+
+    fn give_up(&self, metadata: &Metadata, address: &Address) {
+        self.idle.lock().remove(address);
+        self.discovery.suspect([address]);
+        metadata.invalidate();
+    }
+
+    /// Asks each leader for the bounds of its partitions, which are unavailable if it fails. The error is for a topic
+    /// of which nothing can be read.
+    async fn describe_partitions(
+        &self,
+        metadata: &Metadata,
+        identity: Identity,
+    ) -> Result<Topic, ReadError> {
+        let (mut partitions, mut unavailable) = (Vec::new(), BTreeMap::new());
+        let mut by_leader: BTreeMap<Address, Vec<u32>> = BTreeMap::new();
+        for partition in 0..metadata.leaders.len() as u32 {
+            match metadata.leader(partition) {
+                Ok(leader) => by_leader.entry(leader.clone()).or_default().push(partition),
+                Err(error) => drop(unavailable.insert(partition, error.to_string())),
+            }
+        }
+        let mut asks = FuturesUnordered::new();
+        for (leader, led) in by_leader.clone() {
+            asks.push(async move {
+                let first = Box::pin(self.bounds(metadata, &leader, led.clone()));
+                let answer = retry_once(first, Box::pin(self.bounds(metadata, &leader, led))).await;
+                (leader, answer)
+            });
+        }
+        let mut deadline = None;
+        while let Some((leader, answer)) = match deadline {
+            Some(deadline) => timeout_at(deadline, asks.next()).await.unwrap_or(None),
+            None => asks.next().await,
+        } {
+            let led = by_leader.remove(&leader).unwrap_or_default();
+            match answer {
+                Ok(bounds) => {
+                    partitions.extend(bounds);
+                    deadline.get_or_insert_with(|| Instant::now() + SLOW_LEADER_TIMEOUT);
+                }
+                Err(error) => unavailable.extend(led.into_iter().map(|it| (it, error.to_string()))),
+            }
+        }
+        for (leader, led) in by_leader {
+            self.give_up(metadata, &leader);
+            let reason = failed(&leader, &BrokerError::Silent(SLOW_LEADER_TIMEOUT));
+            unavailable.extend(led.into_iter().map(|it| (it, reason.to_string())));
+        }
+        if partitions.is_empty()
+            && let Some((_, reason)) = unavailable.pop_first()
+        {
+            return Err(ReadError::Unavailable(reason));
+        }
+        partitions.sort_by_key(|bounds| bounds.partition);
+        Ok(Topic {
+            identity,
+            partitions,
+            unavailable,
+            degraded: None,
+        })
     }
 
     async fn bounds(
@@ -138,7 +205,7 @@ impl Kafka {
         metadata: &Metadata,
         leader: &Address,
         partitions: Vec<u32>,
-    ) -> Result<Vec<Bounds>, DeliveryError> {
+    ) -> Result<Vec<Bounds>, ReadError> {
         let topic = self.settings.topic.as_str();
         let exchange = move |broker: Arc<Broker>| async move {
             requests::bounds(&broker, topic, &partitions).await
@@ -162,20 +229,20 @@ impl Backend for Kafka {
                 let reason = "the topic's partitions or their leaders are changing";
                 return Err(ReadError::Unavailable(reason.to_owned()));
             }
-            let mut by_leader: BTreeMap<Address, Vec<u32>> = BTreeMap::new();
-            for partition in 0..leaders.len() as u32 {
-                let leader = metadata.leader(partition)?.clone();
-                by_leader.entry(leader).or_default().push(partition);
-            }
-            let mut partitions: Vec<Bounds> = Vec::new();
-            for (leader, led) in by_leader {
-                partitions.extend(self.bounds(&metadata, &leader, led).await?);
-            }
-            partitions.sort_by_key(|bounds| bounds.partition);
-            Ok(Topic {
-                identity,
-                partitions,
-            })
+            Box::pin(self.describe_partitions(&metadata, identity)).await
+        })
+    }
+
+    fn offset_at(&self, bounds: Bounds, time_ms: i64) -> BoxFuture<'_, Result<u64, ReadError>> {
+        Box::pin(async move {
+            let topic = self.settings.topic.as_str();
+            let metadata = self.metadata().await?;
+            let leader = metadata.leader(bounds.partition)?;
+            let exchange = move |broker: Arc<Broker>| async move {
+                requests::offset_at(&broker, topic, bounds.partition, time_ms).await
+            };
+            let found = self.call(&metadata, leader, exchange).await?;
+            Ok(found.unwrap_or(bounds.end))
         })
     }
 
@@ -198,7 +265,7 @@ impl Backend for Kafka {
                 Ok::<_, BrokerError>((batches, identity))
             };
             let (batches, identity) = self.call(&metadata, leader, exchange).await?;
-            let Some(mut batches) = batches else {
+            let Some(batches) = batches else {
                 // The broker says that the offset is out of range. It may be a former leader with a shorter log, so
                 // look up the leader again on the next attempt.
                 metadata.invalidate();
@@ -208,11 +275,6 @@ impl Backend for Kafka {
                 let reason = format!("the broker answered that offset {offset} is out of range");
                 return Err(ReadError::Unavailable(reason));
             };
-            if batches.end.is_none() {
-                // A throttled response has no end offset. Ask for it, or the partition would seem to have no lag.
-                let bounds = self.bounds(&metadata, leader, vec![partition]).await?;
-                batches.end = bounds.first().map(|it| it.end);
-            }
             let fetched = blocking::run(move || batches.decode(offset)).await?;
             Ok((fetched, identity))
         })

@@ -76,8 +76,7 @@ impl Batches {
             if self.end > Some(offset) {
                 return Ok(());
             }
-            // An empty response does not prove that the message is lost: the response may be throttled, or a
-            // new leader's last stable offset may lag.
+            // An empty response does not prove that the message is lost: a new leader's last stable offset may lag.
             let reason =
                 format!("the broker did not return offset {offset}, which was read before");
             return Err(ReadError::Unavailable(reason));

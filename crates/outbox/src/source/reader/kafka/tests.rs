@@ -6,7 +6,7 @@ use proptest::prelude::{any, proptest};
 
 use super::super::{Fetched, ReadError};
 use super::batches::Batches;
-use super::requests::{parse_fetch, parse_topic_id};
+use super::requests::{FetchResponse, parse_fetch, parse_topic_id};
 
 /// Two records per codec from the Java client 4.4, and then from librdkafka 2.16. Each key names its producer.
 const CODECS: &[u8] = include_bytes!("tests/codecs.bin");
@@ -15,7 +15,10 @@ const CODECS: &[u8] = include_bytes!("tests/codecs.bin");
 const TRANSACTIONS: &[u8] = include_bytes!("tests/transactions.bin");
 
 fn recorded(response: &'static [u8]) -> Batches {
-    parse_fetch(Bytes::from_static(response)).unwrap().unwrap()
+    match parse_fetch(Bytes::from_static(response), 10).unwrap() {
+        FetchResponse::Batches(batches) => batches,
+        other => panic!("{other:?}"),
+    }
 }
 
 fn offsets(fetched: &Fetched) -> Vec<u64> {
@@ -158,9 +161,10 @@ fn decompression_is_bounded() {
 }
 
 #[test]
-fn a_throttled_fetch_is_empty_and_reports_no_end() {
-    let batches = recorded(&[0; 14]);
-    assert!(batches.bytes.is_empty() && batches.end.is_none());
+fn a_response_without_topics_is_a_throttle() {
+    let response = Bytes::from_static(&[0, 0, 0, 9, 0, 0, 0, 0]);
+    let response = parse_fetch(response, 6).unwrap();
+    assert!(matches!(response, FetchResponse::Throttled(time) if time.as_millis() == 9));
 }
 
 #[test]
@@ -199,7 +203,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_cause_no_panic(attributes in 0..64_u16, bytes in collection::vec(any::<u8>(), 0..200)) {
         drop(decode(&[batch(0, attributes, 3, &bytes)], 0));
-        drop(parse_fetch(bytes.clone().into()));
+        drop(parse_fetch(bytes.clone().into(), 10));
         drop(parse_topic_id(bytes.into()));
     }
 }

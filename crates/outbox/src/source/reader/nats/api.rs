@@ -40,7 +40,7 @@ impl Api {
     }
 
     pub(super) async fn connected(&self) -> Result<Arc<Connected>, DeliveryError> {
-        within(self.timeout, Box::pin(self.client.connected())).await
+        Box::pin(self.client.connected()).await
     }
 
     pub(super) async fn request<T: DeserializeOwned>(
@@ -100,9 +100,27 @@ pub(super) struct StreamInfo {
     cluster: Option<Cluster>,
 }
 
-#[derive(Deserialize)]
+/// A limit of 0 or -1 means none.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct StreamConfig {
     retention: String,
+    max_msgs: i64,
+    max_bytes: i64,
+    max_age: i64,
+    max_msgs_per_subject: i64,
+    discard_new_per_subject: bool,
+    allow_msg_ttl: bool,
+}
+
+impl StreamConfig {
+    /// Whether the server drops a message only for a newer one on the same subject. With any other limit, there is no
+    /// telling which of them has dropped a message.
+    fn only_compacts(&self) -> bool {
+        let has_other_limit =
+            self.max_msgs > 0 || self.max_bytes > 0 || self.max_age > 0 || self.allow_msg_ttl;
+        self.max_msgs_per_subject > 0 && !self.discard_new_per_subject && !has_other_limit
+    }
 }
 
 #[derive(Deserialize)]
@@ -150,6 +168,8 @@ impl StreamInfo {
         let end = self.state.last_seq.saturating_add(1);
         let first = match self.state.messages {
             0 => end,
+            // As in Kafka, compaction leaves a gap, and does not move the start.
+            _ if self.config.only_compacts() => 1,
             _ => self.state.first_seq,
         };
         Ok(Bounds {
