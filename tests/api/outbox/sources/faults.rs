@@ -135,29 +135,28 @@ fn gauges_are_unknown_on_a_node_without_a_leader() {
 fn delivery_resumes_after_silence(proxy: &Proxy, name: &str, sink: &str) {
     // Connecting takes longer than the time between two attempts to deliver.
     proxy.change(|it| it.latency = Duration::from_millis(300));
-    let mut site = Publisher::start(|_| format!("{sink}timeout_ms = 3000\n"));
+    // Each shard has its own senders, which all wait for the connection.
+    let sink = format!("{sink}timeout_ms = 3000\n");
+    let mut site = Publisher::with(|setup, _| setup.with_config(&sink).set("CLUSTER__SHARDS", 16));
     subscribe(&mut site.http, "s", Some(name));
-    let mut written = 0;
+    let mut written: u64 = 0;
+    // Returns how many payments have been delivered.
     let mut write = || {
         written += 1;
         site.deposit(&format!("a-{written}"), [1]);
         wait::let_pass(Duration::from_millis(50));
-        site.wait_status(|_| true)["lag"]["events"]
-            .as_u64()
-            .unwrap()
+        let lag = site.wait_status(|_| true)["lag"]["events"].as_u64();
+        written.saturating_sub(lag.unwrap())
     };
     proxy.change(|it| it.is_silent = true);
-    let (began, mut backlog) = (Instant::now(), 0);
+    let began = Instant::now();
     while began.elapsed() < Duration::from_secs(10) {
-        backlog = write();
+        write();
     }
     proxy.change(|it| it.is_silent = false);
     let ended = Instant::now();
-    while write() >= backlog {
-        assert!(
-            ended.elapsed() < Duration::from_secs(15),
-            "the backlog stays"
-        );
+    while write() < 20 {
+        assert!(ended.elapsed() < Duration::from_secs(15), "delivery stalls");
     }
     assert_eq!(site.wait_status(is_caught_up)["parked"], 0);
 }
@@ -193,6 +192,13 @@ fn proxied_kafka(test: &str, brokers: usize) -> Option<(Bus, Proxy, Vec<Server>)
 fn kafka_sink(proxy: &Proxy, topic: &str) -> String {
     let address = proxy.address;
     format!("[sinks.kafka]\nkind = \"kafka\"\nbrokers = [\"{address}\"]\ntopic = \"{topic}\"\n")
+}
+
+#[test]
+fn kafka_gets_messages_promptly_after_a_silent_outage() {
+    if let Some((bus, proxy, _)) = proxied_kafka("a silent outage of Kafka", 1) {
+        delivery_resumes_after_silence(&proxy, "kafka", &kafka_sink(&proxy, bus.topic));
+    }
 }
 
 /// Creates a topic with a partition on each of these brokers.
@@ -286,7 +292,7 @@ fn kafka_is_read_and_written_while_it_is_operated() {
         if catch_unwind(AssertUnwindSafe(|| scenario(&mut bus))).is_err() {
             failed.push(name);
         }
-        proxy.change(|it| (it.latency, it.is_silent, it.max_fetch) = (Duration::ZERO, false, None));
+        proxy.change(|it| it.max_fetch = None);
     };
     run("old Fetch", &mut |bus| {
         old_versions_of_fetch_are_enough(bus, &proxy)
@@ -294,10 +300,6 @@ fn kafka_is_read_and_written_while_it_is_operated() {
     run("silent host", &mut a_silent_host_causes_no_failure);
     run("refusal", &mut a_silent_host_hides_no_refusal);
     run("seek", &mut seeking::partitions_move_together_or_alone);
-    run("silent outage", &mut |bus| {
-        create_on(bus, "silence", &[1]);
-        delivery_resumes_after_silence(&proxy, "kafka", &kafka_sink(&proxy, "silence"));
-    });
     run("no leader", &mut |bus| {
         create_on(bus, "offline", &[1, 2, 1]);
         let site = reading(&bus.source("plain"));
