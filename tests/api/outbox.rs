@@ -7,6 +7,7 @@ mod express;
 mod failover;
 mod healing;
 mod kafka;
+mod ledger;
 mod management;
 mod manual;
 mod measurements;

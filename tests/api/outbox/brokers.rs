@@ -338,7 +338,7 @@ impl Kafka {
 }
 
 /// Installs Kafka; `None` skips the test.
-fn class_path(test: &str) -> Option<String> {
+pub(super) fn class_path(test: &str) -> Option<String> {
     if build::lacks_sink(test, "kafka") {
         return None;
     }
@@ -377,7 +377,7 @@ fn broker(
     Server::spawn(command, address, directory)
 }
 
-fn java(class_path: &str) -> Command {
+pub(super) fn java(class_path: &str) -> Command {
     let mut java = Command::new("java");
     java.args([
         "-Xmx384m",

@@ -1,0 +1,131 @@
+//! The ledger of one topic: each record that was written, what must become of it, and whether the broker still has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::records::{Fate, Record};
+use super::reference::Reading;
+
+/// Why the reference cannot read a committed record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// Compaction or a deletion in mid-stream, which may pass in silence.
+    Silent,
+    /// If the source had not read the record, it must stop.
+    Retention,
+}
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) record: Record,
+    pub(super) fate: Fate,
+    pub(super) removal: Option<Removal>,
+    /// Whether the source has been paused since before the record was written.
+    pub(super) is_unread: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Partition {
+    pub(super) entries: BTreeMap<u64, Entry>,
+    pub(super) first: u64,
+    pub(super) end: u64,
+    /// The records before this offset were accounted for in earlier rounds, so their removal excuses nothing.
+    pub(super) settled: u64,
+    /// The gaps at which the source has stopped.
+    pub(super) gaps: Vec<Range<u64>>,
+}
+
+/// What the node shows of a source's work.
+pub(super) struct Observed {
+    /// The amounts of each account.
+    pub(super) deposits: Vec<Vec<i64>>,
+    /// The reasons, by id.
+    pub(super) parked: BTreeMap<String, String>,
+}
+
+impl Partition {
+    /// Notes the records that have gone since the last reading. `is_retention` judges those at the log's start.
+    pub(super) fn compare(&mut self, reading: &Reading, is_retention: impl Fn(&Entry) -> bool) {
+        (self.first, self.end) = (self.first.max(reading.first), reading.end);
+        for (offset, entry) in self.entries.range_mut(self.settled..) {
+            let is_readable = reading.offsets.binary_search(offset).is_ok();
+            if entry.fate == Fate::Aborted {
+                assert!(!is_readable, "the reference reads the aborted {entry:?}");
+            } else if !is_readable && entry.removal.is_none() {
+                entry.removal = Some(match *offset < reading.first && is_retention(entry) {
+                    true => Removal::Retention,
+                    false => Removal::Silent,
+                });
+            }
+        }
+    }
+
+    pub(super) fn is_in_gap(&self, offset: u64) -> bool {
+        self.gaps.iter().any(|it| it.contains(&offset))
+    }
+
+    /// Whether the source may have passed the record without reading it.
+    fn is_excused(&self, offset: u64, entry: &Entry) -> bool {
+        match entry.removal {
+            None => false,
+            Some(Removal::Silent) => true,
+            Some(Removal::Retention) => self.is_in_gap(offset),
+        }
+    }
+
+    /// The least and the most records with one of these fates that the source can have read in this round.
+    pub(super) fn count(&self, fates: &[Fate]) -> (usize, usize) {
+        let entries = self.entries.range(self.settled..);
+        let entries = Vec::from_iter(entries.filter(|it| fates.contains(&it.1.fate)));
+        let required = entries.iter().filter(|it| !self.is_excused(*it.0, it.1));
+        (required.count(), entries.len())
+    }
+}
+
+/// Asserts that each record before the source's `offsets` has met its fate, and that nothing else has happened.
+pub(super) fn audit(partitions: &[Partition], offsets: &[u64], observed: &Observed) {
+    let mut payments = BTreeSet::new();
+    let mut missing = Vec::new();
+    for (number, partition) in partitions.iter().enumerate() {
+        for (&offset, entry) in &partition.entries {
+            let (id, record) = (format!("{number}-{offset}"), &entry.record);
+            let reason = observed.parked.get(&id);
+            // A message that the broker deletes while it waits for another attempt is parked.
+            let is_lost =
+                entry.removal.is_some() && reason.is_some_and(|it| it.starts_with("not-found"));
+            assert!(
+                reason.is_none() || entry.fate == Fate::Parked || is_lost,
+                "{id} is parked with {reason:?}: {entry:?}"
+            );
+            let is_accounted_for = match entry.fate {
+                Fate::Applied => {
+                    payments.insert((record.account, record.amount));
+                    is_lost || observed.deposits[record.account].contains(&record.amount)
+                }
+                Fate::Parked => reason.is_some(),
+                // These leave no trace but the source's counters.
+                Fate::Rejected | Fate::Filtered | Fate::Ignored | Fate::Aborted => true,
+            };
+            if offset < offsets[number] && !is_accounted_for && !partition.is_excused(offset, entry)
+            {
+                missing.push((id, entry));
+            }
+        }
+    }
+    for (account, amounts) in observed.deposits.iter().enumerate() {
+        assert!(
+            amounts.is_sorted_by(|a, b| a < b),
+            "account {account} has repeated or reordered deposits: {amounts:?}"
+        );
+        let stray = amounts
+            .iter()
+            .find(|it| !payments.contains(&(account, **it)));
+        assert!(stray.is_none(), "account {account} must not get {stray:?}");
+    }
+    assert!(
+        missing.is_empty(),
+        "the source is running with a lag of 0 at {offsets:?}, but {} records are unaccounted for, first {:?}",
+        missing.len(),
+        missing[0]
+    );
+}
