@@ -297,8 +297,27 @@ impl Seed {
         client::get(&mut self.http, &target)
     }
 
+    /// An attempt that has timed out may have resumed the source. If that has stopped at a gap since, it refuses
+    /// the next attempt.
+    fn resume(&mut self) {
+        let request = Request::new("POST", &format!("/v1/sources/{}/resume", self.plan.topic));
+        let mut may_have_resumed = false;
+        wait::until("the source is resumed", SOON, || {
+            let answer = self.http.send_once(&request);
+            if answer.status == 200 || (answer.status == 409 && may_have_resumed) {
+                return Some(());
+            }
+            assert!(client::may_come_again(&answer), "{}", answer.text());
+            may_have_resumed = true;
+            None
+        });
+    }
+
     fn set_paused(&mut self, is_paused: bool) {
-        self.post(if is_paused { "pause" } else { "resume" });
+        match is_paused {
+            true => self.post("pause"),
+            false => self.resume(),
+        }
         self.is_paused = is_paused;
         for entry in self
             .partitions
