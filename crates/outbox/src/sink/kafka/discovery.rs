@@ -4,7 +4,7 @@
 //! no leader epochs, so such an answer cannot be recognized. After a failure, the next lookup therefore prefers
 //! other brokers than those involved.
 //!
-//! Invariant: once a cluster has answered with the topic, no request about the topic goes to another cluster.
+//! Invariant: once a cluster has answered with the topic, no other cluster is read, written to, or made to create it.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -61,14 +61,17 @@ impl Discovery {
         settings: &SinkSettings,
     ) -> Result<Broker, BrokerError> {
         let broker = Broker::connect(address, settings).await?;
-        if let Some(expected) = self.cluster_id.get()
-            && let Some(found) = broker.cluster_id().await?
-            && found != *expected
-        {
-            let expected = expected.clone();
-            return Err(BrokerError::OtherCluster { expected, found });
-        }
+        self.check_cluster(broker.cluster_id().await?)?;
         Ok(broker)
+    }
+
+    fn check_cluster(&self, found: Option<String>) -> Result<(), BrokerError> {
+        match self.cluster_id.get().cloned().zip(found) {
+            Some((expected, found)) if expected != found => {
+                Err(BrokerError::OtherCluster { expected, found })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the broker that answered, and the topic's metadata. All brokers are asked at once, so that a silent
@@ -129,13 +132,17 @@ impl Discovery {
     }
 
     async fn ask(&self, address: &Address, settings: &SinkSettings) -> Result<Topic, BrokerError> {
-        let broker = self.connect(address, settings).await?;
-        match broker.topic(&settings.topic, self.may_create).await {
-            Err(BrokerError::Topic(_)) if self.may_create => {
+        let broker = Broker::connect(address, settings).await?;
+        let mut answer = broker.topic(&settings.topic, false).await;
+        if matches!(answer, Err(BrokerError::Topic(_))) {
+            self.check_cluster(broker.cluster_id().await?)?;
+            if self.may_create && broker.topic(&settings.topic, true).await.is_err() {
                 tokio::time::sleep(NEW_TOPIC_PAUSE).await;
-                broker.topic(&settings.topic, true).await
             }
-            topic => topic,
+            answer = broker.topic(&settings.topic, self.may_create).await;
         }
+        let topic = answer?;
+        self.check_cluster(topic.cluster_id.clone())?;
+        Ok(topic)
     }
 }
