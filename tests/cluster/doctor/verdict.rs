@@ -15,7 +15,7 @@ fn wait_verdict(cluster: &Cluster, verdict: &str, codes: &[&str]) -> Value {
     let reached = wait::poll(SOON, || {
         let agrees = |target: &&str| {
             last = client::get(&mut cluster.client(1), target);
-            let found = last["reasons"].as_array().unwrap().iter();
+            let found = last["reasons"].as_array().expect("reasons").iter();
             last["verdict"] == verdict && found.map(|it| &it["code"]).eq(codes)
         };
         let targets = ["/v1/doctor", "/v1/doctor?health_only=true"];

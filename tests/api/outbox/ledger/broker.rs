@@ -64,8 +64,8 @@ impl KafkaCluster {
 
 enum Clusters {
     Kafka {
-        home: KafkaCluster,
-        stranger: KafkaCluster,
+        home: Box<KafkaCluster>,
+        stranger: Box<KafkaCluster>,
     },
     Nats {
         home: Box<Nats>,
@@ -91,6 +91,7 @@ impl Broker {
         program.arg(repository().join("tests/clients/kafka/Ledger.java"));
         program.arg(home.for_client.to_string());
         let reference = Reference::spawn(Kind::Kafka, program);
+        let (home, stranger) = (Box::new(home), Box::new(stranger));
         let mut broker = Self::new(reference, Clusters::Kafka { home, stranger });
         broker.start();
         let topic = json!({"partitions": KAFKA_SINK_PARTITIONS});
