@@ -359,9 +359,9 @@ impl StoredSource {
         let offsets = newest.unwrap_or_default().offsets;
         self.entries.retain(|(partition, offset), entry| {
             let is_passed = offsets.get(partition) > Some(offset);
-            // A skipped message has no outcome to lose, so it stays skipped.
+            // A skipped message has no outcome to lose, so it stays skipped, also for a later seek.
             if entry.retried.as_ref().is_some_and(ShardPositions::is_empty) {
-                return !is_passed;
+                return true;
             }
             let is_applied = entry.retried.take().is_some_and(|it| has_survived(&it));
             // A message at or after the rewound offset is read again, so mark it as waiting. It is parked

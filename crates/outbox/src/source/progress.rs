@@ -41,6 +41,8 @@ pub(super) struct Partition {
     pub(super) unavailable: Option<String>,
     /// The partition was unavailable when the source started, so its first offset is still unknown.
     awaits_start: bool,
+    /// The offset before the first seek of the current pause.
+    paused_at: Option<u64>,
     /// The offsets of messages that are already handled, ignored or parked, but lie beyond the partition's
     /// stored offset.
     finished: BTreeSet<u64>,
@@ -239,13 +241,23 @@ impl Progress {
         }
     }
 
-    /// Moves a partition to `offset`. No batch may be in flight.
-    pub(super) fn seek(&mut self, partition: u32, offset: u64) {
+    /// Moves a partition to `offset`. No batch may be in flight. Returns the offset at which reading was paused, so
+    /// that a seek which corrects another reports the effect of both.
+    pub(super) fn seek(&mut self, partition: u32, offset: u64) -> u64 {
+        let from = self.stored.offset(partition);
         self.stored.seek(partition, offset);
         let state = self.partitions.entry(partition).or_default();
         (state.blocker, state.dropped_before) = (None, 0);
         state.finished.clear();
         state.rejected_at.clear();
+        *state.paused_at.get_or_insert(from)
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.stored.header.paused = None;
+        for state in self.partitions.values_mut() {
+            state.paused_at = None;
+        }
     }
 
     /// Starts again at the beginning of a replaced topic. No batch may be in flight.

@@ -119,7 +119,7 @@ fn checked(offsets: BTreeMap<u32, u64>, topic: &Topic) -> Result<BTreeMap<u32, u
 #[non_exhaustive]
 pub struct SourceMove {
     pub partition: u32,
-    /// The next offset to handle before the seek.
+    /// The next offset to handle when the source was paused.
     pub from: u64,
     /// The next offset to handle now.
     pub to: u64,

@@ -390,7 +390,7 @@ impl Worker {
             let mut progress = self.progress.lock();
             progress.check_seekable()?;
             for (partition, to) in offsets {
-                let from = progress.stored.offset(partition);
+                let from = progress.seek(partition, to);
                 phalanx_base::warn!(
                     source = self.source.name,
                     partition,
@@ -398,7 +398,6 @@ impl Worker {
                     to,
                     "an operator moved a source"
                 );
-                progress.seek(partition, to);
                 moves.push(SourceMove::new(partition, from, to));
             }
         }
@@ -431,7 +430,7 @@ impl Worker {
             let refusal = gap.map_or(SourceRefusal::TooManyParked, SourceRefusal::Stopped);
             return Err(refusal.into());
         }
-        self.progress.lock().stored.header.paused = None;
+        self.progress.lock().resume();
         Ok(())
     }
 
@@ -452,7 +451,12 @@ impl Worker {
         let (mut outcomes, positions) = self.apply(&batch).await;
         let mut progress = self.progress.lock();
         match outcomes.pop().unwrap_or(MessageOutcome::Postponed) {
-            MessageOutcome::Ignored => progress.ignored.increment(1),
+            MessageOutcome::Ignored => {
+                progress.ignored.increment(1);
+                // An entry without outcomes would count as skipped, and no seek would read the message again.
+                progress.stored.entries.remove(&(partition, offset));
+                return Ok(());
+            }
             MessageOutcome::Handled => progress.handled.increment(1),
             MessageOutcome::Invalid { reason, detail }
             | MessageOutcome::Retryable { reason, detail } => {

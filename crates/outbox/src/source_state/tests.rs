@@ -110,7 +110,7 @@ fn stored_values_keep_their_bytes() {
 }
 
 #[test]
-fn a_restore_remembers_the_skipped_messages_that_it_reads_again() {
+fn a_restore_remembers_the_skipped_messages_since_a_seek_may_read_any_again() {
     let mut source = after(10);
     for offset in [1, 9] {
         assert!(source.park(0, offset, "r", NOW));
@@ -118,7 +118,7 @@ fn a_restore_remembers_the_skipped_messages_that_it_reads_again() {
     }
     let source = restored(&source, 8);
     let kept: Vec<(u32, u64)> = source.entries.keys().copied().collect();
-    assert_eq!((kept, source.parked().count()), (vec![(0, 9)], 0));
+    assert_eq!((kept, source.parked().count()), (vec![(0, 1), (0, 9)], 0));
 }
 
 #[test]

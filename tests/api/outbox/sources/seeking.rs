@@ -58,7 +58,7 @@ fn a_seek_skips_or_repeats_and_leaves_parked_messages() {
         site.cli(&["sources", "seek", "bank", to]).fails(1, words);
     }
     assert_eq!(seek(&site, "end"), json!([[0, 6, 3, 0]]));
-    assert_eq!(seek(&site, &time), json!([[0, 4, 0, 2]]));
+    assert_eq!(seek(&site, &time), json!([[0, 4, 1, 0]]));
     site.cli(&["sources", "seek", "bank", "5"]).ok();
 
     let site = site.serving();
@@ -72,6 +72,23 @@ fn a_seek_skips_or_repeats_and_leaves_parked_messages() {
     site.wait_caught_up();
     site.wait_deposits("a", [1, 4, 2, 3]);
     site.wait_parked(&["0-2"]);
+}
+
+#[test]
+fn a_seek_applies_a_parked_message_that_a_retry_has_ignored() {
+    let Some(mut bus) = Bus::nats("a seek after an ignored retry") else {
+        return;
+    };
+    let site = reading(&bus.source("plain"));
+    bus.send([unmappable("a", 9)]);
+    site.wait_parked(&["0-1"]);
+    site.deploy("export default {api: 2, inboxes: {plain: {id: () => 'any', map: () => []}}};");
+    site.cli(&["sources", "retry", "bank", "0-1"]).ok();
+    site.deploy_fix();
+    site.act("pause");
+    seek(&site, "start");
+    site.act("resume");
+    site.wait_deposits("a", [9]);
 }
 
 pub(super) fn partitions_move_together_or_alone(bus: &mut Bus) {
@@ -90,7 +107,7 @@ pub(super) fn partitions_move_together_or_alone(bus: &mut Bus) {
     send(bus, 0, 2);
     assert_problem(&site.send(&request("1")), 409, "source-conflict");
     assert_eq!(seek(&site, &time), json!([[0, 1, 1, 0], [1, 1, 1, 0]]));
-    assert_eq!(seek(&site, "1:0"), json!([[1, 0, 0, 1]]));
+    assert_eq!(seek(&site, "1:0"), json!([[1, 0, 0, 0]]));
     site.act("resume");
     site.wait_deposits("a-0", [2]);
     site.wait_deposits("a-1", [1]);

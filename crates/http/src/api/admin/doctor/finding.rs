@@ -220,7 +220,7 @@ pub(super) const SOURCE_BEHIND: Kind = Kind(
 );
 pub(super) const SOURCE_PARKED: Kind = Kind(
     "source-parked",
-    "`phalanx sources parked NAME` shows why. Remove the cause, then run `phalanx sources retry NAME --all`, or give \
+    "`phalanx sources parked NAME` lists them, and a retry prints the error. Remove the cause, then run `phalanx sources retry NAME --all`, or give \
      the messages up with `phalanx sources skip NAME --all`. A retry works only while the broker retains the message.",
 );
 pub(super) const ENDPOINT_MISSING: Kind = Kind(

@@ -33,7 +33,9 @@ pub(super) async fn check_backlog(app: &App, within: Duration) -> Vec<Finding> {
         let (what, mut findings) = (format!("the source `{}`", source.name), Vec::new());
         let is_paused = source.state == SourceState::Paused;
         if is_paused && !is_drill(app) {
-            findings.push(finding::SOURCE_PAUSED.found(format!("{what} is paused")));
+            // The reason also names the messages that the broker has dropped meanwhile.
+            let reason = source.reason.as_deref().unwrap_or("the reason is unknown");
+            findings.push(finding::SOURCE_PAUSED.found(format!("{what} is paused ({reason})")));
         }
         if let Some(lag) = source.lag.filter(|it| !is_paused && *it > MAX_LAG_MESSAGES) {
             let detail = format!("{what} is {lag} messages behind");
