@@ -245,6 +245,8 @@ fn a_silent_host_hides_no_refusal(bus: &mut Bus) {
 }
 
 fn a_quota_is_named_and_only_slows_the_source(bus: &mut Bus) {
+    // A broker applies metadata in order, so it has the quota once it has the topic.
+    bus.request("quota", json!({"bytes": 40_000}));
     create_on(bus, "throttled", &[1]);
     let site = reading(&(bus.source("plain") + "timeout_ms = 3000\n"));
     site.act("pause");
@@ -252,7 +254,6 @@ fn a_quota_is_named_and_only_slows_the_source(bus: &mut Bus) {
         let body = json!({"account": "a", "cents": amount, "padding": "x".repeat(50_000)});
         bus.send([message("a", body)]);
     }
-    bus.request("quota", json!({"bytes": 40_000}));
     site.act("resume");
     let mut was_named = false;
     never_fails_until(&site, |it| {
