@@ -1,7 +1,7 @@
 //! Table definitions, from which DDL, row validation and query validation are derived.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -269,11 +269,14 @@ impl Table {
         if self.columns.len() + self.floats().count() > MAX_COLUMNS {
             return Err(wrong(format!("it has more than {MAX_COLUMNS} columns")));
         }
+        // SQLite ignores the case of names, even of quoted ones.
+        let mut by_lower_case = BTreeMap::new();
         for column in &self.columns {
             let name = &column.name;
-            if !is_name(name) {
+            let lower_case = name.to_ascii_lowercase();
+            if !is_name(&lower_case) {
                 return Err(wrong(format!(
-                    "`{name}` is not a valid column name: use a letter, then up to 47 of a-z, 0-9 and _"
+                    "`{name}` is not a valid column name: use a letter, then up to 47 of A-Z, a-z, 0-9 and _"
                 )));
             }
             if RESERVED.contains(&&**name) {
@@ -281,6 +284,11 @@ impl Table {
             }
             if !names.insert(name) {
                 return Err(wrong(format!("column `{name}` appears twice")));
+            }
+            if let Some(other) = by_lower_case.insert(lower_case, name) {
+                return Err(wrong(format!(
+                    "the columns `{other}` and `{name}` differ only in case"
+                )));
             }
         }
         match self.find(&self.key) {
