@@ -28,10 +28,11 @@ export function checkReferences(root, path) {
 /**
  * @param {object} root
  * @param {unknown} value A value that `seal` has returned.
+ * @param {boolean} keepsUnlisted Whether an object keeps all its fields unless its schema has `properties`.
  * @param {any[]} schemas The parts of `root` that describe the value.
  * @returns {unknown}
  */
-export function declaredPart(root, value, schemas = [root]) {
+export function declaredPart(root, value, keepsUnlisted = false, schemas = [root]) {
   if (typeof value !== "object" || value === null) return value;
   const applied = [...new Set(schemas.flatMap((it) => applicable(root, it, value)))];
   if (applied.length === 0 || applied.some((it) => constants(it)?.some((one) => equals(one, value)))) return value;
@@ -42,11 +43,13 @@ export function declaredPart(root, value, schemas = [root]) {
     const found = applied.flatMap((it) => children(it, key));
     return found.length > 0 ? found : applied.flatMap((it) => it[fallback] || []);
   };
-  if (Array.isArray(value)) return value.map((item, index) => declaredPart(root, item, schemasOf(index, "unevaluatedItems")));
+  if (Array.isArray(value)) return value.map((item, index) => declaredPart(root, item, keepsUnlisted, schemasOf(index, "unevaluatedItems")));
+  const keepsAll = keepsUnlisted && applied.every((it) => it.properties === undefined);
   const kept = [];
   for (const [key, item] of Object.entries(value)) {
     const found = schemasOf(key, "unevaluatedProperties");
-    if (found.length > 0 || applied.some((it) => it.required?.includes(key))) kept.push([key, declaredPart(root, item, found)]);
+    const isKept = keepsAll || found.length > 0 || applied.some((it) => it.required?.includes(key));
+    if (isKept) kept.push([key, declaredPart(root, item, keepsUnlisted, found)]);
   }
   return Object.fromEntries(kept);
 }
@@ -102,7 +105,7 @@ function conjuncts(root, { $ref, allOf = [] }) {
 }
 
 /** @type {(root: object, reference: string) => unknown} */
-function resolve(root, reference) {
+export function resolve(root, reference) {
   const [start, ...tokens] = decodeURIComponent(reference).split("/");
   return start === "#" ? tokens.reduce((at, token) => member(at, token.replaceAll("~1", "/").replaceAll("~0", "~")), root) : undefined;
 }

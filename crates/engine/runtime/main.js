@@ -4,7 +4,7 @@ import { buildRequest, readResponse } from "./calls.js";
 import { withClock } from "./clock.js";
 import { consume, readRecord, receive } from "./inboxes.js";
 import { native, seal } from "./json.js";
-import { describe } from "./manifest.js";
+import { load, warningsOf } from "./load.js";
 import { Runner } from "./runner.js";
 import { certainMismatch } from "./schema.js";
 import { participants, transact } from "./transactions.js";
@@ -77,14 +77,17 @@ function write(reply) {
 }
 
 /**
- * @param {any} module The default export.
+ * @param {unknown} definition The default export.
  * @param {number} cacheBytes
  * @param {() => boolean} nextEvent Resets the CPU limit, and returns whether the call has time for another event.
  * @param {(bytes: number) => string} randomHex
+ * @param {boolean} isDevelopment
  */
-export function start(module, cacheBytes, nextEvent, randomHex) {
-  const manifest = JSON.stringify(describe(module));
-  const runner = new Runner(module, randomHex, { replaysWithZones: true });
+export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopment) {
+  const { module, manifest: described } = load(definition);
+  const manifest = JSON.stringify(described);
+  const warn = (/** @type {string} */ message) => /** @type {any} */ (globalThis).console.warn(message);
+  const runner = new Runner(module, randomHex, { replaysWithZones: true, warn: isDevelopment ? warn : undefined });
   const cache = new StateCache(cacheBytes);
   /** @type {(name: string, hook: string) => Record<string, any>} */
   const enterCall = (name, hook) => {
@@ -112,6 +115,7 @@ export function start(module, cacheBytes, nextEvent, randomHex) {
       } else if (token === undefined) cache.set(keep, before.state);
       return { ...reply, state: undefined, evicted: cache.evicted };
     },
+    warnings: () => warningsOf(module),
     cached: ({ token }) => cache.get(token) ?? NOT_CACHED,
     fold: ({ type, state, events, reconsiders }) => ({ state: runner.fold(type, state, events, reconsiders, nextEvent), count: runner.step }),
     erase: ({ type, state, context }) => runner.erase(type, state, context),

@@ -2,12 +2,14 @@
 
 import { checkReferences } from "./declared.js";
 import { ContractError, fields, isPlain, kindOf, seal, text } from "./json.js";
+import { Mistakes, gather } from "./mistakes.js";
 import { describeFields, jsonSchemaOf } from "./schema.js";
 
 /** @typedef {{pattern: RegExp, rule: string}} NameForm */
 
 const TYPE = { pattern: /^[a-z0-9][a-z0-9_]{0,63}$/, rule: "1 to 64 of a-z, 0-9 and _, not starting with _" };
 const SQL = { pattern: /^[a-z][a-z0-9_]{0,47}$/, rule: "a letter, then up to 47 of a-z, 0-9 and _" };
+const COLUMN = { pattern: /^[A-Za-z][A-Za-z0-9_]{0,47}$/, rule: "a letter, then up to 47 of A-Z, a-z, 0-9 and _" };
 const VARIANT = { pattern: /^[A-Za-z][A-Za-z0-9_-]{0,63}$/, rule: "a letter, then up to 63 of A-Z, a-z, 0-9, _ and -" };
 const TRANSACTION = { pattern: /^[A-Za-z][A-Za-z0-9_]{0,63}$/, rule: "a letter, then up to 63 of A-Z, a-z, 0-9 and _" };
 const CALL = { pattern: /^[a-z0-9][a-z0-9_-]{0,63}$/, rule: "1 to 64 of a-z, 0-9, _ and -, starting with a letter or digit" };
@@ -23,37 +25,49 @@ const MAX_VERSION = 60_000;
 export function describe(definition) {
   if (definition === undefined) throw new ContractError("the module needs `export default {api: 1, ...}`");
   const module = fields(definition, "the default export", ["api", "description", "aggregates", "views", "publications", "calls", "inboxes", "transactions", "accepts"]);
-  if (module.api !== 1 && module.api !== 2) throw new ContractError("the default export needs `api: 2` or `api: 1`, the versions that this release runs");
-  const aggregates = each(module.aggregates, "aggregates", TYPE, aggregate);
-  const inboxes = each(module.inboxes, "inboxes", TYPE, inbox);
-  const transactions = each(module.transactions, "transactions", TRANSACTION, transaction);
-  const views = each(module.views, "views", SQL, view);
+  const { api } = module;
+  if (![1, 2, 3].includes(api)) throw new ContractError("the default export needs `api: 3`, `api: 2` or `api: 1`, the versions that this release runs");
+  const { aggregates, inboxes, transactions, views, publications, calls, accepts } = gather({
+    aggregates: () => each(module.aggregates, "aggregates", TYPE, (it, path) => aggregate(it, path, api)),
+    inboxes: () => each(module.inboxes, "inboxes", TYPE, inbox),
+    transactions: () => each(module.transactions, "transactions", TRANSACTION, transaction),
+    views: () => each(module.views, "views", SQL, (it, path) => view(it, path, api >= 3 ? COLUMN : SQL)),
+    publications: () => each(module.publications, "publications", TYPE, publication),
+    calls: () => each(module.calls, "calls", CALL, call),
+    accepts: () => each(module.accepts, "accepts", TYPE, acceptedType),
+  });
+  const mistakes = new Mistakes();
   for (const type of aggregates) {
     type.views = views.filter((it) => it.sources.some((/** @type {any} */ source) => source.name === type.name)).map((it) => it.name);
-    if (module.api > 1 && type.isErasable) for (const it of views) checkErasure(it, type.name);
+    if (api > 1 && type.isErasable) for (const it of views) mistakes.attempt(() => checkErasure(it, type.name));
   }
-  const publications = each(module.publications, "publications", TYPE, publication);
-  const calls = each(module.calls, "calls", CALL, call);
+  mistakes.throwIfAny();
   const readsMeta = aggregates.some((type) => type.events.some((/** @type {any} */ it) => it.readsMeta));
   return {
     // `format` must be the first key. The shard's log reads only the start of the manifest's JSON to find out which
     // releases can read the manifest.
     ...((views.some((it) => it.isScoped || it.store) || readsMeta || publications.some((it) => it.previousSequence)) && { format: 4 }),
     ...(views.some((it) => it.links || it.tables || "keepsErased" in it) && { format: 4 }),
-    ...(module.api > 1 && { format: 4, api: module.api }),
+    ...(api > 1 && { format: 4, api }),
     ...(inboxes.length > 0 && { format: 4, inboxes }),
     ...(transactions.length > 0 && { format: 4, transactions }),
     ...(calls.length > 0 && { format: 4, calls }),
     ...(aggregates.some((it) => it.presented || it.unique) && { format: 5 }),
-    ...(inboxes.some((it) => it.hasDecode) && { format: 6 }),
+    ...((api >= 3 || inboxes.some((it) => it.hasDecode)) && { format: 6 }),
     description: description(module, "the default export"),
     aggregates,
     views,
     publications,
-    accepts: each(module.accepts, "accepts", TYPE, (events, path) => ({
-      events: each(events, path, VARIANT, (accepted, at) => ({ version: version(accepted, at) })),
-    })),
+    accepts,
   };
+}
+
+/**
+ * @param {unknown} events
+ * @param {string} path
+ */
+function acceptedType(events, path) {
+  return { events: each(events, path, VARIANT, (accepted, at) => ({ version: version(accepted, at) })) };
 }
 
 /**
@@ -67,36 +81,51 @@ export function describe(definition) {
 function each(collection, path, form, describeOne) {
   if (collection === undefined) return [];
   if (!isPlain(collection)) throw new ContractError(`${path} must be an object, but is ${kindOf(collection)}`);
-  return Object.entries(collection).map(([name, value]) => {
-    if (!form.pattern.test(name)) throw new ContractError(`${path} has the invalid name \`${name}\`: use ${form.rule}`);
-    return { name, ...describeOne(value, `${path}.${name}`) };
+  const mistakes = new Mistakes();
+  const described = Object.entries(collection).map(([name, value]) => {
+    if (!form.pattern.test(name)) mistakes.add(`${path} has the invalid name \`${name}\`: use ${form.rule}${nameToUse(name, form)}`);
+    return { name, ...mistakes.attempt(() => describeOne(value, `${path}.${name}`)) };
   });
+  mistakes.throwIfAny();
+  return described;
+}
+
+/**
+ * Proposes the name in snake case, if that is valid.
+ * @param {string} name
+ * @param {NameForm} form
+ */
+function nameToUse(name, form) {
+  const proposed = name.replace(/([a-z0-9])([A-Z])/g, "$1_$2").toLowerCase();
+  return form.pattern.test(proposed) ? `, such as \`${proposed}\`` : "";
 }
 
 /**
  * @param {unknown} value
  * @param {string} path
+ * @param {number} api
  */
-function aggregate(value, path) {
+function aggregate(value, path, api) {
   const keys = ["description", "initial", "state", "stateVersion", "justifications", "rejections", "commands", "events", "erase", "present", "presented", "unique"];
   const it = fields(value, path, keys);
-  if (it.erase !== undefined) callable(it.erase, `${path}.erase`);
-  const unique = each(it.unique, `${path}.unique`, VARIANT, (values, at) => ({ codeHash: hash(String(callable(values, at))) }));
-  return {
-    description: description(it, path),
-    initial: JSON.stringify(seal(it.initial === undefined ? {} : it.initial, `${path}.initial`)),
-    state: it.state === undefined ? {} : jsonSchemaOf(it.state, "output", `${path}.state`),
-    stateVersion: version(it.stateVersion, `${path}.stateVersion`),
-    justifications: each(it.justifications, `${path}.justifications`, VARIANT, justification),
-    rejections: each(it.rejections, `${path}.rejections`, VARIANT, bareSchema),
-    commands: each(it.commands, `${path}.commands`, VARIANT, command),
-    events: each(it.events, `${path}.events`, VARIANT, event),
-    isErasable: it.erase !== undefined,
-    ...(unique.length > 0 && { unique }),
+  // The same function gives fewer values under `api: 3`, so it must count as changed.
+  const uniqueRules = api >= 3 ? "api3" : "";
+  const { unique, shown, ...parts } = gather({
+    description: () => description(it, path),
+    initial: () => JSON.stringify(seal(it.initial === undefined ? {} : it.initial, `${path}.initial`)),
+    state: () => (it.state === undefined ? {} : jsonSchemaOf(it.state, "output", `${path}.state`)),
+    stateVersion: () => version(it.stateVersion, `${path}.stateVersion`),
+    justifications: () => each(it.justifications, `${path}.justifications`, VARIANT, justification),
+    rejections: () => each(it.rejections, `${path}.rejections`, VARIANT, bareSchema),
+    commands: () => each(it.commands, `${path}.commands`, VARIANT, command),
+    events: () => each(it.events, `${path}.events`, VARIANT, event),
+    isErasable: () => it.erase !== undefined && Boolean(callable(it.erase, `${path}.erase`)),
+    unique: () => each(it.unique, `${path}.unique`, VARIANT, (values, at) => ({ codeHash: hash(uniqueRules + String(callable(values, at))) })),
     // Use `in`, so that `present: undefined` (from a mistyped name) is an error. Treating it as omitted would show
     // clients the aggregate's full state.
-    ...(("present" in it || it.presented !== undefined) && { presented: presented(it, path) }),
-  };
+    shown: () => ("present" in it || it.presented !== undefined) && presented(it, path),
+  });
+  return { ...parts, ...(unique.length > 0 && { unique }), ...(shown && { presented: shown }) };
 }
 
 /**
@@ -218,8 +247,9 @@ function event(value, path) {
 /**
  * @param {unknown} value
  * @param {string} path
+ * @param {NameForm} columnForm
  */
-function view(value, path) {
+function view(value, path, columnForm) {
   const keys = ["description", "version", "key", "columns", "indexes", "from", "row", "scope", "onDemand", "store", "on", "onErased"];
   const it = fields(value, path, [...keys, "keepsErased", "links", "tables"]);
   const indexes = it.indexes ?? [];
@@ -233,11 +263,11 @@ function view(value, path) {
     ...scope(it, path, read.sources.length),
     ...(it.store !== undefined && { store: it.store }),
     key: text(it.key, `${path}.key`),
-    columns: each(it.columns, `${path}.columns`, SQL, column),
+    columns: columns(it.columns, `${path}.columns`, columnForm),
     indexes: indexes.map((index) => index.map((name) => text(name, `a column in ${path}.indexes`))),
     ...(it.keepsErased !== undefined && { keepsErased: flag(it.keepsErased, `${path}.keepsErased`) }),
     ...(it.links !== undefined && { links: each(it.links, `${path}.links`, SQL, link) }),
-    ...(it.tables !== undefined && { tables: each(it.tables, `${path}.tables`, SQL, privateTable) }),
+    ...(it.tables !== undefined && { tables: each(it.tables, `${path}.tables`, SQL, (table, at) => privateTable(table, at, columnForm)) }),
   };
 }
 
@@ -253,10 +283,28 @@ function link(value, path) {
 /**
  * @param {unknown} value
  * @param {string} path
+ * @param {NameForm} columnForm
  */
-function privateTable(value, path) {
+function privateTable(value, path, columnForm) {
   const it = fields(value, path, ["key", "columns"]);
-  return { key: text(it.key, `${path}.key`), columns: each(it.columns, `${path}.columns`, SQL, column) };
+  return { key: text(it.key, `${path}.key`), columns: columns(it.columns, `${path}.columns`, columnForm) };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ * @param {NameForm} form
+ */
+function columns(value, path, form) {
+  const described = each(value, path, form, column);
+  /** @type {Map<string, string>} */
+  const byLowerCase = new Map();
+  for (const { name } of described) {
+    const other = byLowerCase.get(name.toLowerCase());
+    if (other !== undefined) throw new ContractError(`${path} has \`${other}\` and \`${name}\`, which differ only in case`);
+    byLowerCase.set(name.toLowerCase(), name);
+  }
+  return described;
 }
 
 /**

@@ -2,12 +2,13 @@
 // so that a module behaves the same in a test as in a cluster.
 
 import { withAnyClock, withClock } from "./clock.js";
+import { repeatedConversion } from "./conversions.js";
 import { declaredPart } from "./declared.js";
 import { readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
 import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
-import { conform, validate } from "./schema.js";
+import { conform, isStandard, validate } from "./schema.js";
 import { uniqueChange } from "./unique.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
@@ -38,6 +39,10 @@ export class Runner {
   #hook = "";
   /** The index of the event that is being folded. */
   step = 0;
+  /** @type {((message: string) => void) | undefined} */
+  #warn;
+  /** @type {Set<string>} */
+  #warned = new Set();
 
   /**
    * Time zone lookups are forbidden in `evolve`. `replaysWithZones` allows them while stored events are replayed.
@@ -45,8 +50,11 @@ export class Runner {
    * library had cached the zone's offsets during `decide`, and so needed no lookup.
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
+   * @param {{replaysWithZones?: boolean, warn?: ((message: string) => void) | undefined}} options `warn` is told of
+   *   what an older module does that would fail a command under `api: 3`.
    */
-  constructor(module, randomHex, { replaysWithZones = false } = {}) {
+  constructor(module, randomHex, { replaysWithZones = false, warn } = {}) {
+    this.#warn = warn;
     this.module = module;
     this.random = new Random(randomHex);
     this.replaysWithZones = replaysWithZones;
@@ -146,7 +154,21 @@ export class Runner {
     if (definition === undefined) throw new ContractError(`\`${type}\` is not declared in \`events\``);
     if (definition.replace !== undefined) throw new ContractError(`the event \`${type}\` is retired`);
     const subject = `the event \`${type}\``;
-    return { type, data: sealObject(conform(definition.schema, event.data ?? {}, subject), subject, isNew) };
+    const given = event.data ?? {};
+    const data = sealObject(conform(definition.schema, given, subject), subject, isNew);
+    if (isNew) this.#checkConversion(definition.schema, subject, given, data);
+    return { type, data };
+  }
+
+  /** @type {(...passed: Parameters<typeof repeatedConversion>) => void} */
+  #checkConversion(schema, subject, given, data) {
+    const isRefused = this.module.api >= 3;
+    if (!(isRefused || this.#warn) || !isStandard(schema)) return;
+    const found = repeatedConversion(schema, `${subject} of ${this.#owner}`, given, data);
+    if (found === undefined) return;
+    if (isRefused) throw new ContractError(found);
+    if (!this.#warned.has(found)) this.#warn?.(found);
+    this.#warned.add(found);
   }
 
   /**

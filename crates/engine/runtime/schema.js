@@ -2,11 +2,36 @@
 // JSON Schemas is left to the node.
 
 import { clockReadings, withAnyClock } from "./clock.js";
+import { checkReferences, declaredPart } from "./declared.js";
 import { ContractError, isPlain, kindOf } from "./json.js";
 
 const EMPTY = { type: "object", properties: {}, additionalProperties: false };
 
 /** @typedef {{pointer: string, detail: string}} Mismatch */
+
+/**
+ * The results of `droppingUndeclared`.
+ * @type {WeakSet<object>}
+ */
+const dropping = new WeakSet();
+
+/** @param {any} schema */
+export function isStandard(schema) {
+  return Boolean(schema?.["~standard"]);
+}
+
+/**
+ * Returns a copy of a body's plain JSON Schema, for which `validate` drops undeclared fields.
+ * @param {Record<string, unknown>} schema
+ * @param {string} path
+ */
+export function droppingUndeclared(schema, path) {
+  // A part behind a reference that cannot be followed would lose its fields.
+  checkReferences(schema, path);
+  const copy = { ...schema };
+  dropping.add(copy);
+  return copy;
+}
 
 /**
  * The JSON Schema of a schema's input or output.
@@ -30,6 +55,7 @@ export function jsonSchemaOf(schema, side, path) {
   try {
     return withoutDialect(standard.jsonSchema[side]({ target: "draft-2020-12" }));
   } catch (error) {
+    if (error instanceof ContractError) throw error;
     throw new ContractError(`${path} has no JSON Schema: ${error instanceof Error ? error.message : error}`);
   }
 }
@@ -50,7 +76,7 @@ function withoutDialect(schema) {
 export function describeFields(schema, side, path) {
   const json = jsonSchemaOf(schema ?? EMPTY, side, path);
   if (json.type !== undefined && json.type !== "object") throw new ContractError(`${path} must describe an object`);
-  return { schema: json, isStandard: Boolean(schema?.["~standard"]) };
+  return { schema: json, isStandard: isStandard(schema) };
 }
 
 /**
@@ -61,7 +87,7 @@ export function describeFields(schema, side, path) {
  */
 export function validate(schema, value) {
   const standard = schema?.["~standard"];
-  if (!standard) return { value };
+  if (!standard) return { value: dropping.has(schema) ? declaredPart(schema, value, true) : value };
   // Always provide a clock, because luxon reads it while parsing. `certainMismatch`, for example, gets here while the
   // clock is forbidden.
   const result = withAnyClock(() => standard.validate(value));

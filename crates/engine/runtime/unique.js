@@ -19,18 +19,21 @@ const MAX_VALUES = 16;
 export function uniqueValues(runner, type, state, id) {
   const functions = runner.module.aggregates[type].unique ?? {};
   const names = Object.keys(functions);
+  /** @type {unknown[]} */
+  const none = runner.module.api >= 3 ? [null, undefined, "", false] : [null, undefined];
   /** @type {Values} */
   const values = [];
   for (let index = 0; index < names.length; index++) {
     const name = /** @type {string} */ (names[index]);
     runner.enter(type, name, "unique");
-    const result = functions[name](state, id) ?? null;
+    const result = functions[name](state, id);
+    if (none.includes(result)) continue;
     if (typeof result === "string") values.push([name, text(result, "the value")]);
     else if (Array.isArray(result)) {
-      const given = result.filter((value) => value !== null && value !== undefined);
+      const given = result.filter((value) => !none.includes(value));
       if (given.length > MAX_VALUES) throw new ContractError(`it returned ${given.length} values, but the limit is ${MAX_VALUES}`);
       for (const value of given) values.push([name, text(value, "each value")]);
-    } else if (result !== null) throw new ContractError(`the function must return a string, an array of strings or null, but returned ${kindOf(result)}`);
+    } else throw new ContractError(`the function must return a string, an array of strings or null, but returned ${kindOf(result)}`);
   }
   return values;
 }

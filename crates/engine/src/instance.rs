@@ -25,14 +25,22 @@ macro_rules! runtime_files {
     };
 }
 const GLOBALS: &[(&str, &str)] = runtime_files!("clock.js", "globals.js");
-/// The extra globals of `api: 2`.
+/// The extra globals of `api: 2` and `api: 3`.
 const GLOBALS_2: &[(&str, &str)] =
     runtime_files!("intl.js", "search-params.js", "sort.js", "globals2.js");
 const NATIVE: &[(&str, &str)] = runtime_files!("json.js", "native.js");
 const RUNTIME: &[(&str, &str)] = runtime_files!(
-    "schema.js",
     "declared.js",
+    "schema.js",
+    "mistakes.js",
     "manifest.js",
+    "bare-fields.js",
+    "columns.js",
+    "short-forms.js",
+    "keywords.js",
+    "strict.js",
+    "load.js",
+    "conversions.js",
     "calls.js",
     "cron.js",
     "sends.js",
@@ -46,6 +54,8 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "main.js"
 );
 
+/// The length at which the list of a definition's mistakes is cut.
+const MAX_MISTAKES_CHARS: usize = 16 * MAX_MESSAGE_CHARS;
 /// The stack that JavaScript may use. Its thread has several times as much.
 const MAX_STACK_BYTES: usize = 1 << 20;
 /// Cached states may use at most `1 / CACHE_SHARE` of the heap, by their estimated size.
@@ -168,14 +178,15 @@ impl Instance {
             console: Rc::default(),
         };
         let random = Rc::new(Random::default());
+        let mut declared = None;
         let (exports, manifest) = context.with(|ctx| {
-            let mut declared = None;
             let started = start(&ctx, &reporter, &random, source, api, &mut declared)
                 .and_then(|exports| Ok((exports.get("manifest")?, exports)));
+            let max_chars = declared.map_or(MAX_MESSAGE_CHARS, |_| MAX_MISTAKES_CHARS);
             match started.catch(&ctx) {
                 Ok((manifest, exports)) => Ok((Persistent::save(&ctx, exports), manifest)),
                 Err(error) => Err(LoadFailure {
-                    detail: reporter.explain(&error),
+                    detail: reporter.explain(&error, max_chars),
                     api,
                     declared,
                     is_over_limit: reporter.budget.is_exceeded.get() || is_out_of_memory(&error),
@@ -184,7 +195,7 @@ impl Instance {
         })?;
         let loaded = Loaded {
             manifest,
-            api,
+            api: declared.unwrap_or(api),
             cpu: cpu_time(ClockId::ThreadCPUTime).saturating_sub(began),
             heap_bytes: u64::try_from(runtime.memory_usage().malloc_size).unwrap_or(0),
         };
@@ -218,7 +229,7 @@ impl Instance {
             let function = |name| exports.get::<_, Function<'_>>(name);
             let output = function("call").and_then(|call| call.call((input,)));
             output.catch(&ctx).map_err(|error| {
-                let mut detail = reporter.explain(&error);
+                let mut detail = reporter.explain(&error, MAX_MESSAGE_CHARS);
                 reporter.budget.begin(reporter.limits.cpu);
                 if let Ok(place) = function("place")
                     .and_then(|it| it.call::<_, String>(()))
@@ -279,9 +290,13 @@ fn start<'js>(
     let start: Function<'_> = evaluate(ctx, RUNTIME)?.get("start")?;
     let module: Value<'_> = evaluate(ctx, &[(file, source)])?.get("default")?;
     let stated = module.as_object().map(|it| it.get::<_, Value<'_>>("api"));
-    let is_second = stated.transpose()?.and_then(|it| it.as_number()) == Some(2.0);
-    *declared = Some(if is_second { 2 } else { 1 });
-    if *declared != Some(api) {
+    let stated = stated.transpose()?.and_then(|it| it.as_number());
+    let later = [2_u8, 3]
+        .into_iter()
+        .find(|it| stated == Some(f64::from(*it)));
+    *declared = Some(later.unwrap_or(1));
+    // The later versions share their globals.
+    if later.is_some() != (api > 1) {
         return Err(Exception::throw_type(ctx, "`api` must be a constant"));
     }
     let budget = Rc::clone(&reporter.budget);
@@ -290,7 +305,14 @@ fn start<'js>(
     let random_hex = move |count: u16| random.hex(count, limits.is_development);
     let random_hex = Function::new(ctx.clone(), random_hex)?;
     let cache_bytes = limits.heap_bytes / CACHE_SHARE;
-    let exports: Object<'_> = start.call((module, cache_bytes, next_event, random_hex))?;
+    let arguments = (
+        module,
+        cache_bytes,
+        next_event,
+        random_hex,
+        limits.is_development,
+    );
+    let exports: Object<'_> = start.call(arguments)?;
     exports.prop("values", values)?;
     // Freeze last, because libraries add registries to `globalThis` while loading.
     ctx.eval::<(), _>("Object.freeze(globalThis), undefined")?;
@@ -355,7 +377,7 @@ struct Reporter {
 }
 
 impl Reporter {
-    fn explain(&self, error: &CaughtError<'_>) -> String {
+    fn explain(&self, error: &CaughtError<'_>, max_chars: usize) -> String {
         let message = if self.budget.is_exceeded.get() {
             let limit = self.budget.limit.get().as_millis();
             format!("the call took more than {limit} ms of CPU time (modules.cpu_limit_ms)")
@@ -363,7 +385,7 @@ impl Reporter {
             let limit = self.limits.heap_bytes;
             format!("the call needs more than {limit} bytes of memory (modules.heap_bytes)")
         } else {
-            message_of(error).chars().take(MAX_MESSAGE_CHARS).collect()
+            message_of(error).chars().take(max_chars).collect()
         };
         let frames = match error {
             CaughtError::Exception(error) => self.file.frames(&error.stack().unwrap_or_default()),

@@ -293,7 +293,8 @@ pub(super) fn changed_views(active: &Installed, next: &Installed) -> BTreeSet<St
             let is_refolded = next.entry(module).refolded == Some(next.index.revision);
             (new.is_of_state && is_refolded) || changed_upcasters(before, after).any(is_read)
         };
-        let api = |modules: &Installed, name| Some(modules.module(name)?.manifest().api);
+        // Views run alike under `api: 2` and `api: 3`.
+        let api = |modules: &Installed, name| Some(modules.module(name)?.manifest().api.min(2));
         if old.reader.code_hash != new.reader.code_hash
             || api(active, old_module) != api(next, new_module)
             || new.reader.sources.iter().any(has_changed)

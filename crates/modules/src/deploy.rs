@@ -230,8 +230,13 @@ impl Modules {
             }
         };
         let (loader, evaluated) = (self.loader.quiet(), (name.to_owned(), Arc::clone(&source)));
-        let loaded = blocking::run(move || loader.evaluate(&evaluated.0, &evaluated.1)).await;
-        let loaded = loaded.map_err(LoadError::from)?;
+        let evaluate = move || {
+            let (name, source) = evaluated;
+            let loaded = loader.evaluate(&name, &source);
+            loaded.map(|it| (loader.warnings(&name, &source, it.api), it))
+        };
+        let (mut warnings, loaded) = blocking::run(evaluate).await.map_err(LoadError::from)?;
+        warnings.truncate(MAX_LISTED);
         let (number, known) = known.unzip();
         let mut new = NewVersion {
             name: name.to_owned(),
@@ -241,12 +246,11 @@ impl Modules {
             manifest: loaded.manifest.into(),
             principal: deployment.principal.clone(),
         };
-        let mut warnings = Vec::new();
         match &new.known {
             // Reuse the stored manifest of an existing version, because nodes may have built their aggregate types from
             // it.
             Some(version) => new.manifest = self.text(before, &version.manifest).await?,
-            None => warnings = self.pin(before, &mut new).await?,
+            None => warnings.extend(self.pin(before, &mut new).await?),
         }
         let answer = Deployed {
             name: name.to_owned(),

@@ -219,6 +219,25 @@ impl Loader {
         self.engines.load(&program(name, source))
     }
 
+    /// What `api: 3` would refuse in an older module. It blocks.
+    ///
+    /// The list is only advice, so it is empty if the engine fails to make it.
+    pub(super) fn warnings(&self, name: &str, source: &Arc<str>, api: u8) -> Vec<String> {
+        let call = Call {
+            input: r#"{"op":"warnings"}"#,
+            engine: None,
+            is_long: true,
+            is_command: false,
+        };
+        let output = self
+            .engines
+            .call(&program(name, source).with_api(api), call);
+        let warnings = output
+            .ok()
+            .and_then(|it| serde_json::from_str(&it.text).ok());
+        warnings.unwrap_or_default()
+    }
+
     /// Builds the index that activates `versions`, and returns it with their sources and manifests. `types` gives the
     /// event versions that their handlers expect.
     pub(super) fn propose(

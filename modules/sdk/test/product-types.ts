@@ -126,7 +126,7 @@ defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, table
 // @ts-expect-error The key is misspelt.
 defineModule({ api: 2, views: { bad: { key: "id", columns: { id: "text" }, keepErased: true } } });
 // @ts-expect-error There is no such version.
-defineModule({ api: 3 });
+defineModule({ api: 4 });
 
 const memory = world(product, club);
 is<number>()(memory.state("stock", "a").left, true);

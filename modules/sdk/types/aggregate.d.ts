@@ -1,7 +1,7 @@
 // Aggregates: their definition, and the types that follow from it.
 
 import type { Meta } from "./readers.js";
-import type { Fields, FieldsSchema, Frozen, Input, Json, JsonSchema, Literals } from "./schema.js";
+import type { Fields, FieldsSchema, Frozen, IfTyped, Input, Json, JsonSchema, Literals } from "./schema.js";
 import type { OneEvent, Output, Outputs, Returns, StandardSchema } from "./schema.js";
 
 /** The context in which an aggregate's functions run. Times are epoch milliseconds. */
@@ -134,9 +134,11 @@ export type DeclaredEffect<Bodies = Untyped> =
 export type Rejection<Schemas> = {
   [Code in keyof Schemas]: { rejection: Code; detail?: string } & Frozen<WithoutEmpty<Input<Schemas[Code]>>>;
 }[keyof Schemas];
+/** The schemas of rejections by their codes, also if `rejections` is a list of `Code`. */
+export type ByCode<Rejections, Code extends string> = Rejections extends readonly unknown[] ? Record<Code, unknown> : Rejections;
 type WithoutEmpty<T> = T extends Record<string, never> ? (string extends keyof T ? (0 extends 1 & T[string] ? T : {}) : T) : T;
 
-type State<Initial, Schema> = Schema extends StandardSchema<unknown, unknown> ? Output<Schema> : Initial;
+type State<Initial, Schema> = IfTyped<Schema, Output<Schema>, Initial>;
 type SchemaOf<Schemas, Name> = Name extends keyof Schemas ? Schemas[Name] : unknown;
 type Taken<Schemas, Names extends string> = { [Name in Names]: Input<SchemaOf<Schemas, Name>> };
 
@@ -150,6 +152,8 @@ export interface Types<Initial, StateSchema, Commands, Events, Rejections, Comma
 type WithValueTaken<Own, Name> = {
   [Code in keyof Own | "value-taken"]: (Code extends keyof Own ? Own[Code] : never) | (Code extends "value-taken" ? { unique: Name } : never);
 };
+
+type UniqueValue = string | false | null | undefined;
 
 interface CommandDefinition<S, Schema, Outcome> {
   description?: string;
@@ -198,16 +202,18 @@ export interface Definition<
   EventName extends string,
   Presented = unknown,
   UniqueName extends string = never,
+  Code extends string = never,
 > {
   description?: string;
-  /** Types and documents the state. States are not validated. */
+  /** Types and documents the state. States are not validated. Under `api: 3`, its defaults stand in for `initial`. */
   state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
-  initial?: StateSchema extends StandardSchema<unknown, unknown> ? NoInfer<Frozen<Output<StateSchema>>> : Initial;
+  initial?: IfTyped<StateSchema, NoInfer<Frozen<Output<StateSchema>>>, Initial>;
   /**
    * Pure functions that each return up to 16 unique values of a state. A command is rejected with `value-taken` if
    * another aggregate of this type already holds one of the values. Null and undefined are ignored, even in a list.
+   * Under `api: 3`, so are `""` and `false`.
    */
-  unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => string | readonly (string | null | undefined)[] | null | undefined>;
+  unique?: Record<UniqueName, (state: NoInfer<Frozen<State<Initial, StateSchema>>>, id: string) => UniqueValue | readonly UniqueValue[]>;
   /**
    * Returns what a caller sees in place of the state, in fresh reads, `?state=true` and watches. It must be pure, and
    * cannot read the clock.
@@ -215,7 +221,7 @@ export interface Definition<
   present?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,
     caller: Caller,
-  ) => Returns<EventName, Presented extends StandardSchema<unknown, unknown> ? Frozen<Input<Presented>> : {} | null>;
+  ) => Returns<EventName, IfTyped<Presented, Frozen<Input<Presented>>, {} | null>>;
   /**
    * The schema of what `present` returns. Undeclared fields are dropped, and the result is validated. OpenAPI and the
    * generated clients take their types from this schema.
@@ -225,13 +231,13 @@ export interface Definition<
   stateVersion?: number;
   /** The reasons that a client may give for reading the state directly, each with a rate limit in reads per second. */
   justifications?: Record<string, number | { perSecond: number; description?: string }>;
-  /** The schema of each rejection's fields, by its code. */
-  rejections?: Rejections & Record<string, FieldsSchema>;
+  /** The schema of each rejection's fields, by its code. Under `api: 3`, a list of codes declares rejections without fields. */
+  rejections?: Rejections & (Record<string, FieldsSchema> | readonly Code[]);
   commands?: Record<CommandName, unknown> & {
     [Name in keyof Commands]: CommandDefinition<
       NoInfer<Frozen<State<Initial, StateSchema>>>,
       Commands[Name],
-      Returns<EventName, readonly OneEvent<Taken<Events, EventName>>[] | Rejection<Rejections>>
+      Returns<EventName, readonly OneEvent<Taken<Events, EventName>>[] | Rejection<ByCode<Rejections, Code>>>
     >;
   };
   events?: Record<EventName, unknown> & {

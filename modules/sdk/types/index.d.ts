@@ -1,9 +1,9 @@
 // The types of a module's definition. `runtime/manifest.js` checks the same structure at run time.
 
-import type { Aggregate, AnyAggregate, Definition, Types } from "./aggregate.js";
+import type { Aggregate, AnyAggregate, ByCode, Definition, Types } from "./aggregate.js";
 import type { CallDefinition } from "./calls.js";
 import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefinition } from "./senders.js";
-import type { Columns, PrivateTables, Publication, Sources, StateSource, TablesOf, View } from "./readers.js";
+import type { AllColumns, Columns, OptionOf, PrivateTables, Publication, Sources, StateSource, TablesOf, View, WrittenView } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
 
 export type { Aggregate, AnyEffect, Caller, CommandOf, Context, DeclaredEffect, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
@@ -12,12 +12,15 @@ export type { CloudEvent, SourceRecord, Transact, Transaction, TransactionContex
 export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
+type ApiVersion = 1 | 2 | 3;
+
 /**
  * A module's definition.
  *
  * Leave the type parameter `Defining` unset. View handlers then accept plain `Rows`, so test doubles need no
  * `getMany`. Only `defineModule` sets `Defining`, to give handlers `ManyRows`. It sets it to `any`, so that both forms
- * of `Module` stay assignable to each other, even in generic code.
+ * of `Module` stay assignable to each other, even in generic code. The parameters after it are also only for
+ * `defineModule`, which infers the short forms of views through them.
  */
 export interface Module<
   Aggregates,
@@ -28,16 +31,19 @@ export interface Module<
   InboxName extends string = never,
   Transactions = {},
   in out Defining = false,
+  Api extends ApiVersion = ApiVersion,
+  Written = {},
+  From = {},
+  Keys = {},
 > {
-  /** The version of the module API. Use 2, which adds a clock and time zones. */
-  api: 1 | 2;
+  /** The version of the module API. Use 3, which has shorter forms and stricter checks than 2. */
+  api: Api;
   description?: string;
   /** The results of `defineAggregate`, keyed by type name. A name has 1 to 64 characters of a-z, 0-9 and _. */
   aggregates?: Aggregates;
-  views?: {
-    [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>, Defining> &
-      NoInfer<StateSource<Aggregates, Views[Name]>>;
-  } & { [Name in keyof Tables]: PrivateTables<Tables[Name]> };
+  views?: ([Api] extends [3] ? ShortViews<Aggregates, Written, Tables, From, Keys> : LongViews<Aggregates, Views, Tables, Defining>) & {
+    [Name in keyof Tables]: PrivateTables<Tables[Name]>;
+  };
   publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates>, Publications[Name]> };
   calls?: { [Name in keyof Calls]: CallDefinition<Calls[Name]> };
   inboxes?: Record<InboxName, Inbox<NoInfer<Aggregates>>>;
@@ -46,6 +52,20 @@ export interface Module<
   /** The versions of other modules' events that this module's handlers support, such as `{seat: {Held: 2}}`. */
   accepts?: Record<string, Record<string, number>>;
 }
+
+type LongViews<Aggregates, Views, Tables, Defining> = {
+  [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>, Defining> &
+    NoInfer<StateSource<Aggregates, Views[Name]>>;
+};
+
+/** The views of `api: 3`. `Written`, `From` and `Keys` hold each view's `columns`, `from` and `key`. */
+type ShortViews<Aggregates, Written, Tables, From, Keys> = {
+  [Name in keyof Written]: WrittenView<NoInfer<Aggregates>, Written[Name], OptionOf<From, Name>, OptionOf<Keys, Name>, TablesOf<Tables, Name>>;
+} & { [Name in keyof From]: { from?: From[Name] } } & { [Name in keyof Keys]: { key?: Keys[Name] } };
+
+type ViewColumns<Aggregates, Written, From, Keys> = {
+  [Name in keyof Written]: AllColumns<Aggregates, Written[Name], OptionOf<From, Name>, OptionOf<Keys, Name>>;
+};
 
 /** Infers the types of an aggregate's functions from its schemas. It returns its argument. */
 export function defineAggregate<
@@ -58,9 +78,10 @@ export function defineAggregate<
   EventName extends string = never,
   Presented = unknown,
   UniqueName extends string = never,
+  Code extends string = never,
 >(
-  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, Presented, UniqueName>,
-): Aggregate<Types<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, NoInfer<UniqueName>>>;
+  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, Presented, UniqueName, Code>,
+): Aggregate<Types<Initial, StateSchema, Commands, Events, ByCode<Rejections, NoInfer<Code>>, CommandName, EventName, NoInfer<UniqueName>>>;
 
 /** Gives a call a type of its own, for `satisfies Call<typeof charge>` on an effect. It returns its argument. */
 export function defineCall<Schema = unknown>(call: CallDefinition<Schema>): CallDefinition<Schema>;
@@ -75,10 +96,11 @@ export function defineTransaction<
   const Participants extends readonly Participant<NoInfer<Aggregates>>[],
   Schema = unknown,
   Rejections = {},
+  Code extends string = never,
 >(
   aggregates: Aggregates,
-  transaction: TransactionDefinition<NoInfer<Aggregates>, Schema, Rejections, Participants>,
-): Transaction<{ body: Input<Schema>; rejections: Outputs<Rejections> }>;
+  transaction: TransactionDefinition<NoInfer<Aggregates>, Schema, Rejections, Participants, Code>,
+): Transaction<{ body: Input<Schema>; rejections: Outputs<ByCode<Rejections, NoInfer<Code>>> }>;
 
 /** Infers the types of a module's functions from the aggregates, columns and schemas. It returns its argument. */
 export function defineModule<
@@ -89,6 +111,10 @@ export function defineModule<
   Calls = {},
   InboxName extends string = never,
   Transactions extends Record<string, AnyTransaction> = {},
+  Api extends ApiVersion = ApiVersion,
+  const Written = {},
+  const From = {},
+  const Keys = {},
 >(
-  module: Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions, any>,
-): Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions>;
+  module: Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions, any, Api, Written, From, Keys>,
+): Module<Aggregates, [Api] extends [3] ? ViewColumns<Aggregates, Written, From, Keys> : Views, Publications, Tables, Calls, InboxName, Transactions>;

@@ -1,7 +1,7 @@
 // Views and publications, which read the events of aggregates.
 
 import type { EventsOf, StateOf } from "./aggregate.js";
-import type { FieldsSchema, Frozen, Inputs, Json, OneEvent, Returns } from "./schema.js";
+import type { FieldsSchema, Frozen, Inputs, Json, Merged, OneEvent, Returns } from "./schema.js";
 
 /**
  * The events of types outside the module, whether in Rust or in another module. Declare those that you read:
@@ -134,6 +134,39 @@ export type StateSource<Aggregates, Cs> =
   | { [Type in keyof Aggregates]: OfState<Type, StateOf<Aggregates[Type]>, Cs> }[keyof Aggregates]
   | OfState<Exclude<keyof ForeignEvents, keyof Aggregates>, any, Cs>
   | { from?: undefined; row?: undefined };
+
+type ColumnType<Field> = [Field] extends [string] ? "text" : [Field] extends [number] ? "float" : [Field] extends [boolean] ? "boolean" : "json";
+type ColumnOf<Field> = { type: ColumnType<NonNullable<Field>>; nullable: [Extract<Field, null | undefined>] extends [never] ? false : true };
+type StateColumns<State, Names extends keyof State> = { [Name in Names]-?: ColumnOf<State[Name]> };
+type KeyColumn<Key> = Record<Key extends string ? Key : "id", "text">;
+type SourceState<Aggregates, Type> = Type extends keyof Aggregates ? StateOf<Aggregates[Type]> : {};
+
+type ColumnsOf<Written, State, Key> = unknown extends Written
+  ? Merged<KeyColumn<Key> & StateColumns<State, keyof State>>
+  : Written extends readonly (infer Name)[]
+    ? Merged<KeyColumn<Key> & StateColumns<State, Name & keyof State>>
+    : unknown extends Key
+      ? "id" extends keyof Written
+        ? Written
+        : Merged<KeyColumn<Key> & Written>
+      : Written;
+
+/** The view's entry in a map of options, or `unknown` if it lacks that option. */
+export type OptionOf<Options, Name> = Name extends keyof Options ? Options[Name] : unknown;
+
+/** The columns of a view, of which `Written`, `Type` and `Key` are the options `columns`, `from` and `key`. */
+export type AllColumns<Aggregates, Written, Type, Key> = ColumnsOf<Written, SourceState<Aggregates, Type>, Key>;
+
+/** A view as `defineModule` takes it. Under `api: 3`, one with `from` may omit `key`, and omit `columns` or list their names. */
+export type WrittenView<Aggregates, Written, Type, Key, Tables, Cs = AllColumns<Aggregates, Written, Type, Key>> = {
+  /** Each column's type. With `from`, it may be a list of the state's fields, and is all of them by default. */
+  columns?: Written & NoInfer<Columns | readonly (keyof SourceState<Aggregates, Type> | keyof KeyColumn<Key>)[]>;
+} & NoInfer<
+  Omit<View<Sources<Aggregates>, Cs, Tables, any>, "columns" | "key"> &
+    (unknown extends Type
+      ? { columns: Columns; key: keyof Cs; row?: undefined }
+      : { key?: keyof Cs } & OfState<keyof Sources<Aggregates>, Type extends keyof Aggregates ? StateOf<Aggregates[Type]> : any, Cs>)
+>;
 
 type Published<Events> = Returns<keyof Events, OneEvent<Inputs<Events>> | null>;
 type Mappers<Aggregates, Result, WithState> = {

@@ -26,7 +26,10 @@ export interface JsonSchema {
   readonly [keyword: string]: unknown;
 }
 
-/** The schema of a command's body, an event's data or a rejection's fields. It must describe an object. */
+/**
+ * The schema of a command's body, an event's data or a rejection's fields. It must describe an object.
+ * Under `api: 3` it may be bare fields, such as `{title: z.string()}`.
+ */
 export type FieldsSchema = StandardSchema<object, object> | JsonSchema;
 
 /** The type of a body or of event data that has no schema: an empty object. */
@@ -38,7 +41,29 @@ type Side<Schema, Name extends "input" | "output"> = unknown extends Schema
     ? NonNullable<Both> extends Record<Name, infer Value>
       ? Value
       : any
-    : Record<string, any>;
+    : IsBare<Schema> extends true
+      ? BareSide<{ [Key in keyof Schema]: Side<Schema[Key], Name> }>
+      : Record<string, any>;
+
+/** Whether a schema is written as bare fields: a non-empty object that holds only Standard Schemas. */
+type IsBare<Schema> = [keyof Schema] extends [never]
+  ? false
+  : string extends keyof Schema
+    ? false
+    : [Schema[keyof Schema]] extends [StandardSchema<unknown, unknown>]
+      ? true
+      : false;
+
+/** Makes the fields optional that may be `undefined`. */
+type BareSide<Values> = Merged<
+  { -readonly [Key in keyof Values as undefined extends Values[Key] ? never : Key]: Values[Key] } & {
+    -readonly [Key in keyof Values as undefined extends Values[Key] ? Key : never]?: Values[Key];
+  }
+>;
+export type Merged<T> = { [Key in keyof T]: T[Key] } & {};
+
+/** `Typed` if TypeScript can tell the values of a schema, and otherwise `Untyped`. */
+export type IfTyped<Schema, Typed, Untyped> = Schema extends StandardSchema<unknown, unknown> ? Typed : IsBare<Schema> extends true ? Typed : Untyped;
 
 /** The type that a schema accepts, before defaults are filled in. */
 export type Input<Schema> = Side<Schema, "input">;

@@ -83,12 +83,15 @@ export interface TransactionContext extends Pick<Context, "now" | "principal" | 
 type StateOfParticipant<Aggregates, P> = P extends { type: infer Type extends keyof Aggregates } ? StateOf<Aggregates[Type]> : any;
 type States<Aggregates, Participants> = { readonly [Index in keyof Participants]: StateOfParticipant<Aggregates, Participants[Index]> };
 
-export interface TransactionDefinition<Aggregates, Schema, Rejections, Participants> {
+// `ByCode` would be simpler, but with a conditional type in its result, TypeScript widens the literals that `decide` returns.
+type Rejected<Rejections, Code> = (Rejection<Rejections> & { rejection: string }) | { rejection: Code; detail?: string };
+
+export interface TransactionDefinition<Aggregates, Schema, Rejections, Participants, Code extends string = never> {
   description?: string;
   /** The body's schema. Without one, the body is empty. */
   schema?: Schema & FieldsSchema;
-  /** The schema of each rejection's fields, by its code. */
-  rejections?: Rejections & Record<string, FieldsSchema>;
+  /** The schema of each rejection's fields, by its code. Under `api: 3`, a list of codes declares rejections without fields. */
+  rejections?: Rejections & (Record<string, FieldsSchema> | readonly Code[]);
   /** Returns the aggregates that take part. Declare this before `decide`, whose types are inferred from it. */
   participants: (body: NoInfer<Output<Schema>>) => Participants;
   /** Receives the states in participant order, and may send commands only to participants. */
@@ -96,7 +99,7 @@ export interface TransactionDefinition<Aggregates, Schema, Rejections, Participa
     states: States<Aggregates, Participants>,
     body: NoInfer<Output<Schema>>,
     context: TransactionContext & Random,
-  ) => NoInfer<readonly (Sent<Aggregates> & { id: string })[] | Rejection<Rejections>>;
+  ) => NoInfer<readonly (Sent<Aggregates> & { id: string })[] | Rejected<Rejections, Code>>;
 }
 
 export interface TransactionTypes {

@@ -47,6 +47,7 @@ mod sent_transactions;
 mod shared_rows;
 mod stores;
 mod tables;
+mod third_api;
 mod transactions;
 mod unique_status;
 mod views;

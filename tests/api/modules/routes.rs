@@ -196,7 +196,7 @@ fn a_module_that_does_not_load_or_has_the_wrong_form_is_refused_with_the_cause()
             "export default {api: 1, description: String(Date.now())};",
             "context.now",
         ),
-        ("export default {api: 3};", "api: 1"),
+        ("export default {api: 4};", "api: 1"),
     ];
     let changes = [
         ("m.reactors = {};", "`reactors`"),

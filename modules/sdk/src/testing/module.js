@@ -1,9 +1,10 @@
 // Runs a module in a test, using the same runner and the same validation as a node.
 
 import { randomBytes } from "node:crypto";
+import { emitWarning } from "node:process";
 
 import { ContractError, seal, sealObject } from "../../runtime/json.js";
-import { describe } from "../../runtime/manifest.js";
+import { load } from "../../runtime/load.js";
 import { Runner } from "../../runtime/runner.js";
 import { certainMismatch } from "../../runtime/schema.js";
 import { compile } from "./json-schema.js";
@@ -21,12 +22,13 @@ export class LoadedModule {
   /** @type {Map<Described, (value: unknown) => Mismatch | undefined>} */
   #validators = new Map();
 
-  /** @param {Record<string, any>} definition */
-  constructor(definition) {
-    this.#manifest = describe(definition);
+  /** @param {Record<string, any>} exported */
+  constructor(exported) {
+    const { module: definition, manifest } = load(exported);
+    this.#manifest = manifest;
     /** @type {number} */
     this.api = definition.api;
-    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"));
+    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"), { warn: (message) => emitWarning(message) });
     for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {
       for (const owner of this.all(group)) {
         if (owner.schema) this.#validators.set(owner, validator(owner, definition[group][owner.name], `${group}.${owner.name}`, this.api));

@@ -82,3 +82,30 @@ fn the_example_of_the_manual_gives_what_it_says() {
     let reply = fixture.node.client().send(&start).json();
     assert_eq!(reply["events"][0]["data"]["renews"], quoted[2]);
 }
+
+#[test]
+fn the_short_forms_of_the_reference_run_with_zod() {
+    let Some(project) = Project::with_packages("docs/reference/modules.md") else {
+        return;
+    };
+    let source = include_str!("../../../../modules/sdk/test/todo.ts");
+    let reference = include_str!("../../../../docs/reference/modules.md");
+    assert!(reference.contains(source));
+    let sdk = repository().join("modules/sdk/src/index.js");
+    project.write("sdk.js", std::fs::read(sdk).unwrap());
+    project.write("todo.ts", source.replace("phalanx-sdk", "./sdk.js"));
+    let fixture = Fixture::new();
+    project.run(&fixture, "deploy todo.ts").ok();
+    let mut client = fixture.node.client();
+    let mut send = |name, body| client.send(&Request::command("todo", "a", name, body));
+    assert!(send("Add", r#"{"title": ""}"#).text().contains("/title"));
+    send("Add", r#"{"title": "Milk"}"#);
+    let reply = send("Finish", "{}").json();
+    assert!(send("Finish", "{}").text().contains("already-done"));
+    let position = reply["position"].as_str().unwrap();
+    let read = Request::get(&format!(
+        "/v1/views/todos?isDone=true&after={position}&wait=9s"
+    ));
+    let rows = serde_json::json!([{"id": "a", "title": "Milk", "isDone": true}]);
+    assert_eq!(client.send(&read).json()["rows"], rows);
+}
