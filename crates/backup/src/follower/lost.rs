@@ -264,7 +264,7 @@ fn describe(report: ErasureReport) -> Vec<String> {
             withheld,
         ),
         (
-            "these effects stay parked until you run `phalanx effects reject`, `retry` or `discard`, because the \
+            "these effects stay parked until you run `phalanx effects reject`, `retry` or `skip`, because the \
              aggregate that sends or receives them was erased after the last event that the standby copied",
             held,
         ),
