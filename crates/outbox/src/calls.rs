@@ -97,6 +97,10 @@ pub(super) enum Request {
 impl ServiceCall for Request {
     const SERVICE: &str = "outbox";
     type Codec = Json;
+
+    fn is_change(&self) -> bool {
+        matches!(self, Self::Change { .. } | Self::Retry { .. })
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -7,13 +7,14 @@ use harness::cluster::Cluster;
 use harness::http::Request;
 use harness::load::{self, Load};
 use harness::receiver::Receiver;
-use harness::{client, number_from_env, temp_dir};
+use harness::{client, number_from_env, temp_dir, wait};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::brokers::{Kafka, Nats};
 use super::support::{
-    Publisher, SECRETS, amounts, assert_complete, assert_libraries_read, is_caught_up, subscribe,
-    wait_status, webhook,
+    Publisher, SECRETS, SOON, amounts, assert_complete, assert_libraries_read, is_caught_up,
+    subscribe, wait_status, webhook,
 };
 
 /// Creates a subscription per sink, and kills nodes under load. `outage` starts and stops
@@ -177,4 +178,34 @@ fn kafka_refuses_a_large_record_and_takes_its_neighbours() {
     );
     let arrived = amounts(&events(&records));
     assert_eq!(arrived.into_values().collect::<Vec<_>>(), [[1, 2, 3, 4]; 5]);
+}
+
+/// The request waits in the socket of a frozen leader, which may apply it when it runs again.
+#[test]
+fn a_change_that_a_leader_may_have_got_has_an_unknown_outcome() {
+    let directory = temp_dir();
+    let cluster = Cluster::started_with(directory.path(), |setup| {
+        setup.production_timers().set("CLUSTER__SHARDS", 1)
+    });
+    let accounts = cluster.open_accounts(1);
+    subscribe(&mut cluster.anywhere(), "s", None);
+    for target in ["/v1/subscriptions/s/pause", "/v1/effects/pause"] {
+        let pause = Request::new("POST", target);
+        // On a slow machine, the node may give up its leader before the request arrives.
+        let was_unknown = (0..3).any(|_| {
+            cluster.wait_settled();
+            let leader = cluster.leaders(&accounts)[&0];
+            let (asked, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+            let frozen = [other, leader].map(|it| cluster.node(it));
+            frozen.iter().for_each(|it| it.freeze());
+            let first = cluster.send_once(asked, &pause);
+            wait::until("a refusal that names no leader", SOON, || {
+                let unsent = cluster.send_once(asked, &pause).json();
+                (unsent["code"] == "no-leader" && unsent["outcome"] == "not_applied").then_some(())
+            });
+            frozen.iter().for_each(|it| it.signal(Signal::CONT));
+            first.status == 504 && first.json()["outcome"] == "unknown"
+        });
+        assert!(was_unknown, "{target}");
+    }
 }

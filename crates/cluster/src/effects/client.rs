@@ -44,6 +44,13 @@ pub(super) enum Call {
 impl ServiceCall for Call {
     const SERVICE: &str = "effects";
     type Codec = Bincode;
+
+    fn is_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Resolve(..) | Self::ResolveAll(..) | Self::Reject(..) | Self::Pause(..)
+        )
+    }
 }
 
 /// Which effects to list.

@@ -62,6 +62,30 @@ pub trait ServiceCall: Serialize + DeserializeOwned {
     fn decode(request: &[u8]) -> Result<Self, Failure> {
         Self::Codec::decode(request)
     }
+
+    /// Whether this is an operator's change. If a leader gets it and does not answer, it fails with
+    /// [`FailureKind::OutcomeUnknown`] instead of [`FailureKind::NoLeader`].
+    fn is_change(&self) -> bool {
+        false
+    }
+}
+
+/// An encoded call, without its shard.
+#[derive(Clone)]
+struct Encoded {
+    service: &'static str,
+    request: Result<Bytes, Failure>,
+    is_change: bool,
+}
+
+impl Encoded {
+    fn of<S: ServiceCall>(call: &S) -> Self {
+        Self {
+            service: S::SERVICE,
+            request: S::Codec::encode(call),
+            is_change: call.is_change(),
+        }
+    }
 }
 
 /// A marker field that declares that a call is answered by a `T`. In bincode it takes no bytes. In a call that is sent
@@ -112,8 +136,8 @@ impl Router {
         call: impl FnOnce(Reply<T, C>) -> S,
         within: Duration,
     ) -> Asking<T> {
-        let request = S::Codec::encode(&call(Reply::default()));
-        let reply = self.call(None, shard, S::SERVICE, request, Limit::Each(within));
+        let call = Encoded::of(&call(Reply::default()));
+        let reply = self.call(None, shard, call, Limit::Each(within));
         Asking(reply, C::decode)
     }
 
@@ -125,10 +149,10 @@ impl Router {
         call: impl FnOnce(Reply<T, C>) -> S,
         limit: Limit,
     ) -> Vec<Asking<T>> {
-        let request = S::Codec::encode(&call(Reply::default()));
+        let call = Encoded::of(&call(Reply::default()));
         let mut calls = Vec::new();
         for shard in 0..self.shards() {
-            let reply = self.call(None, shard, S::SERVICE, request.clone(), limit);
+            let reply = self.call(None, shard, call.clone(), limit);
             calls.push(Asking(reply, C::decode));
         }
         calls
@@ -143,8 +167,8 @@ impl Router {
         call: impl FnOnce(Reply<T, C>) -> S,
         within: Duration,
     ) -> Asking<T> {
-        let request = S::Codec::encode(&call(Reply::default()));
-        let reply = self.call(Some(node), shard, S::SERVICE, request, Limit::Each(within));
+        let call = Encoded::of(&call(Reply::default()));
+        let reply = self.call(Some(node), shard, call, Limit::Each(within));
         Asking(reply, C::decode)
     }
 
@@ -153,16 +177,15 @@ impl Router {
         &self,
         member: Option<NodeId>,
         shard: ShardId,
-        service: &str,
-        request: Result<Bytes, Failure>,
+        encoded: Encoded,
         limit: Limit,
     ) -> Replying<'static> {
-        let (router, service) = (self.clone(), service.to_owned());
+        let router = self.clone();
         Box::pin(async move {
             let call = LeaderCall {
                 shard,
-                service,
-                request: request?,
+                service: encoded.service.to_owned(),
+                request: encoded.request?,
             };
             let within = match limit {
                 Limit::Each(within) => within,
@@ -170,7 +193,7 @@ impl Router {
             };
             match member {
                 Some(node) => router.call_member(node, call, within).await,
-                None => router.call_leader(call, within).await,
+                None => router.call_leader(call, within, encoded.is_change).await,
             }
         })
     }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -134,8 +135,9 @@ impl Router {
         &self,
         call: LeaderCall,
         within: Duration,
+        is_change: bool,
     ) -> Result<Bytes, Failure> {
-        let shard = call.shard;
+        let (shard, was_sent) = (call.shard, AtomicBool::new(false));
         let deadline = Instant::now() + within;
         let leader_wait = self
             .0
@@ -146,7 +148,7 @@ impl Router {
             let mut leaderless_since = None;
             loop {
                 let began = Instant::now();
-                let failure = match self.attempt_call(&call, deadline).await {
+                let failure = match self.attempt_call(&call, deadline, &was_sent).await {
                     Err(failure) if failure.kind == FailureKind::NoLeader => failure,
                     answer => return answer,
                 };
@@ -164,14 +166,21 @@ impl Router {
             }
         };
         let mut ended = self.0.ended.subscribe();
-        tokio::select! {
+        let answer = tokio::select! {
             biased;
             answer = Box::pin(attempts) => answer,
             _ = ended.wait_for(|ended| *ended) => Err(shutting_down()),
             () = tokio::time::sleep_until(deadline) => {
                 Err(no_leader(format!("the leader of shard {shard} did not answer in time")))
             }
-        }
+        };
+        let may_be_applied = is_change && was_sent.load(Ordering::Relaxed);
+        answer.map_err(|failure| match failure.kind {
+            FailureKind::NoLeader | FailureKind::ShuttingDown if may_be_applied => {
+                Failure::new(FailureKind::OutcomeUnknown, failure.detail)
+            }
+            _ => failure,
+        })
     }
 
     pub(super) async fn call_member(
@@ -213,12 +222,20 @@ impl Router {
         leader_calls::answer(&answer)
     }
 
-    async fn attempt_call(&self, call: &LeaderCall, deadline: Instant) -> Result<Bytes, Failure> {
+    /// Sets `was_sent` if a leader may have got the call.
+    async fn attempt_call(
+        &self,
+        call: &LeaderCall,
+        deadline: Instant,
+        was_sent: &AtomicBool,
+    ) -> Result<Bytes, Failure> {
+        let leads = self.0.model.leadership(call.shard).is_some();
         match &self.0.cluster {
-            Some(cluster) if self.0.model.leadership(call.shard).is_none() => {
-                cluster.call_elsewhere(call, deadline).await
+            Some(cluster) if !leads => cluster.call_elsewhere(call, deadline, was_sent).await,
+            _ => {
+                was_sent.fetch_or(leads, Ordering::Relaxed);
+                self.call_here(call).await
             }
-            _ => self.call_here(call).await,
         }
     }
 
@@ -253,7 +270,12 @@ impl Router {
 }
 
 impl Cluster {
-    async fn call_elsewhere(&self, call: &LeaderCall, deadline: Instant) -> Result<Bytes, Failure> {
+    async fn call_elsewhere(
+        &self,
+        call: &LeaderCall,
+        deadline: Instant,
+        was_sent: &AtomicBool,
+    ) -> Result<Bytes, Failure> {
         let shard = call.shard;
         let unreachable = || no_leader(format!("no leader of shard {shard} can be reached"));
         let mut news = self.leaders.watch(shard).ok_or_else(unreachable)?;
@@ -265,6 +287,7 @@ impl Cluster {
         }
         let message = leader_calls::call(call).map_err(internal)?;
         let left = deadline.saturating_duration_since(Instant::now());
+        was_sent.store(true, Ordering::Relaxed);
         // Use `Lane::Bulk`, so that long-running calls do not use up the capacity for forwarded commands.
         let sent = (self.peers).call(leader.node, Lane::Bulk, CallKind::Query, message, left);
         let answered = tokio::select! {

@@ -43,6 +43,10 @@ pub(super) enum Request {
 impl ServiceCall for Request {
     const SERVICE: &str = "sources";
     type Codec = Json;
+
+    fn is_change(&self) -> bool {
+        matches!(self, Self::Act { .. } | Self::Seek { .. })
+    }
 }
 
 /// What an operator asks of a source. `Retry` and `Skip` take the id of a parked message.
