@@ -32,6 +32,8 @@ pub(super) const AHEAD: &str = "ahead/";
 pub(super) const MAX_AHEAD_STORE_BYTES: usize = 1 << 20;
 /// The key `delivered/<name>` holds a [`Delivered`], until the checkpoint has passed all of its positions.
 pub(super) const DELIVERED: &str = "delivered/";
+/// `destination/<name>` is a [`Destination`].
+pub(super) const DESTINATION: &str = "destination/";
 
 /// A subscription as the operator defined it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +133,15 @@ impl Assignment {
     pub(super) fn start_id(&self) -> u64 {
         self.id ^ self.start.id
     }
+}
+
+/// The Kafka cluster that a subscription has delivered to. It is stored so that a restarted node or a new leader also
+/// refuses another cluster at the same addresses.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Destination {
+    /// The sink's `brokers`. Other addresses in the settings mean that the operator chose another cluster.
+    pub(super) brokers: Vec<String>,
+    pub(super) cluster_id: String,
 }
 
 /// Identifies a message within its aggregate, by sequence number and part index. An event has several parts only if an

@@ -22,7 +22,7 @@ use super::delivery::breaker::Breaker;
 use super::delivery::task::{self, Control, Progress, Responder, WorkerDeps};
 use super::error::{OutboxError, Refusal};
 use super::model::{
-    AHEAD, ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, DELIVERED, PARKED,
+    AHEAD, ASSIGNED_REVISION, ASSIGNMENT, Assignment, CHECKPOINT, DELIVERED, DESTINATION, PARKED,
     REGISTRY_SHARD, key,
 };
 use super::registry::Registry;
@@ -167,7 +167,7 @@ impl LedShard {
         ended.retain(|name, old| !assignments.get(name).is_some_and(|new| new.continues(old)));
         let mut changes = Changes::from([(ASSIGNED_REVISION.to_owned(), encode(&revision))]);
         for name in ended.keys() {
-            for prefix in [ASSIGNMENT, CHECKPOINT, PARKED, DELIVERED] {
+            for prefix in [ASSIGNMENT, CHECKPOINT, PARKED, DELIVERED, DESTINATION] {
                 changes.insert(key(prefix, name), None);
             }
         }

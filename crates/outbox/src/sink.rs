@@ -23,6 +23,7 @@ use phalanx_base::util::secret::SecretError;
 use phalanx_net::http_client::HttpClientError;
 
 use super::message::Run;
+use super::model::Destination;
 
 /// Where messages go.
 pub(super) trait Sink: Debug + Send + Sync {
@@ -31,6 +32,14 @@ pub(super) trait Sink: Debug + Send + Sync {
     /// Sends `runs`, each of which holds one aggregate's messages. Returns one result per run within the sink's
     /// timeout. A message counts as accepted only if all earlier messages of its run were accepted.
     fn deliver<'a>(&'a self, runs: &'a [Run]) -> BoxFuture<'a, Vec<Delivery>>;
+
+    /// The cluster that the sink accepts, if it knows one.
+    fn destination(&self) -> Option<Destination> {
+        None
+    }
+
+    /// Makes the sink accept only the cluster of earlier deliveries, unless its settings name another.
+    fn restore_destination(&self, _stored: Destination) {}
 }
 
 /// A sink's limits per subscription and shard.

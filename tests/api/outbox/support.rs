@@ -66,6 +66,10 @@ impl Publisher {
 
     pub(super) fn crash(&mut self) {
         self.node.kill();
+        self.start_again();
+    }
+
+    pub(super) fn start_again(&mut self) {
         self.node = self.setup.start();
         self.http = self.node.client();
     }

@@ -29,7 +29,7 @@ use crate::calls::Change;
 use crate::error::OutboxError;
 use crate::message::{Mapper, Message, Run};
 use crate::metrics::DeliveryMetrics;
-use crate::model::{CHECKPOINT, DELIVERED, Delivered, PARKED, key};
+use crate::model::{CHECKPOINT, DELIVERED, DESTINATION, Delivered, PARKED, key};
 use crate::sink::{Delivery, DeliveryError, Sink};
 use crate::store::encode;
 
@@ -82,6 +82,7 @@ impl<'a> Worker<'a> {
         let checkpoint = store.content.get(&key(CHECKPOINT, &deps.name))?;
         let parked = store.content.get(&key(PARKED, &deps.name))?;
         let delivered = store.content.get(&key(DELIVERED, &deps.name))?;
+        let destination = store.content.get(&key(DESTINATION, &deps.name))?;
         let acknowledged = Acknowledged::load(&store.content, &deps.name, &deps.assignment)?;
         drop(store);
         let read = checkpoint.unwrap_or(deps.assignment.start.after);
@@ -106,6 +107,9 @@ impl<'a> Worker<'a> {
             sink.ok_or_else(|| WorkerError::NoSink(node, name.clone()))
         });
         let sink = sink.transpose()?;
+        if let Some((sink, stored)) = sink.as_ref().zip(destination) {
+            sink.restore_destination(stored);
+        }
         let (model, base_url) = (context.model.clone(), context.base_url.clone());
         let mapper = Mapper::new(Arc::clone(publication), model, deps.shard, base_url);
         let delivered = Delivered::of(assignment, delivered);
@@ -449,6 +453,9 @@ impl<'a> Worker<'a> {
         let mut changes = self.acknowledged.changes(&store.content);
         changes.insert(key(CHECKPOINT, name), encode(&checkpoint));
         changes.insert(key(PARKED, name), parked.as_ref().and_then(encode));
+        if let Some(destination) = self.sink.as_ref().and_then(|it| it.destination()) {
+            changes.insert(key(DESTINATION, name), encode(&destination));
+        }
         if checkpoint >= self.reader.delivered.end() {
             self.reader.delivered = Delivered::default();
             changes.insert(key(DELIVERED, name), None);

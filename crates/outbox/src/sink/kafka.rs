@@ -25,6 +25,7 @@ use self::discovery::Discovery;
 use super::connection::Connection;
 use super::{Delivery, DeliveryError, SetupError, Sink, SinkLimits, within};
 use crate::message::{Message, Run};
+use crate::model::Destination;
 
 /// The metadata refresh interval, as in the Java client.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(300);
@@ -72,9 +73,13 @@ struct Link {
 impl Kafka {
     pub(super) fn new(settings: &SinkSettings) -> Result<Self, SetupError> {
         Security::read(settings)?;
+        let discovery = Discovery::creating_topic();
+        if !settings.cluster_id.is_empty() {
+            discovery.pin_cluster(&settings.cluster_id);
+        }
         Ok(Self {
             settings: settings.clone(),
-            discovery: Discovery::creating_topic(),
+            discovery,
             metadata: Connection::new(),
             links: Mutex::default(),
         })
@@ -221,6 +226,19 @@ impl Sink for Kafka {
             }
             deliveries
         })
+    }
+
+    fn destination(&self) -> Option<Destination> {
+        Some(Destination {
+            cluster_id: self.discovery.cluster_id.get()?.clone(),
+            brokers: self.settings.brokers.clone(),
+        })
+    }
+
+    fn restore_destination(&self, stored: Destination) {
+        if stored.brokers == self.settings.brokers {
+            self.discovery.pin_cluster(&stored.cluster_id);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use phalanx_base::telemetry::trace::{Span, SpanKind, Tracer};
 
 use super::{Delivery, DeliveryError, Sink, SinkLimits};
 use crate::message::{Message, Run};
+use crate::model::Destination;
 
 #[derive(Debug)]
 pub(super) struct Traced {
@@ -60,6 +61,14 @@ impl Sink for Traced {
             }
             deliveries
         })
+    }
+
+    fn destination(&self) -> Option<Destination> {
+        self.sink.destination()
+    }
+
+    fn restore_destination(&self, stored: Destination) {
+        self.sink.restore_destination(stored);
     }
 }
 

@@ -314,10 +314,11 @@ fn kafka_is_read_and_written_while_it_is_operated() {
 #[test]
 fn kafka_at_the_old_address_of_another_cluster_is_refused() {
     const TEST: &str = "a Kafka address that moves";
+    const OTHER_ID: &str = "cGhhbGFueC10ZXN0cy0zNA";
     let Some((mut bus, proxy, _)) = proxied_kafka(TEST, 1) else {
         return;
     };
-    let other_id = |_, _, _| "cluster.id=cGhhbGFueC10ZXN0cy0zNA\n".to_owned();
+    let other_id = |_, _, _| format!("cluster.id={OTHER_ID}\n");
     let (other, _) = Kafka::configured(TEST, 1, other_id).unwrap();
     let (ours, theirs) = (bus.server.address, other.server.address);
     let mut other = Bus::kafka_at(other, theirs);
@@ -330,7 +331,12 @@ fn kafka_at_the_old_address_of_another_cluster_is_refused() {
     proxy.change(|it| it.server = theirs);
     site.deposit("a", [2]);
     let words = "belongs to the Kafka cluster";
-    site.wait_status(|it| is_caught_up(it) || it["last_error"].to_string().contains(words));
+    let is_settled = |it: &Value| is_caught_up(it) || it["last_error"].to_string().contains(words);
+    site.wait_status(is_settled);
+    // A clean stop stores the checkpoint.
+    site.node.stop();
+    site.start_again();
+    site.wait_status(is_settled);
     // The other cluster has an empty topic with the source's name.
     expect(&source, |it| {
         fails_with(it, words) || it["state"] == "stopped"
@@ -345,4 +351,15 @@ fn kafka_at_the_old_address_of_another_cluster_is_refused() {
     source.wait_deposits("a", [1]);
     bus.topic = "payments";
     assert_eq!(bus.request("offsets", json!({})), json!([0, 1]));
+
+    // The operator replaces the cluster on purpose.
+    proxy.change(|it| it.server = theirs);
+    site.node.stop();
+    site.setup = site
+        .setup
+        .with_config(&format!("cluster_id = \"{OTHER_ID}\"\n"));
+    site.start_again();
+    site.deposit("a", [3]);
+    site.wait_status(is_caught_up);
+    assert_eq!(other.request("offsets", json!({})), json!([0]));
 }

@@ -121,7 +121,11 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
             SinkKind::Kafka => ["brokers", "topic"],
             SinkKind::Nats => ["servers", "subject"],
         };
-        section.check_keys(kind, &required, &[]);
+        let optional: &[&str] = match kind {
+            SinkKind::Kafka => &["cluster_id"],
+            SinkKind::Webhook | SinkKind::Nats => &[],
+        };
+        section.check_keys(kind, &required, optional);
         section.check_values(&value_rules(sink));
     }
 }

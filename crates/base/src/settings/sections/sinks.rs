@@ -37,6 +37,9 @@ pub struct SinkSettings {
     /// Kafka: the topic.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub topic: String,
+    /// Kafka: the id of the only cluster to write to. Default: the first that answers at `brokers` with the topic.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cluster_id: String,
     /// Kafka: the SASL mechanism for `username` and `password_file`. Default `plain`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sasl_mechanism: Option<SaslMechanism>,
@@ -150,6 +153,7 @@ impl SinkSettings {
             max_in_flight: Some(1),
             brokers: vec![text()],
             topic: text(),
+            cluster_id: text(),
             sasl_mechanism: Some(SaslMechanism::Plain),
             servers: vec![text()],
             subject: text(),

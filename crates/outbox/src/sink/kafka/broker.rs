@@ -80,7 +80,7 @@ pub(crate) enum BrokerError {
     #[error("the topic is not available: {0}")]
     Topic(ErrorCode),
     #[error(
-        "it belongs to the Kafka cluster {found:?}, not to {expected:?}; if the cluster was replaced on purpose, restart this node"
+        "it belongs to the Kafka cluster {found:?}, not to {expected:?}; if the cluster was replaced on purpose, set `cluster_id` in each of its sinks, and restart this node"
     )]
     OtherCluster { expected: String, found: String },
     #[error("no answer within {} ms", .0.as_millis())]

@@ -28,7 +28,7 @@ const SUSPECT_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct Discovery {
     /// Whether brokers may create the topic if it does not exist.
     may_create: bool,
-    cluster_id: OnceLock<String>,
+    pub(super) cluster_id: OnceLock<String>,
     /// The brokers that hold a partition of the topic, according to the last metadata response.
     replicas: Mutex<BTreeSet<Address>>,
     /// The brokers to avoid in lookups: partition leaders that have failed, and the brokers that reported
@@ -42,6 +42,11 @@ impl Discovery {
             may_create: true,
             ..Self::default()
         }
+    }
+
+    /// Refuses every other cluster from now on. The first id stays.
+    pub(super) fn pin_cluster(&self, id: &str) {
+        self.cluster_id.get_or_init(|| id.to_owned());
     }
 
     pub(crate) fn suspect<const N: usize>(&self, brokers: [&Address; N]) {
@@ -126,7 +131,7 @@ impl Discovery {
     fn accept(&self, source: Address, topic: Topic) -> (Address, Topic) {
         self.replicas.lock().clone_from(&topic.replicas);
         if let Some(id) = &topic.cluster_id {
-            self.cluster_id.get_or_init(|| id.clone());
+            self.pin_cluster(id);
         }
         (source, topic)
     }
