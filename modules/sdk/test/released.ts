@@ -72,3 +72,8 @@ export const aggregate = <I, S, C, E, R, CN extends string, EN extends string>(
 ) => defineAggregate(definition);
 export const transaction = <A extends Aggregates, S, R>(all: A, definition: Parameters<typeof defineTransaction<A, [], S, R>>[1]) =>
   defineTransaction<A, [], S, R>(all, definition);
+
+// Generic functions that write `api` themselves, and compile with the types of 0.5.0.
+export const literal = <A extends Aggregates, T extends Transactions>(aggregates: A, transactions: T) => defineModule({ api: 2, aggregates, transactions });
+export const single = <A extends Aggregates[string]>(one: A) => defineModule({ api: 1, aggregates: { one } });
+export const counter = <I>(initial: I) => defineModule({ api: 2, aggregates: { one: defineAggregate({ initial }) } });

@@ -45,8 +45,8 @@ export interface AggregateTypes {
 
 declare const types: unique symbol;
 
-/** What `defineAggregate` returns. */
-export interface Aggregate<T extends AggregateTypes> {
+/** What `defineAggregate` returns. `_Written` is the type of its argument, for `defineModule`. It does not affect assignability. */
+export interface Aggregate<T extends AggregateTypes, _Written = unknown> {
   /** Type-only; absent at run time. */
   readonly [types]: T;
 }
@@ -62,7 +62,10 @@ export type EventsOf<A> = TypesOf<A>["events"];
 export type EventOf<A> = OneEvent<EventsOf<A>>;
 /** Any command of the aggregate `A`, as `{command, body}`. */
 export type CommandOf<A> = OneCommand<TypesOf<A>["commands"]>;
-/** Checks a command for another aggregate: `{send: "seat", id, command: "Hold", body} satisfies Send<typeof seat>`. */
+/**
+ * Checks a command for another aggregate: `{send: "seat", id, command: "Hold", body} satisfies Send<typeof seat>`.
+ * Under `api: 3`, only a type of another module needs this. Two aggregates cannot use it for each other.
+ */
 export type Send<A> = { send: string; id: string; done?: Literals; rejected?: Literals } & CommandOf<A>;
 
 export type OneCommand<Bodies> = { [Name in keyof Bodies]: { command: Name } & Fields<"body", Bodies[Name]> }[keyof Bodies];

@@ -2,6 +2,7 @@
 
 import type { Aggregate, AnyAggregate, ByCode, Definition, Types } from "./aggregate.js";
 import type { CallDefinition } from "./calls.js";
+import type { Capture, Mistakes } from "./mistakes.js";
 import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefinition } from "./senders.js";
 import type { AllColumns, Columns, OptionOf, PrivateTables, Publication, Sources, StateSource, TablesOf, View, WrittenView } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
@@ -35,9 +36,14 @@ export interface Module<
   Written = {},
   From = {},
   Keys = {},
+  Messages = never,
 > {
-  /** The version of the module API. Use 3, which has shorter forms and stricter checks than 2. */
-  api: Api;
+  /**
+   * The version of the module API. Use 3, which has shorter forms and stricter checks than 2.
+   *
+   * A type error here is a mistake elsewhere in the module, and its text says where.
+   */
+  api: [Messages] extends [never] ? Api : Messages;
   description?: string;
   /** The results of `defineAggregate`, keyed by type name. A name has 1 to 64 characters of a-z, 0-9 and _. */
   aggregates?: Aggregates;
@@ -61,7 +67,9 @@ type LongViews<Aggregates, Views, Tables, Defining> = {
 /** The views of `api: 3`. `Written`, `From` and `Keys` hold each view's `columns`, `from` and `key`. */
 type ShortViews<Aggregates, Written, Tables, From, Keys> = {
   [Name in keyof Written]: WrittenView<NoInfer<Aggregates>, Written[Name], OptionOf<From, Name>, OptionOf<Keys, Name>, TablesOf<Tables, Name>>;
-} & { [Name in keyof From]: { from?: From[Name] } } & { [Name in keyof Keys]: { key?: Keys[Name] } };
+} & { [Name in keyof From]: { from?: From[Name] | AnyName } } & { [Name in keyof Keys]: { key?: Keys[Name] | AnyName } };
+/** Without this, a misspelt name would reduce its whole view to `never`, and the errors would not name it. */
+type AnyName = string & {};
 
 type ViewColumns<Aggregates, Written, From, Keys> = {
   [Name in keyof Written]: AllColumns<Aggregates, Written[Name], OptionOf<From, Name>, OptionOf<Keys, Name>>;
@@ -79,9 +87,10 @@ export function defineAggregate<
   Presented = unknown,
   UniqueName extends string = never,
   Code extends string = never,
+  Whole = unknown,
 >(
-  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, Presented, UniqueName, Code>,
-): Aggregate<Types<Initial, StateSchema, Commands, Events, ByCode<Rejections, NoInfer<Code>>, CommandName, EventName, NoInfer<UniqueName>>>;
+  aggregate: Definition<Initial, StateSchema, Commands, Events, Rejections, CommandName, EventName, Presented, UniqueName, Code> & Capture<Whole>,
+): Aggregate<Types<Initial, StateSchema, Commands, Events, ByCode<Rejections, NoInfer<Code>>, CommandName, EventName, NoInfer<UniqueName>>, Whole>;
 
 /** Gives a call a type of its own, for `satisfies Call<typeof charge>` on an effect. It returns its argument. */
 export function defineCall<Schema = unknown>(call: CallDefinition<Schema>): CallDefinition<Schema>;
@@ -97,10 +106,11 @@ export function defineTransaction<
   Schema = unknown,
   Rejections = {},
   Code extends string = never,
+  Whole = unknown,
 >(
   aggregates: Aggregates,
-  transaction: TransactionDefinition<NoInfer<Aggregates>, Schema, Rejections, Participants, Code>,
-): Transaction<{ body: Input<Schema>; rejections: Outputs<ByCode<Rejections, NoInfer<Code>>> }>;
+  transaction: TransactionDefinition<NoInfer<Aggregates>, Schema, Rejections, Participants, Code> & Capture<Whole>,
+): Transaction<{ body: Input<Schema>; rejections: Outputs<ByCode<Rejections, NoInfer<Code>>> }, Whole>;
 
 /** Infers the types of a module's functions from the aggregates, columns and schemas. It returns its argument. */
 export function defineModule<
@@ -115,6 +125,10 @@ export function defineModule<
   const Written = {},
   const From = {},
   const Keys = {},
+  Whole = unknown,
 >(
-  module: Module<Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions, any, Api, Written, From, Keys>,
+  module: Module<
+    Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions, any, Api, Written, From, Keys,
+    NoInfer<[Api] extends [3] ? Mistakes<Whole, Aggregates, Transactions, Calls> : never>
+  > & Capture<Whole>,
 ): Module<Aggregates, [Api] extends [3] ? ViewColumns<Aggregates, Written, From, Keys> : Views, Publications, Tables, Calls, InboxName, Transactions>;

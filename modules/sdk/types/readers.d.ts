@@ -4,7 +4,8 @@ import type { EventsOf, StateOf } from "./aggregate.js";
 import type { FieldsSchema, Frozen, Inputs, Json, Merged, OneEvent, Returns } from "./schema.js";
 
 /**
- * The events of types outside the module, whether in Rust or in another module. Declare those that you read:
+ * The events of types outside the module, whether in Rust or in another module. Declare those that you read, and with `{}`
+ * those that you only send to:
  *
  * ```ts
  * declare module "phalanx-sdk" {
@@ -160,7 +161,7 @@ export type AllColumns<Aggregates, Written, Type, Key> = ColumnsOf<Written, Sour
 /** A view as `defineModule` takes it. Under `api: 3`, one with `from` may omit `key`, and omit `columns` or list their names. */
 export type WrittenView<Aggregates, Written, Type, Key, Tables, Cs = AllColumns<Aggregates, Written, Type, Key>> = {
   /** Each column's type. With `from`, it may be a list of the state's fields, and is all of them by default. */
-  columns?: Written & NoInfer<Columns | readonly (keyof SourceState<Aggregates, Type> | keyof KeyColumn<Key>)[]>;
+  columns?: Written & NoInfer<Written extends readonly unknown[] ? readonly (keyof SourceState<Aggregates, Type> | keyof KeyColumn<Key>)[] : Columns>;
 } & NoInfer<
   Omit<View<Sources<Aggregates>, Cs, Tables, any>, "columns" | "key"> &
     (unknown extends Type

@@ -109,8 +109,8 @@ export interface TransactionTypes {
 
 declare const types: unique symbol;
 
-/** What `defineTransaction` returns. */
-export interface Transaction<T extends TransactionTypes> {
+/** What `defineTransaction` returns. `_Written` is as in `Aggregate`. */
+export interface Transaction<T extends TransactionTypes, _Written = unknown> {
   /** Type-only; absent at run time. */
   readonly [types]: T;
 }

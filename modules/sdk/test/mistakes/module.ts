@@ -1,0 +1,151 @@
+// Compile-only tests of what `defineModule` finds under `api: 3`. `.ci/sdk check` looks for each comment in its error's text.
+
+import { defineAggregate, defineModule, defineTransaction, type Aggregate, type Send } from "phalanx-sdk";
+import { z } from "zod";
+import { stock } from "../shop.js";
+import { seat } from "./seat.js";
+
+const id = "a";
+const schema = { reason: z.string(), note: z.string().optional() };
+const commands = { Confirm: { decide: () => [] }, Cancel: { schema, decide: () => [] } };
+const evolve = () => ({});
+
+const Book = defineTransaction({ seat }, {
+  schema: { seat: z.string() },
+  participants: (body) => [{ type: "seat", id: body.seat }],
+  decide: (_states, body) => [{ send: "seat", id: body.seat, command: "Hold", body: { by: "a" } }],
+});
+const order = defineAggregate({
+  commands,
+  events: {
+    Placed: {
+      schema,
+      evolve,
+      effects: (_state, data, { now }) => [
+        { send: "seat", id, command: "Hold", body: { by: id }, done: { command: "Confirm" }, rejected: { command: "Cancel", field: "reason" } },
+        { send: "seat", id, command: "Hold", body: { by: id, side: "left", place: [1, 2], guests: [{ name: id }], extra: { any: [1] } } },
+        { send: "seat", id, command: "Pay", body: data.note ? { by: "card", number: data.note } : { by: "cash" } },
+        { send: "seat", id, command: "Import", body: data },
+        { timer: "late", at: now, command: "Cancel", body: data },
+        { timer: "book", at: now, transaction: "Book", body: { seat: id } },
+        { call: "charge", body: { cents: 1 } },
+        { call: "ping" },
+        { erase: "seat", id },
+        // These are outside the module.
+        { send: "account", id, command: "Anything" },
+        { send: "stock", id, command: "Take" } satisfies Send<typeof stock>,
+        { transaction: "Elsewhere" as string },
+      ],
+    },
+  },
+});
+const call = { endpoint: "payments", request: () => ({}), response: () => ({ output: null }) };
+const aggregates = { seat, order };
+const rest = { transactions: { Book }, calls: { charge: { ...call, schema: { cents: z.int() } }, ping: call } };
+defineModule({ api: 3, aggregates, ...rest });
+
+const erased: Aggregate<{ state: unknown; commands: object; events: object; rejections: object }> = order;
+defineModule({ api: 3, aggregates: { seat, order: erased } });
+defineModule({ api: 3, aggregates: { seat, order: order as any } });
+
+/** Stands for an aggregate whose one event has this effect. */
+declare function sending<const Effect>(effect: Effect): {
+  seat: typeof seat;
+  order: typeof order extends Aggregate<infer T> ? Aggregate<T, { events: { Placed: { effects: () => Effect[] } } }> : never;
+};
+
+const misspelt = defineAggregate({ commands, events: { Placed: { evolve, effects: (_state) => [{ send: "seat", id, command: "Hodl" }] } } });
+// @ts-expect-error order.Placed.effects: seat has no command 'Hodl'
+defineModule({ api: 3, aggregates: { seat, order: misspelt } });
+defineModule({ api: 2, aggregates: { seat, order: misspelt } });
+const erasing = defineAggregate({ erase: () => [{ erase: "saet", id }] });
+// @ts-expect-error erasing.erase: the module has no type 'saet'
+defineModule({ api: 3, aggregates: { erasing } });
+
+// @ts-expect-error the module has no type 'saet'. If it is defined elsewhere, add it to ForeignEvents
+defineModule({ api: 3, aggregates: sending({ send: "saet", id, command: "Hold" }) });
+// @ts-expect-error the command seat.Hold needs the field 'by'
+defineModule({ api: 3, aggregates: sending({ send: "seat", id, command: "Hold" }) });
+// @ts-expect-error the command seat.Hold needs a string in 'by'
+defineModule({ api: 3, aggregates: sending({ send: "seat", id, command: "Hold", body: { by: 1 } }) });
+// @ts-expect-error the command seat.Hold needs another value in 'side'
+defineModule({ api: 3, aggregates: sending({ send: "seat", id, command: "Hold", body: { by: id, side: "top" } }) });
+// @ts-expect-error the command seat.Hold has no field 'ntoe'
+defineModule({ api: 3, aggregates: sending({ send: "seat", id, command: "Hold", body: { by: id, ntoe: "" } }) });
+// @ts-expect-error the command seat.Hold has no field 'guests.deit'
+defineModule({ api: 3, aggregates: sending({ send: "seat", id, command: "Hold", body: { by: id, guests: [{ name: id, deit: "" }] } }) });
+// @ts-expect-error the command seat.Pay needs other fields
+defineModule({ api: 3, aggregates: sending({ send: "seat", id, command: "Pay", body: { by: "card" } }) });
+// @ts-expect-error order has no command 'Cancle'
+defineModule({ api: 3, aggregates: sending({ timer: "late", at: 0, command: "Cancle" }) });
+// @ts-expect-error the command order.Cancel has no field 'ntoe'
+defineModule({ api: 3, aggregates: sending({ claim: "a", value: "b", rejected: { command: "Cancel", field: "reason", body: { ntoe: "" } } }) });
+// @ts-expect-error the key 'rejcted' is unknown
+defineModule({ api: 3, aggregates: sending({ claim: "a", value: "b", rejcted: { command: "Confirm" } }) });
+// @ts-expect-error the module has no transaction 'Boko'. If it is defined elsewhere, write: 'Boko' as string
+defineModule({ api: 3, aggregates: sending({ transaction: "Boko" }), ...rest });
+// @ts-expect-error the transaction Book needs the field 'seat'
+defineModule({ api: 3, aggregates: sending({ timer: "book", at: 0, transaction: "Book" }), ...rest });
+// @ts-expect-error the module has no call 'chrage'
+defineModule({ api: 3, aggregates: sending({ call: "chrage" }), ...rest });
+// @ts-expect-error the call charge needs a number in 'cents'
+defineModule({ api: 3, aggregates: sending({ call: "charge", body: { cents: "1" } }), ...rest });
+
+// Transactions and inboxes.
+const Noted = defineTransaction({ seat }, {
+  participants: () => [{ type: "seat", id }],
+  decide: (_states) => [{ send: "seat", id, command: "Hold", body: { by: id, ntoe: "" } }],
+});
+// @ts-expect-error transactions.Noted.decide: the command seat.Hold has no field 'ntoe'
+defineModule({ api: 3, aggregates, ...rest, transactions: { Book, Noted } });
+defineModule({ api: 3, aggregates, ...rest, inboxes: { shop: { map: (body) => [{ transaction: "Book", body: { seat: body.seat }, retryable: ["full"] }] } } });
+// @ts-expect-error inboxes.shop.map: the transaction Book has no field 'saet'
+defineModule({ api: 3, aggregates, ...rest, inboxes: { shop: { map: (body) => [{ transaction: "Book", body: { saet: body.seat } }] } } });
+
+// Events and states.
+const state = { isDone: z.boolean().default(false) };
+const lossy = defineAggregate({
+  commands: { Do: { decide: () => [{ type: "Done", data: { reason: "", ntoe: "" } }] } },
+  events: { Done: { schema, evolve } },
+});
+// @ts-expect-error lossy.Do.decide: the event Done has no field 'ntoe'
+defineModule({ api: 3, aggregates: { lossy } });
+const stray = defineAggregate({ state, events: { Done: { schema, evolve: (before) => ({ ...before, isDoen: true }) } } });
+// @ts-expect-error stray.Done.evolve: the state has no field 'isDoen'
+defineModule({ api: 3, aggregates: { stray } });
+
+// Without any schema, `defineAggregate` checks no function that takes a body or data.
+const bare = defineAggregate({ state, commands: { Do: { decide: (_state, _body) => [{ type: "Dnoe" }] } } });
+// @ts-expect-error bare.Do.decide: the event 'Dnoe' is not declared
+defineModule({ api: 3, aggregates: { bare } });
+const refusing = defineAggregate({ rejections: ["late"], commands: { Do: { decide: (_state, _body) => ({ rejection: "ltae" }) } } });
+// @ts-expect-error refusing.Do.decide: the rejection 'ltae' is not declared
+defineModule({ api: 3, aggregates: { refusing } });
+const retyped = defineAggregate({ state, events: { Done: { evolve: (_state, _data) => ({ isDone: "yes" }) } } });
+// @ts-expect-error retyped.Done.evolve: the state needs a boolean in 'isDone'
+defineModule({ api: 3, aggregates: { retyped } });
+
+// Columns.
+const seats = { aggregates: { seat, order: defineAggregate({ commands }) } };
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", columns: { holder: "text" }, indexes: [["holder"]] }, b: { from: "seat", key: "code", columns: ["holder"] } } });
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", key: "code", columns: { code: "text" } }, b: { from: "account", columns: { any: "text" } } } });
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", columns: { size: "integer" }, row: ({ holder }) => ({ size: holder.length }) } } });
+// @ts-expect-error views.a.columns: the state of seat has no field 'hodler'
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", columns: { hodler: "text" } } } });
+// @ts-expect-error Did you mean '"holder"'?
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", columns: ["hodler"] } } });
+// @ts-expect-error Did you mean '"holder"'?
+defineModule({ api: 3, ...seats, views: { a: { from: "seat", indexes: [["hodler"]] } } });
+// @ts-expect-error Type '"di"' is not assignable to type '"id"'
+defineModule({ api: 3, ...seats, views: { a: { key: "di", columns: { id: "text" }, on: { seat: {} } } } });
+// @ts-expect-error Type '"saet"' is not assignable to type
+defineModule({ api: 3, ...seats, views: { a: { from: "saet" } } });
+
+// Publications.
+const events = { held: schema };
+defineModule({ api: 3, ...seats, publications: { a: { events, on: { seat: { Held: ({ by }) => (by ? { type: "held", data: { reason: by } } : null) } } } } });
+// @ts-expect-error publications.a.on.seat.Held: the event held has no field 'ntoe'
+defineModule({ api: 3, ...seats, publications: { a: { events, on: { seat: { Held: ({ by }) => ({ type: "held", data: { reason: by, ntoe: by } }) } } } } });
+
+// @ts-expect-error 'from' does not exist
+defineModule({ api: 2, ...seats, views: { a: { from: "seat" } } });
