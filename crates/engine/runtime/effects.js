@@ -6,6 +6,10 @@ import { readCommand, readTransaction } from "./sends.js";
 
 /** The years 1 to 9998, in epoch milliseconds. */
 const [MIN_TIME, MAX_TIME] = [-62_135_596_800_000, 253_370_764_800_000];
+/** Less than a year in milliseconds, and beyond the year 2900 in seconds. */
+const DOUBTFUL_BELOW = 31_000_000_000;
+/** In 2001. A test's clock starts in 1970, where small times are right. */
+const REAL_CLOCK_FROM = 1e12;
 const REPLIES = ["done", "rejected"];
 
 /** @type {Record<string, {keys: string[], read: (effect: Record<string, any>) => object}>} */
@@ -44,6 +48,22 @@ export function readEffects(returned, event) {
     const kind = name && KINDS[name];
     if (!kind) throw new ContractError(`an effect must be an object with one of the keys ${KIND_NAMES.join(", ")}`);
     return { event, action: { [name]: kind.read(fields(effect, `the effect \`${name}\``, [name, ...kind.keys])) } };
+  });
+}
+
+/**
+ * Warnings of times that seem to be in seconds, or to be delays. They are no errors, because a client's data may hold any date.
+ * @param {ReturnType<typeof readEffects>} effects
+ * @param {string} type
+ * @param {number} now
+ */
+export function doubtfulTimes(effects, type, now) {
+  if (now < REAL_CLOCK_FROM) return [];
+  return effects.flatMap(({ action: { timer, eraseAt } }) => {
+    const at = (timer ?? eraseAt)?.at;
+    if (!(at > 0 && at < DOUBTFUL_BELOW)) return [];
+    const subject = timer ? `the timer \`${timer.name}\`` : "`eraseAt`";
+    return [`${subject} of ${type} is set to a time in 1970, so it is due at once; give epoch milliseconds, such as \`context.now + 60_000\``];
   });
 }
 

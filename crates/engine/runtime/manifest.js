@@ -116,7 +116,7 @@ function aggregate(value, path, api) {
     state: () => (it.state === undefined ? {} : jsonSchemaOf(it.state, "output", `${path}.state`)),
     stateVersion: () => version(it.stateVersion, `${path}.stateVersion`),
     justifications: () => each(it.justifications, `${path}.justifications`, VARIANT, justification),
-    rejections: () => each(it.rejections, `${path}.rejections`, VARIANT, bareSchema),
+    rejections: () => rejections(it.rejections, `${path}.rejections`),
     commands: () => each(it.commands, `${path}.commands`, VARIANT, command),
     events: () => each(it.events, `${path}.events`, VARIANT, event),
     isErasable: () => it.erase !== undefined && Boolean(callable(it.erase, `${path}.erase`)),
@@ -151,6 +151,15 @@ function justification(value, path) {
   }
   if (path.endsWith(".after-write")) throw new ContractError(`${path} is built in`);
   return { description: description(it, path), perSecond: it.perSecond };
+}
+
+/**
+ * @param {unknown} value
+ * @param {string} path
+ */
+function rejections(value, path) {
+  if (Array.isArray(value)) throw new ContractError(`${path} must be an object, but is an array, which needs \`api: 3\``);
+  return each(value, path, VARIANT, bareSchema);
 }
 
 /**
@@ -199,7 +208,7 @@ function transaction(value, path) {
   return {
     description: description(it, path),
     ...describeFields(it.schema, "input", `${path}.schema`),
-    rejections: each(it.rejections, `${path}.rejections`, VARIANT, bareSchema),
+    rejections: rejections(it.rejections, `${path}.rejections`),
   };
 }
 

@@ -4,7 +4,7 @@
 import { withAnyClock, withClock } from "./clock.js";
 import { repeatedConversion } from "./conversions.js";
 import { declaredPart } from "./declared.js";
-import { readEffects } from "./effects.js";
+import { doubtfulTimes, readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
 import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
@@ -51,7 +51,7 @@ export class Runner {
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
    * @param {{replaysWithZones?: boolean, warn?: ((message: string) => void) | undefined}} options `warn` is told of
-   *   what an older module does that would fail a command under `api: 3`.
+   *   what an older module does that would fail a command under `api: 3`, and of timers that seem to be in seconds.
    */
   constructor(module, randomHex, { replaysWithZones = false, warn } = {}) {
     this.#warn = warn;
@@ -122,6 +122,7 @@ export class Runner {
       const after = Object.freeze({ ...context, sequence: context.sequence + index + 1 });
       effects.push(...readEffects(definition.effects(state, event.data, after), index));
     }
+    if (this.#warn) for (const message of doubtfulTimes(effects, type, context.now)) this.#warnOnce(message);
     const unique = aggregate.unique !== undefined && events.length > 0 && uniqueChange(this, type, earlier, state, context);
     return unique ? { events, effects, state, unique } : { events, effects, state };
   }
@@ -167,8 +168,13 @@ export class Runner {
     const found = repeatedConversion(schema, `${subject} of ${this.#owner}`, given, data);
     if (found === undefined) return;
     if (isRefused) throw new ContractError(found);
-    if (!this.#warned.has(found)) this.#warn?.(found);
-    this.#warned.add(found);
+    this.#warnOnce(found);
+  }
+
+  /** @param {string} message */
+  #warnOnce(message) {
+    if (!this.#warned.has(message)) this.#warn?.(message);
+    this.#warned.add(message);
   }
 
   /**

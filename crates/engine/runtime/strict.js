@@ -15,10 +15,22 @@ import { mapEach, mapKeys, mapSchemas, sourceOf } from "./short-forms.js";
  */
 export function checkSchemas(definition, mistakes) {
   mapSchemas(definition, (schema, path) => {
-    if (definition.api >= 3 && isBare(schema)) {
+    const uncalled = definition.api >= 3 ? uncalledFields(schema) : [];
+    if (uncalled.length > 0) {
+      for (const name of uncalled) mistakes.add(`${path}.${name} is a function, and not a schema; call it, as in \`z.string()\``);
+    } else if (definition.api >= 3 && isBare(schema)) {
       for (const [name, field] of Object.entries(schema)) checkDefined(field, `${path}.${name}`, mistakes);
     } else if (!isStandard(schema)) checkKeywords(schema, path, mistakes);
   });
+}
+
+/**
+ * The names of the functions among what may be meant as bare fields.
+ * @param {unknown} schema
+ */
+function uncalledFields(schema) {
+  if (!isPlain(schema) || isStandard(schema)) return [];
+  return Object.keys(schema).filter((name) => typeof schema[name] === "function" && !isStandard(schema[name]));
 }
 
 /**

@@ -74,7 +74,6 @@ test("a state's schema gives the initial state", () => {
 test("a list declares rejections without fields", () => {
   assert.deepEqual(manifest({ rejections: ["full"] }).aggregates[0].rejections, manifest({ api: 2, rejections: { full: undefined } }).aggregates[0].rejections);
   refuses({ rejections: [1] }, /a code in aggregates.t.rejections must be a string/);
-  refuses({ api: 2, rejections: ["full"] }, /must be an object/);
 });
 
 test("a view of a state gets its key and columns", () => {
@@ -218,4 +217,28 @@ test("the short forms are typed", () => {
   testkit(module).aggregate("person").when("Rename", { why: "x" }).thenInvalid("/name");
   // @ts-expect-error The column is misspelt.
   assert.throws(() => world(defineModule({ api: 3, aggregates: { person }, views: { ages: { from: "person", columns: ["aeg"] } } })), /`aeg`/);
+});
+
+test("a schema that was not called is named", () => {
+  refuses({ body: { name, note: z.string } }, /^[^\n]*Set.schema.note is a function.*call it[^\n]*$/);
+});
+
+test("an older module is told that a list of rejections needs api 3", () => {
+  refuses({ api: 2, rejections: ["full"] }, /aggregates.t.rejections .*`api: 3`/);
+});
+
+test("a time in seconds, or a delay in place of a time, gets a warning", () => {
+  const now = Date.parse("2030-01-01T00:00:00Z");
+  const warnings: string[] = [];
+  const run = (effect: object, at = now) => {
+    const events = { Set: { schema: {}, evolve: () => ({}), effects: () => [effect] } };
+    const runner = new Runner(load(definition({ events })).module, () => "", { warn: (it) => warnings.push(it) });
+    for (const _ of [1, 2]) runner.decide("t", {}, "Set", {}, { id: "a", sequence: 0, now: at, principal: null, occurredAt: null });
+    return warnings.splice(0).join("\n");
+  };
+  assert.match(run({ timer: "due", at: now / 1000 + 60, command: "Set" }), /^the timer `due` of t is set to a time in 1970.*milliseconds[^\n]*$/);
+  assert.match(run({ eraseAt: 86_400_000 }), /^`eraseAt` of t is set/);
+  for (const at of [0, now - 86_400_000, now + 1]) assert.equal(run({ timer: "due", at, command: "Set" }), "");
+  assert.equal(run({ eraseAt: null }), "");
+  assert.equal(run({ timer: "due", at: 60_000, command: "Set" }, 0), "");
 });
