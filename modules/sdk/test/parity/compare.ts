@@ -9,6 +9,7 @@ import club from "../club.js";
 import reports from "../reports.js";
 import edges, { CASES, ZONES } from "./edges.js";
 import { eventually, SECRET, startNode, type Ask } from "./node.js";
+import rentals from "./rentals.js";
 import { AGGREGATES, Provider, STORY, VIEWS, type Step } from "./story.js";
 
 function inWorld(memory: World<unknown>, step: Step) {
@@ -78,7 +79,7 @@ async function compareEqualBodies(ask: Ask) {
 
 test("a story gives the same in the world and on a node", async (t) => {
   const [fake, real] = [new Provider(), new Provider()];
-  const memory: World<unknown> = world<{ api: number }[]>(club, reports).endpoint("payments", (request) => fake.answer(request));
+  const memory: World<unknown> = world<{ api: number }[]>(club, reports, rentals).endpoint("payments", (request) => fake.answer(request));
   const ask = await startNode(t, process.env.PHALANX ?? assert.fail("PHALANX must name the program"), real);
   // Keyed by id, because delivery is at least once.
   const published = new Map<string, object>();

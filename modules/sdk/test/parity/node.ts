@@ -66,7 +66,7 @@ export async function startNode(t: TestContext, binary: string, provider: Provid
   child.stdout.on("data", (chunk) => (output += chunk));
   const url = await eventually(() => /(http:\/\/[\d.:]+).*is active/s.exec(output)?.[1] ?? assert.fail(output));
   const env = { ...process.env, PHALANX_URL: url, PHALANX_TOKEN: token };
-  for (const file of ["test/reports.ts", "test/parity/edges.ts"]) execFileSync(binary, ["deploy", resolve(file)], { env });
+  for (const file of ["test/reports.ts", "test/parity/edges.ts", "test/parity/rentals.ts"]) execFileSync(binary, ["deploy", resolve(file)], { env });
   await eventually(() => execFileSync(binary, "subscriptions create post --publication letters --start start".split(" "), { env }));
 
   return (path, value, given = {}) => {

@@ -1,4 +1,4 @@
-// A scenario for `club.ts` and `reports.ts`. It has no expected results: the test kit is compared with a node.
+// A scenario for `club.ts`, `reports.ts` and `rentals.ts`. It has no expected results: the test kit is compared with a node.
 
 import type { EndpointRequest, EndpointResponse } from "phalanx-sdk/testing";
 
@@ -10,8 +10,8 @@ export type Step = (
 ) & { occurredAt?: number };
 
 const [ada, bob, eve, yoga] = ["c!ada", "c!bob", "c!eve", "c!yoga"];
-export const AGGREGATES = [["member", ada], ["member", bob], ["member", eve], ["course", yoga], ["survey", ada]] as const;
-export const VIEWS = ["members", "senders", "payers"] as const;
+export const AGGREGATES = [["member", ada], ["member", bob], ["member", eve], ["course", yoga], ["survey", ada], ["bike", "a"], ["bike", "b"], ["rider", "a"]] as const;
+export const VIEWS = ["members", "senders", "payers", "bikes", "riders"] as const;
 
 const email = { email: "ada@example.com" };
 const visit = { specversion: "1.0", source: "/gym", id: "1", type: "visited", subject: ada, floor: 2, data: { minutes: 5 } };
@@ -72,6 +72,17 @@ export const STORY: Step[] = [
   { receive: "provider", body: { id: "refund", member: ada }, headers },
   { receive: "provider", body: { id: "final", member: ada }, headers },
   { receive: "provider", body: { id: "late", member: ada } },
+  // The short forms and the stricter rules of `api: 3`.
+  { send: ["bike", "a", "Describe"], body: { colour: "red" } },
+  { send: ["bike", "b", "Describe"] },
+  { send: ["bike", "a", "Describe"], body: { gearCount: 1.5 } },
+  { send: ["bike", "a", "Describe"], body: { plate: " X ", tags: ["new"], weightKg: 9.5 } },
+  { send: ["bike", "b", "Describe"], body: { plate: "X" } },
+  { send: ["rider", "a", "Note"], body: { lastNote: "hello", salary: 1 } },
+  { send: ["rider", "a", "Note"] },
+  { send: ["rider", "a", "Ask"], body: { bike: "a" } },
+  { send: ["rider", "a", "Ask"], body: { bike: "a" } },
+  { send: ["bike", "a", "Lend"], body: { rider: "a" } },
 ];
 
 /** A payment provider that remembers requests by idempotency key. */
