@@ -40,6 +40,8 @@ const STEP_HOLD_US: i64 = 3600 * SECOND_US;
 #[derive(Debug)]
 pub struct ClusterClock {
     local: Arc<dyn Clock>,
+    /// Whether every step of the wall clock is followed at once.
+    trusts_wall_clock: bool,
     /// The cluster's time minus this node's monotonic clock. Written only while `state` is locked.
     origin_us: AtomicI64,
     state: Mutex<State>,
@@ -97,8 +99,19 @@ struct Step {
 
 impl ClusterClock {
     pub fn new(local: Arc<dyn Clock>) -> Arc<Self> {
+        Self::create(local, false)
+    }
+
+    /// A clock for `phalanx dev`, whose node has no peers. It follows every step at once, because in a virtual
+    /// machine or on macOS the monotonic clock can miss the time for which a laptop slept.
+    pub fn trusting_wall_clock(local: Arc<dyn Clock>) -> Arc<Self> {
+        Self::create(local, true)
+    }
+
+    fn create(local: Arc<dyn Clock>, trusts_wall_clock: bool) -> Arc<Self> {
         let clock = Self {
             local,
+            trusts_wall_clock,
             origin_us: AtomicI64::new(0),
             state: Mutex::default(),
             is_synchronized: watch::Sender::new(false),
@@ -212,7 +225,7 @@ impl ClusterClock {
         let is_near = |origin_us: i64| (own.min_us - origin_us).abs() <= MAX_STEP_US;
         let from_us = self.origin_us();
         state.step = match state.step {
-            _ if is_near(from_us) => None,
+            _ if self.trusts_wall_clock || is_near(from_us) => None,
             Some(step) if is_near(step.to_us) => {
                 (own.taken_us - step.since_us < STEP_HOLD_US).then_some(step)
             }
@@ -256,7 +269,7 @@ impl Clock for ClusterClock {
     fn now(&self) -> Timestamp {
         let wall = self.local.now();
         let cluster_us = self.origin_us() + self.monotonic_us();
-        if (wall.as_microsecond() - cluster_us).abs() <= TOLERANCE_US {
+        if self.trusts_wall_clock || (wall.as_microsecond() - cluster_us).abs() <= TOLERANCE_US {
             return wall;
         }
         Timestamp::from_microsecond(cluster_us).unwrap_or(wall)

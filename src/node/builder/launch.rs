@@ -90,7 +90,7 @@ impl NodeBuilder {
         let routes = application.protected_prefixes();
         let access = Access::load(&settings, deployer)?;
         let inboxes = Inboxes::new(types.inboxes(), &extra.inboxes)?;
-        let clock = start_clock(&settings);
+        let clock = start_clock(&settings, engines.is_development);
         let backup_store = Store::configured(&settings.backup)?;
         let journal = open_journal(&settings, &extra, Arc::clone(&clock) as _).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
@@ -504,7 +504,10 @@ impl<'a> Launch<'a> {
     }
 }
 
-fn start_clock(settings: &Settings) -> Arc<ClusterClock> {
+fn start_clock(settings: &Settings, is_development: bool) -> Arc<ClusterClock> {
+    if is_development {
+        return ClusterClock::trusting_wall_clock(Arc::new(MachineClock::new()));
+    }
     let clock = ClusterClock::new(Arc::new(MachineClock::new()));
     if let Some((time, skew)) = clock_file::read(&settings.node.data_dir) {
         clock.resume(time, skew);

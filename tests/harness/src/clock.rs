@@ -43,18 +43,30 @@ impl FakeClock {
 
     /// Makes a node, and any wrapper process, use this clock.
     pub fn given_to(&self, setup: NodeSetup) -> NodeSetup {
-        setup
-            .variable("LD_PRELOAD", &self.library.to_string_lossy())
-            .variable("FAKETIME_TIMESTAMP_FILE", &self.file().to_string_lossy())
-            .variable("FAKETIME_NO_CACHE", "1")
-            .variable("DONT_FAKE_MONOTONIC", "1")
+        let variables = self.variables().into_iter();
+        variables.fold(setup, |setup, (name, value)| setup.variable(name, &value))
+    }
+
+    /// The environment in which a process uses this clock.
+    pub fn variables(&self) -> [(&'static str, String); 5] {
+        [
+            ("LD_PRELOAD", self.library.display().to_string()),
+            ("FAKETIME_TIMESTAMP_FILE", self.file().display().to_string()),
+            ("FAKETIME_NO_CACHE", "1".to_owned()),
+            ("DONT_FAKE_MONOTONIC", "1".to_owned()),
             // Times of files do not jump with a clock.
-            .variable("NO_FAKE_STAT", "1")
+            ("NO_FAKE_STAT", "1".to_owned()),
+        ]
     }
 
     /// A killed node leaves the library's shared memory behind, which dropping the clock then removes.
     pub fn clean_up_after(&self, node: &Node) {
-        self.processes.borrow_mut().push(node.process());
+        self.clean_up_after_process(node.process());
+    }
+
+    /// Like [`Self::clean_up_after`], for any process.
+    pub fn clean_up_after_process(&self, process: u32) {
+        self.processes.borrow_mut().push(process);
     }
 
     /// Sets the offset. The rename keeps the node from reading a half-written file.
