@@ -4,7 +4,7 @@
 pub(super) mod code;
 pub(super) mod export;
 pub(super) mod import;
-mod offline;
+pub(super) mod offline;
 pub(super) mod restore;
 mod verify;
 

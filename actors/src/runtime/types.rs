@@ -81,7 +81,7 @@ pub struct VariantDescription {
 }
 
 /// Every type that this node knows.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct TypeRegistry {
     types: BTreeMap<&'static str, (Arc<TypeDescription>, Arc<ErasedType>)>,
     /// The runtime's internal types, which have no description.
@@ -141,26 +141,18 @@ impl TypeRegistry {
         &self,
         deployed: impl Iterator<Item = &'a DeployedType>,
     ) -> Self {
-        let mut types = self.types.clone();
+        let mut registry = self.clone();
         for DeployedType {
             description,
             erased,
         } in deployed
         {
-            types.insert(
+            registry.types.insert(
                 description.name,
                 (Arc::clone(description), Arc::clone(erased)),
             );
         }
-        Self {
-            types,
-            hidden: self.hidden.clone(),
-            reactors: self.reactors.clone(),
-            calls: self.calls.clone(),
-            transactions: self.transactions.clone(),
-            inboxes: self.inboxes.clone(),
-            shapes: Arc::clone(&self.shapes),
-        }
+        registry
     }
 
     /// Adds an internal type of the runtime, which listings omit. Only such types have names that start with `_`.

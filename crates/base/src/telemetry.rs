@@ -10,6 +10,7 @@
 //!
 //! Invariant: a failure to write a log line never fails or stops the node.
 
+pub mod activity;
 mod logging;
 pub mod metrics;
 mod panics;

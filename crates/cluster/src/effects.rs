@@ -12,6 +12,7 @@
 //! are stored, or an operator has discarded it. Effects from one source to one target are delivered one
 //! after the other, and so are the scheduled commands of one target.
 
+mod activity;
 mod backlog;
 pub mod calls;
 pub mod client;

@@ -1,6 +1,7 @@
 //! Collects what a module prints during one call.
 
 use std::cell::{Cell, RefCell};
+use std::io::{self, Write as _};
 
 use crate::location::SourceFile;
 use crate::protocol::{MAX_MESSAGE_CHARS, Printed};
@@ -17,6 +18,27 @@ pub(crate) struct Console {
     /// Levels, texts and stack traces.
     lines: RefCell<Vec<(String, String, String)>>,
     bytes_left: Cell<usize>,
+    last_trace: RefCell<String>,
+}
+
+/// Prints a module's text under `phalanx dev`. The text may quote a client, so control characters are escaped, and
+/// lines after the first are indented.
+pub(crate) fn show(text: &str) {
+    let mut shown = String::new();
+    for character in text.chars() {
+        match character {
+            '\n' => shown.push_str("\n  "),
+            '\t' => shown.push(character),
+            '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                shown.extend(character.escape_default())
+            }
+            _ if character.is_control() => shown.extend(character.escape_default()),
+            _ => shown.push(character),
+        }
+    }
+    shown.push('\n');
+    // A closed pipe must not end the engine.
+    io::stderr().write_all(shown.as_bytes()).ok();
 }
 
 impl Console {
@@ -40,6 +62,14 @@ impl Console {
             kept.push_str("...");
         }
         self.lines.borrow_mut().push((level, kept, stack));
+    }
+
+    /// Prints a stack trace unless it repeats the last one, as at each attempt of an effect.
+    pub(crate) fn show_trace(&self, trace: String) {
+        if *self.last_trace.borrow() != trace {
+            show(&trace);
+            self.last_trace.replace(trace);
+        }
     }
 
     pub(crate) fn take(&self, file: &SourceFile) -> Vec<Printed> {

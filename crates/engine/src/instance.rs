@@ -11,7 +11,7 @@ use rquickjs::{
 };
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::console::Console;
+use crate::console::{self, Console};
 use crate::location::SourceFile;
 use crate::protocol::{Limits, Loaded, MAX_MESSAGE_CHARS, Printed, ScriptFailure};
 use crate::random::Random;
@@ -270,7 +270,7 @@ fn start<'js>(
     let console = Rc::clone(&reporter.console);
     let print = move |text: String, level: String, stack: String| {
         if limits.is_development {
-            eprintln!("{text}");
+            console::show(&text);
         }
         console.print(&text, level, stack);
     };
@@ -392,7 +392,8 @@ impl Reporter {
             CaughtError::Value(_) | CaughtError::Error(_) => Vec::new(),
         };
         if self.limits.is_development && frames.len() > 1 {
-            eprintln!("{message}\n    at {}", frames.join("\n    at "));
+            let trace = format!("{message}\n  at {}", frames.join("\n  at "));
+            self.console.show_trace(trace);
         }
         format!("{}: {message}", frames.first().unwrap_or(&self.file.name))
     }

@@ -1,5 +1,6 @@
 //! The response type of all routes: a status, headers and an in-memory body.
 
+pub(super) mod activity;
 pub(super) mod answers;
 pub(super) mod code;
 pub(super) mod problem;

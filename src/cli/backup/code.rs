@@ -9,6 +9,7 @@ use phalanx_modules::offline::{OfflineModules, OfflineTypes, Stored};
 use phalanx_modules::{LoadError, check_name};
 
 use crate::cli::modules::bundle::source_of;
+use crate::cli::modules::printable_lines;
 use crate::cli::output;
 use crate::node::NodeBuilder;
 
@@ -46,11 +47,22 @@ pub(in crate::cli) fn load(
     stored: Option<Stored>,
     files: &[PathBuf],
 ) -> Result<(OfflineTypes, OfflineModules), ExitCode> {
-    let unusable = |error: LoadError| output::unusable(&output::printable(&error.to_string()));
+    let files: Vec<_> = files.iter().map(|file| named(file)).collect();
+    load_named(node, stored, &files)
+}
+
+/// Like [`load`], but each file comes with its module's name, unless that is the default.
+pub(in crate::cli) fn load_named(
+    node: NodeBuilder,
+    stored: Option<Stored>,
+    files: &[(Option<&str>, &Path)],
+) -> Result<(OfflineTypes, OfflineModules), ExitCode> {
+    let unusable = |error: LoadError| {
+        output::unusable(&printable_lines(&error.to_string()).replace('\n', "\n  "))
+    };
     let modules = OfflineModules::new(&node.extra.modules, node.engines.clone(), stored);
     let mut modules = modules.map_err(unusable)?;
-    for file in files {
-        let (name, file) = named(file);
+    for &(name, file) in files {
         let source = source_of(file, name).map_err(|error| output::unusable(&error))?;
         check_name(&source.name).map_err(|error| output::unusable(&error))?;
         modules

@@ -97,7 +97,7 @@ fn open(file: &Path) -> std::io::Result<File> {
     File::open(file)
 }
 
-fn describe(imported: &Imported, data_dir: &Path) -> String {
+pub(in crate::cli) fn describe(imported: &Imported, data_dir: &Path) -> String {
     let Imported {
         events,
         aggregates,

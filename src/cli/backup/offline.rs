@@ -80,7 +80,7 @@ pub(super) fn open_store(settings: &Settings, from: Option<&str>) -> Result<Stor
 
 /// Runs `work` to completion on a new Tokio runtime. On SIGINT or SIGTERM, drops `work`, so that its destructors clean
 /// up.
-pub(super) fn run<T, E: std::fmt::Display>(
+pub(in crate::cli) fn run<T, E: std::fmt::Display>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Stopped<E>> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -102,7 +102,7 @@ pub(super) fn run<T, E: std::fmt::Display>(
 
 /// Why [`run`] has no result.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Stopped<E: std::fmt::Display> {
+pub(in crate::cli) enum Stopped<E: std::fmt::Display> {
     #[error("{0}")]
     Failed(E),
     #[error("interrupted")]

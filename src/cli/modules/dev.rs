@@ -5,11 +5,13 @@
 
 mod client_types;
 mod data;
+mod printer;
 mod reload;
+mod seed;
 mod watch;
 
 use std::ffi::OsString;
-use std::io::{self, Write as _};
+use std::io;
 use std::net::{AddrParseError, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,8 +22,10 @@ use phalanx_base::telemetry;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::client_types::{ClientTypes, ClientTypesError};
-use self::data::{DATA_DIR, DataError};
+use self::data::DATA_DIR;
+use self::printer::say;
 use self::reload::Reloader;
+use self::seed::Seed;
 use super::ModuleFile;
 use super::bundle::{self, BundleError};
 use crate::cli::client::ClientOptions;
@@ -62,6 +66,12 @@ pub(crate) struct Arguments {
     /// Delete the data of earlier runs first
     #[arg(long)]
     reset: bool,
+    /// If there is no data yet, first import these events, in the format of `phalanx export`
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    seed: Option<PathBuf>,
+    /// Of the requests, effects and timers, print only those that fail
+    #[arg(long, short)]
+    quiet: bool,
     /// After each deployment, write client types to this file with openapi-typescript
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     types: Option<PathBuf>,
@@ -101,8 +111,6 @@ enum SetupError {
 /// Why the node does not run.
 #[derive(Debug, thiserror::Error)]
 enum DevError {
-    #[error(transparent)]
-    Data(#[from] DataError),
     #[error("cannot listen at {address}: {source}; choose another port with --listen")]
     Listen {
         address: SocketAddr,
@@ -134,10 +142,14 @@ impl Arguments {
         // those belong to another cluster.
         ClientOptions::with_token(&token).install();
         let node = node.extra_settings(loaded.extra).for_development(&token);
-        match self.serve(node, loaded.settings, reloader) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => output::failed(&error),
+        if let Err(error) = printer::start(self.quiet) {
+            return output::failed(&error);
         }
+        let served = self.prepare(&node, &loaded.settings).and_then(|()| {
+            serve(node, loaded.settings, reloader).map_err(|error| output::failed(&error))
+        });
+        printer::flush();
+        served.err().unwrap_or(ExitCode::SUCCESS)
     }
 
     fn set_up(&self) -> Result<(Reloader, LoadedSettings), SetupError> {
@@ -162,25 +174,29 @@ impl Arguments {
         Ok((reloader, settings::check_files(loaded)?))
     }
 
-    fn serve(
-        &self,
-        node: NodeBuilder,
-        settings: Settings,
-        reloader: Reloader,
-    ) -> Result<(), DevError> {
+    /// Resets and seeds the data directory, once it is known that the port is free.
+    fn prepare(&self, node: &NodeBuilder, settings: &Settings) -> Result<(), ExitCode> {
         let address = self.listen;
         std::net::TcpListener::bind(address)
-            .map_err(|source| DevError::Listen { address, source })?;
-        data::prepare(self.reset)?;
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .enable_all()
-            .on_thread_start(phalanx_journal::mark_runtime_thread)
-            .build()?;
-        let outcome = runtime.block_on(until_stopped(node, settings, reloader));
-        runtime.shutdown_background();
-        phalanx_journal::prepare_for_exit();
-        outcome
+            .map_err(|source| output::failed(&DevError::Listen { address, source }))?;
+        let seed = match &self.seed {
+            Some(file) => Seed::open(file, &self.module, node, self.reset)?,
+            None => None,
+        };
+        data::prepare(self.reset).map_err(|error| output::failed(&error))?;
+        seed.map_or(Ok(()), |seed| seed.import(settings))
     }
+}
+
+fn serve(node: NodeBuilder, settings: Settings, reloader: Reloader) -> Result<(), DevError> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .on_thread_start(phalanx_journal::mark_runtime_thread)
+        .build()?;
+    let outcome = runtime.block_on(until_stopped(node, settings, reloader));
+    runtime.shutdown_background();
+    phalanx_journal::prepare_for_exit();
+    outcome
 }
 
 async fn until_stopped(
@@ -264,11 +280,6 @@ fn variables(listen: SocketAddr) -> Vec<(OsString, OsString)> {
     });
     let merged: std::collections::BTreeMap<_, _> = own.into_iter().chain(overrides).collect();
     merged.into_iter().collect()
-}
-
-/// Prints a line of progress. Write errors are ignored, so that a closed pipe does not stop the node.
-fn say(line: &str) {
-    writeln!(io::stdout().lock(), "{line}").ok();
 }
 
 #[cfg(test)]

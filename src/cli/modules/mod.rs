@@ -210,7 +210,7 @@ fn advice(code: &str, url: &str) -> Option<String> {
 }
 
 /// [`output::printable`] for text of several lines.
-fn printable_lines(text: &str) -> String {
+pub(super) fn printable_lines(text: &str) -> String {
     let lines: Vec<String> = text.lines().map(output::printable).collect();
     lines.join("\n")
 }

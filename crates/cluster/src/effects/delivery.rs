@@ -1,6 +1,7 @@
 //! Delivers one effect: its command, and then the reply to its source.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -13,15 +14,16 @@ use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Origin, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_base::telemetry::activity::is_observed;
 use phalanx_base::telemetry::trace::{Span, SpanKind, TraceContext};
 use phalanx_base::util::Backoff;
 
 use super::calls::Calls;
 use super::calls::outcomes::Outcomes;
-use super::guard;
 use super::metrics::EffectMetrics;
 use super::schedule::authorization::PermissionCheck;
 use super::undeliverable::{Undeliverable, involves_presented, is_undeployed};
+use super::{activity, guard};
 use crate::protocol::RequestError;
 use crate::routing::Router;
 
@@ -163,14 +165,20 @@ impl Deliverer {
             return Err(Undeliverable::TooDeep(effect.depth));
         }
         let cause = cause_of(shard, effect);
+        let is_repeated = AtomicBool::new(false);
         let outcome = if effect.delivery.call_name().is_some() {
             let outcomes = Box::new(self.outcomes(effect, traceparent, &cause));
             Box::pin(self.calls.perform(effect, traceparent, &outcomes)).await?
         } else {
-            let attempt = || Box::pin(self.attempt(effect, traceparent, &cause));
+            let note = |answer: &Result<Answer, RequestError>| {
+                let replayed = matches!(answer, Ok(Answer::Accepted(it)) if it.replayed);
+                is_repeated.store(replayed, Ordering::Relaxed);
+            };
+            let attempt = || Box::pin(self.attempt(effect, traceparent, &cause)).inspect(note);
             let outcome = persist(&effect.delivery.target, attempt).await;
             outcome.map_err(Undeliverable::Target)?
         };
+        activity::delivered(effect, &outcome, is_repeated.into_inner());
         self.observe(effect, &outcome);
         self.reply(effect, traceparent, cause, &outcome).await?;
         Ok(outcome.position)
@@ -244,6 +252,7 @@ impl Deliverer {
         let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), None);
         let outcome = self.send(&effect.delivery.target, &command).await;
         let outcome = outcome.map_err(Undeliverable::Target)?;
+        activity::delivered(effect, &outcome, false);
         self.observe(effect, &outcome);
         (self.reply(effect, &effect.traceparent, cause, &outcome)).await?;
         Ok(outcome)
@@ -336,7 +345,9 @@ impl Deliverer {
         let reply = request(effect, traceparent, command, key, None);
         let reply = CommandEnvelope::new(reply).lasting(Some(cause), None);
         let replied = self.send(&id.source, &reply).await;
-        if let Some(refusal) = replied.map_err(Undeliverable::Reply)?.refusal {
+        let replied = replied.map_err(Undeliverable::Reply)?;
+        activity::replied(&id.source, &reply.request.command, &replied);
+        if let Some(refusal) = replied.refusal {
             let rejection = refusal.code();
             phalanx_base::info!(effect = %id, rejection, "an aggregate rejected the reply to its effect");
         }
@@ -377,7 +388,9 @@ impl Deliverer {
         }
         // Log the rejection, because a timer has no reply that would report it. Omit the detail and fields, which
         // may quote user data.
-        if let (Some(timer), Some(refusal)) = (&effect.delivery.timer, &outcome.refusal) {
+        if let (Some(timer), Some(refusal)) = (&effect.delivery.timer, &outcome.refusal)
+            && !is_observed()
+        {
             phalanx_base::warn!(
                 stream = %effect.id.source,
                 timer = timer.name.as_str(),

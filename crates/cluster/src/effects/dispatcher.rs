@@ -15,10 +15,12 @@ use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::telemetry::activity::is_observed;
 use phalanx_journal::{EffectCounts, EffectRange, Journal, queued_at_us};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::activity;
 use super::backlog::{Backlog, Entry};
 use super::loops::Loops;
 use super::metrics::ShardGauges;
@@ -316,7 +318,7 @@ impl<'a> Dispatcher<'a> {
             }
             let backlog = self.backlog_of(&entry);
             if let Err(reason) = result {
-                if !matches!(reason, Undeliverable::Behind) {
+                if !matches!(reason, Undeliverable::Behind) && !is_observed() {
                     let reason = reason.summary();
                     phalanx_base::warn!(effect = %entry.id, %reason, "an effect is parked");
                 }
@@ -340,20 +342,22 @@ async fn deliver(
     let Some(effect) = journal.fetch_effect(shard, id).await? else {
         return Ok(None);
     };
-    if has_parked && parked::is_behind(journal, shard, &effect).await? {
-        return Ok(Some(Err(Undeliverable::Behind)));
-    }
-    if is_loop {
-        return Ok(Some(Err(Undeliverable::TooWide)));
-    }
-    Ok(Some(
+    let delivered = if has_parked && parked::is_behind(journal, shard, &effect).await? {
+        Err(Undeliverable::Behind)
+    } else if is_loop {
+        Err(Undeliverable::TooWide)
+    } else {
         match effects.deliverer.deliver(shard, &effect).await {
             Ok(outcome) if effect.delivery.cron().is_some() => {
                 Box::pin(repeat(effects, &effect, outcome)).await?
             }
             delivered => delivered.map(|outcome| (outcome, None)),
-        },
-    ))
+        }
+    };
+    if let Err(failure) = &delivered {
+        activity::parked(&effect, failure);
+    }
+    Ok(Some(delivered))
 }
 
 /// Computes a cron timer's next due time. It counts from when the timer's command was decided, not from now, so that

@@ -31,6 +31,7 @@ use self::mapping::{Mapped, Mapper};
 pub use self::registry::{InboxSetupError, Inboxes};
 pub use self::source_batch::connect_sources;
 use phalanx_auth::Need;
+use phalanx_base::telemetry::activity::{self, Activity};
 use phalanx_net::webhook_signature;
 
 use self::run::{CommandResult, Run};
@@ -232,6 +233,15 @@ fn reply(
             false => count == 0,
         };
         inbox_events(inbox.name, if ignored { "ignored" } else { "handled" }).increment(1);
+        if count == 0 {
+            activity::report(|| Activity {
+                kind: "inbox",
+                subject: inbox.name.to_owned(),
+                action: event.attributes.event_type.clone(),
+                outcome: "no commands".to_owned(),
+                is_failure: false,
+            });
+        }
         results.push(EventResult {
             id: event.attributes.id,
             ignored,

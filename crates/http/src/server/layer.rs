@@ -18,6 +18,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, Version};
 use http_body_util::Either;
 use phalanx_actors::runtime::model::shutting_down;
+use phalanx_base::telemetry::activity::is_observed;
 use phalanx_cluster::remote::queries::QueryTarget;
 use phalanx_cluster::routing::removed;
 
@@ -39,7 +40,7 @@ use crate::request::conditions;
 use crate::request::connection_state::ConnectionState;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, Content, Reply};
+use crate::response::{Answered, Content, Reply, activity};
 use crate::routes::{NodeRole, Permission, Rules};
 
 /// An endpoint on a running node.
@@ -118,6 +119,7 @@ pub(super) async fn serve(
     let response = match handled.await {
         Ok(Handled::Stream(response)) => {
             route.metrics.answered(response.status(), started.elapsed());
+            route.report(&parts, Ok(response.status()));
             access::until_revoked(app, &parts, response)
         }
         Ok(Handled::Complete(reply)) => route
@@ -274,6 +276,10 @@ impl Route {
             Ok(reply) => self.buffer(reply).map_err(Box::new),
             Err(problem) => Err(Box::pin(unless_behind(app, started, problem)).await),
         };
+        self.report(
+            parts,
+            answer.as_ref().map(Reply::status).map_err(|it| &**it),
+        );
         let mut reply = answer.unwrap_or_else(|problem| {
             if parts.method == Method::POST {
                 inbox::refusals::record(app, parts.uri.path(), &parts.headers, problem.code());
@@ -307,6 +313,14 @@ impl Route {
                 Either::Left(content)
             }
         })
+    }
+
+    fn report(&self, parts: &Parts, answer: Result<StatusCode, &Problem>) {
+        if is_observed() && !query_proxy::is_in_process(parts) {
+            let permission = self.rules.permission;
+            let is_known = self.method.is_some() || matches!(permission, Permission::Route(_));
+            activity::request(parts, is_known.then_some(permission), answer);
+        }
     }
 
     /// Counts a reply against `http.max_buffered_bytes` until it is sent.

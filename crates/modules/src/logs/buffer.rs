@@ -7,6 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use phalanx_actors::names::ShardId;
+use phalanx_base::telemetry::activity;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_engine::Printed;
 use serde::{Deserialize, Serialize};
@@ -128,7 +129,7 @@ impl LogBuffer {
         let count = lines.counts.entry(location.to_owned());
         let count = *count.and_modify(|it| *it += 1).or_insert(1);
         drop(modules);
-        if self.throttle.should_log(&format!("{module} {location}")) {
+        if !activity::is_observed() && self.throttle.should_log(&format!("{module} {location}")) {
             phalanx_base::warn!(
                 module,
                 line = location,

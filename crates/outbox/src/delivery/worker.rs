@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request;
+use phalanx_base::telemetry::activity::{self, Activity};
 use phalanx_base::util::Backoff;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -398,8 +399,17 @@ impl<'a> Worker<'a> {
         let attempts = self.window.attempts(stream).copied().unwrap_or_default();
         if self.letters.park(message, attempts, reason, probe_at) {
             let provisional = probe_at.is_some();
-            // Omit the reason: it may quote the message, and log output is never purged.
-            phalanx_base::warn!(subscription, %stream, provisional, "parked an aggregate; `phalanx subscriptions parked` says why");
+            activity::report(|| Activity {
+                kind: "subscriber",
+                subject: stream.to_string(),
+                action: message.event_type.unwrap_or_default().to_owned(),
+                outcome: format!("parked in {subscription}: {reason}"),
+                is_failure: true,
+            });
+            if !activity::is_observed() {
+                // Omit the reason: it may quote the message, and log output is never purged.
+                phalanx_base::warn!(subscription, %stream, provisional, "parked an aggregate; `phalanx subscriptions parked` says why");
+            }
             self.window.discard(stream);
             self.failing.take_if(|(failing, _)| failing == stream);
             let soon = Instant::now() + CHECKPOINT_DELAY;

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use phalanx_actors::replay::ports::Feed;
+use phalanx_base::telemetry::activity::{self, Activity};
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_base::util::log_throttle::LogThrottle;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -427,6 +428,18 @@ impl Writer {
             .iter()
             .flat_map(|batch| &batch.update.letters)
             .filter(|_| letters > before);
+        if activity::is_observed() {
+            for (stream, letter) in new.filter_map(|(stream, it)| Some((stream, it.as_ref()?))) {
+                activity::report(|| Activity {
+                    kind: "view",
+                    subject: stream.to_string(),
+                    action: letter.event_type.clone().unwrap_or_default(),
+                    outcome: format!("parked in {}: {}", build.name, letter.reason),
+                    is_failure: true,
+                });
+            }
+            return Ok(());
+        }
         // Do not log the failure's reason. It may quote the event's data, which a purge could not remove from the logs.
         if let Some((stream, Some(letter))) = new.find(|(_, letter)| letter.is_some())
             && self.letter_log.should_log(&build.name)

@@ -7,6 +7,8 @@ use std::path::Path;
 pub(super) const DATA_DIR: &str = ".phalanx/dev";
 /// Keeps the data out of the project's repository.
 const IGNORE_FILE: &str = ".phalanx/.gitignore";
+/// What an import leaves in the directory if it is killed.
+const STAGING: &str = "unfinished";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DataError {
@@ -37,7 +39,8 @@ fn delete(directory: &Path) -> Result<(), DataError> {
     if metadata.is_dir() && fs::read_dir(directory)?.next().is_none() {
         return Ok(());
     }
-    if !metadata.is_dir() || !phalanx_journal::is_data_dir(directory) {
+    let is_ours = phalanx_journal::is_data_dir(directory) || directory.join(STAGING).is_dir();
+    if !metadata.is_dir() || !is_ours {
         return Err(DataError::Foreign);
     }
     phalanx_journal::check_unused(directory)?;

@@ -1,5 +1,8 @@
 //! `phalanx dev`: redeploying on save, refused changes, its data, and client types.
 
+mod activity;
+mod seed;
+
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,13 +10,16 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use harness::backup::Ran;
-use harness::http::{Client, Request};
+use harness::clock::FakeClock;
+use harness::http::{Client, Request, Response};
 use harness::wait;
+use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Project, greeter, greeting, send};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const RENTALS: &str = include_str!("dev/rentals.js");
 
 struct Dev {
     child: Child,
@@ -25,12 +31,17 @@ struct Dev {
 
 impl Dev {
     fn start(project: &Project, arguments: &str) -> Self {
+        Self::start_with(project, arguments, &[])
+    }
+
+    fn start_with(project: &Project, arguments: &str, variables: &[(&str, String)]) -> Self {
         let output = project.path("dev.log");
         let file = File::create(&output).unwrap();
         let mut command = project.command(&format!("dev {arguments} --listen 0"));
         // `phalanx dev` must ignore production settings.
         command.env("PHALANX__NODE__DATA_DIR", project.path("production"));
         command.env("PHALANX_TOKEN_FILE", project.path("absent"));
+        command.envs(variables.iter().cloned());
         command.stdin(Stdio::null());
         command.stdout(file.try_clone().unwrap()).stderr(file);
         let mut dev = Self {
@@ -54,6 +65,24 @@ impl Dev {
         };
         self.read += before.len() + words.len();
         before
+    }
+
+    /// The whole output, with single spaces between its columns.
+    fn printed(&self) -> String {
+        let output = fs::read_to_string(&self.output).unwrap();
+        let words = output.split(' ').filter(|it| !it.is_empty());
+        words.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Waits for `words`, in any line.
+    #[track_caller]
+    fn prints(&self, words: &str) {
+        let found = wait::poll(TIMEOUT, || self.printed().contains(words).then_some(()));
+        assert!(found.is_some(), "expected {words:?} in: {}", self.printed());
+    }
+
+    fn send(&self, request: &Request) -> Response {
+        Client::new(self.address).send(request)
     }
 
     fn stop(mut self) {
@@ -274,5 +303,43 @@ fn an_older_module_is_warned_of_what_the_third_api_refuses() {
     let reply = Client::new(dev.address).send(&set);
     assert!((200..300).contains(&reply.status), "{}", reply.text());
     dev.says("changes /price at every pass");
+    dev.stop();
+}
+
+#[test]
+fn all_mistakes_of_a_module_are_printed_on_lines_of_their_own() {
+    let project = Project::new();
+    let source = RENTALS.replace("required:", "requried:");
+    project.write("rentals.js", source.replace("rejections:", "rejectons:"));
+    let mut dev = Dev::start(&project, "rentals.js");
+    let printed = dev.says("Nothing was deployed");
+    let line_of = |word: &str| printed.lines().position(|it| it.contains(word));
+    let lines = ["`requried`", "`rejectons`"].map(line_of);
+    assert!(lines[0].is_some() && lines[1].is_some(), "{printed}");
+    assert_ne!(lines[0], lines[1], "{printed}");
+}
+
+#[test]
+fn after_a_sleep_timers_fire_and_events_have_the_new_time() {
+    let Some(clock) = FakeClock::create("phalanx dev after a sleep") else {
+        return;
+    };
+    let project = Project::new();
+    project.write("rentals.js", RENTALS);
+    let mut dev = Dev::start_with(&project, "rentals.js", &clock.variables());
+    clock.clean_up_after_process(dev.child.id());
+    dev.says("version 1 is active");
+    let remind = r#"{"after": 7200000, "command": "Close"}"#;
+    let reply = dev.send(&Request::command("rental", "r", "Remind", remind));
+    assert_eq!(reply.status, 201);
+
+    clock.set(8 * 3600);
+    let time: Timestamp = wait::until("the timer fires", TIMEOUT, || {
+        let events = dev.send(&Request::get("/v1/aggregates/rental/r/events"));
+        events.json()[1]["time"].as_str()?.parse().ok()
+    });
+    let ahead = time.duration_since(Timestamp::now());
+    assert!((475..=480).contains(&ahead.as_mins()), "{ahead:#}");
+    assert!(!dev.printed().contains("clock"), "{}", dev.printed());
     dev.stop();
 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::api::app::App;
 use crate::api::segments::decode;
 use crate::request::trace::new_trace_id;
+use crate::response::activity;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
@@ -85,6 +86,7 @@ pub(crate) fn screen_for_application(app: &App, problem: Problem) -> Problem {
 
 /// The `code`, `detail` and `trace_id` of a failure that is reported inside a reply or a stream.
 pub(crate) fn summary(app: &App, problem: Problem, is_operator: bool, trace_id: &str) -> Value {
+    activity::refused("read", ("", ""), &problem);
     let problem = screen(app, problem, is_operator, "", trace_id);
     let code = problem.code().describe().name;
     json!({"code": code, "detail": problem.detail(), "trace_id": trace_id})

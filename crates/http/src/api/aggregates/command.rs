@@ -42,7 +42,7 @@ use crate::request::query;
 use crate::response::answers::{refusal, timed_out};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, Content, Reply, render, reply};
+use crate::response::{Answered, Content, Reply, activity, render, reply};
 use crate::routes::operation::{JSON, Response, Tag, header, query, reference, slot, string};
 use crate::routes::{NodeRole, Permission};
 
@@ -344,6 +344,8 @@ pub(crate) async fn answer(
         Ok(Err(error)) => return Err(Box::new(error.into())),
         Err(_) => return Err(Box::new(timed_out(!dry_run, limit))),
     };
+    let name = &command.envelope.request.command;
+    activity::accepted("command", name, std::slice::from_ref(&accepted), dry_run);
     let state = match state_until {
         Some(until) => Some(Box::pin(state_member(app, parts, &accepted, until)).await),
         None => None,

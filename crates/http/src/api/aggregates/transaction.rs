@@ -40,7 +40,7 @@ use crate::request::query;
 use crate::response::answers::{timed_out, transaction_refusal};
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, Reply, json, render};
+use crate::response::{Answered, Reply, activity, json, render};
 use crate::routes::operation::{JSON, Response, Tag, query, reference, slot, string};
 use crate::routes::{NodeRole, Permission};
 
@@ -353,6 +353,7 @@ async fn run(
         }
         other => return Err(Box::new(named_refusal(other))),
     };
+    activity::accepted("transaction", name, &results, dry_run);
     let withheld = withhold_data(app, parts, name, &mut results);
     let settlements: Option<Vec<Settlement>> = match wait_until {
         None => None,

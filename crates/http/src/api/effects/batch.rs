@@ -14,9 +14,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::lasting;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{InvalidId, StreamName};
-use phalanx_actors::request::{Answer, CommandRequest};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_auth::Need;
+use phalanx_base::telemetry::activity::is_observed;
 use phalanx_cluster::protocol::RequestError;
 use serde::Deserialize;
 use serde_json::Value;
@@ -38,7 +39,7 @@ use crate::request::headers::{CommandHeaders, IDEMPOTENCY_KEY, OCCURRED_AT, Retu
 use crate::response::answers::refusal;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
-use crate::response::{Answered, json, render};
+use crate::response::{Answered, activity, json, render};
 use crate::routes::operation::{Tag, object, reference};
 use crate::routes::{NodeRole, Permission};
 
@@ -260,7 +261,7 @@ impl Run<'_> {
                     Err(Box::new(Problem::new(Code::Skipped, detail)))
                 }
             };
-            let result = sent.unwrap_or_else(|problem| self.refused(*problem));
+            let result = sent.unwrap_or_else(|problem| self.refused(item, *problem));
             if !result.status.is_success() {
                 failed.get_or_insert(index);
             }
@@ -281,7 +282,7 @@ impl Run<'_> {
             }
             prepared => prepared?,
         };
-        let result = self.send(&command).await;
+        let result = self.send(&command).await?;
         if result.replayed {
             self.limits.refund();
         }
@@ -339,11 +340,8 @@ impl Run<'_> {
         })
     }
 
-    async fn send(&self, command: &Command) -> ItemResult {
-        let answer = match command.route_by(self.app, self.deadline).await {
-            Ok(answer) => answer,
-            Err(problem) => return self.refused(*problem),
-        };
+    async fn send(&self, command: &Command) -> Result<ItemResult, Box<Problem>> {
+        let answer = command.route_by(self.app, self.deadline).await?;
         let (answer, replayed) = match answer {
             Ok(Answer::Accepted(reply)) => {
                 let replayed = reply.replayed;
@@ -357,15 +355,27 @@ impl Run<'_> {
                 .record_write(&self.app.router, accepted);
         }
         let name = &command.envelope.request.command;
+        let answer = accepted(answer);
+        match &answer {
+            Ok(it) => activity::accepted("batch", name, std::slice::from_ref(it), false),
+            Err(problem) if is_observed() => {
+                activity::refused("batch", (&command.stream.to_string(), name), problem)
+            }
+            Err(_) => {}
+        }
         let (status, body) = command_reply(self.app, self.parts, &command.stream, name, answer);
-        ItemResult {
+        Ok(ItemResult {
             status,
             body,
             replayed,
-        }
+        })
     }
 
-    fn refused(&self, problem: Problem) -> ItemResult {
+    fn refused(&self, item: &Item<'_>, problem: Problem) -> ItemResult {
+        if is_observed() {
+            let aggregate = format!("{}/{}", item.aggregate_type, item.aggregate_id);
+            activity::refused("batch", (&aggregate, &item.command), &problem);
+        }
         let reply = problem_reply(self.app, problem, self.parts.uri.path(), self.parts);
         ItemResult {
             status: reply.status(),
@@ -408,26 +418,32 @@ impl Item<'_> {
     }
 }
 
+pub(super) fn accepted(answer: Result<Answer, RequestError>) -> Result<Accepted, Box<Problem>> {
+    match answer {
+        Ok(Answer::Accepted(accepted)) => Ok(accepted),
+        other => Err(Box::new(other.map_or_else(Problem::from, refusal))),
+    }
+}
+
 /// The status and body that the single-command route would send.
 pub(super) fn command_reply(
     app: &App,
     parts: &request::Parts,
     stream: &StreamName,
     command: &str,
-    answer: Result<Answer, RequestError>,
+    answer: Result<Accepted, Box<Problem>>,
 ) -> (StatusCode, Bytes) {
     match answer {
-        Ok(Answer::Accepted(mut accepted)) => {
+        Ok(mut accepted) => {
             event_data::withhold(app, parts, &mut accepted, Sender::Client);
             (
                 command::status_of(&accepted),
                 render::accepted(&accepted).body,
             )
         }
-        other => {
+        Err(problem) => {
             let path = format!("/v1/aggregates/{stream}/commands/{command}");
-            let problem = other.map_or_else(Problem::from, refusal);
-            let reply = problem_reply(app, problem, &path, parts);
+            let reply = problem_reply(app, *problem, &path, parts);
             (reply.status(), reply.into_body().0)
         }
     }

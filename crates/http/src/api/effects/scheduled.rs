@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::batch::command_reply;
+use super::batch::{accepted, command_reply};
 use super::client;
 use crate::api::Endpoint;
 use crate::api::access;
@@ -400,7 +400,9 @@ fn render(
         let answer = outcome.into_answer(false);
         let body = match scheduled.command.as_str() {
             ERASE_COMMAND => scheduled_reply(app, parts, &scheduled.target, answer),
-            command => command_reply(app, parts, &scheduled.target, command, Ok(answer)).1,
+            command => {
+                command_reply(app, parts, &scheduled.target, command, accepted(Ok(answer))).1
+            }
         };
         serde_json::from_slice(&body)
     });

@@ -16,6 +16,7 @@ use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest, Origin};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition};
+use phalanx_base::telemetry::activity::{self, Activity};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -212,7 +213,7 @@ impl<'a> Run<'a> {
 
     fn skip(&self, event: &Event, sent: &InboxCommand) -> CommandResult {
         let result = CommandResult::conflict(sent);
-        self.report(event, sent, &result);
+        self.report(event, sent, &result, &[]);
         result
     }
 
@@ -225,9 +226,11 @@ impl<'a> Run<'a> {
         }
         let sent = &*sent;
         let mut result = CommandResult::conflict(sent);
+        let mut stored = Vec::new();
         match self.decide(event, sent).await {
             Ok(Answer::Accepted(reply)) => {
                 let outcome = Outcome::of(&reply).map_err(Problem::from)?;
+                stored = outcome.events;
                 result.replayed = reply.replayed;
                 result.position = Some(outcome.position.to_string());
                 result.rejection = outcome.refusal.map(|it| it.code().to_owned());
@@ -255,7 +258,7 @@ impl<'a> Run<'a> {
             }
             Err(problem) => return Err(problem),
         }
-        self.report(event, sent, &result);
+        self.report(event, sent, &result, &stored);
         Ok(result)
     }
 
@@ -284,7 +287,13 @@ impl<'a> Run<'a> {
 
     /// Counts the command's outcome in the metrics, and logs a warning if the command was not applied. The reply
     /// says so too, but senders seldom read the body of a 200.
-    fn report(&self, event: &Event, sent: &InboxCommand, result: &CommandResult) {
+    fn report(
+        &self,
+        event: &Event,
+        sent: &InboxCommand,
+        result: &CommandResult,
+        stored: &[String],
+    ) {
         let is_repeat = result.replayed && result.position.is_some();
         let outcome = if is_repeat {
             "repeated"
@@ -292,7 +301,23 @@ impl<'a> Run<'a> {
             result.outcome
         };
         inbox_commands(self.inbox.name, outcome).increment(1);
-        if !is_repeat && outcome != "accepted" {
+        let is_failure = !is_repeat && outcome != "accepted";
+        activity::report(|| {
+            let decided = match (&result.rejection, result.outcome) {
+                (Some(code), _) => format!("rejected: {code}"),
+                (None, "accepted") => activity::events(stored),
+                (None, _) => "conflict: the message came before, with other data".to_owned(),
+            };
+            let repeated = if is_repeat { ", repeated" } else { "" };
+            Activity {
+                kind: "inbox",
+                subject: sent.target.to_string(),
+                action: result.command.clone(),
+                outcome: format!("{decided} (from {}{repeated})", self.inbox.name),
+                is_failure,
+            }
+        });
+        if is_failure && !activity::is_observed() {
             let attributes = &event.attributes;
             let sequence = attributes.extensions.get("sequence");
             phalanx_base::warn!(

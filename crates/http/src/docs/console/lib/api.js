@@ -64,6 +64,8 @@ export async function send(target, { method = "GET", body, headers = {}, signal 
     method,
     body: body === undefined ? null : stringify(body),
     headers: {
+      // `phalanx dev` does not print the reads that have this header.
+      "Phalanx-Console": "1",
       ...(token && { Authorization: `Bearer ${token}` }),
       ...(body !== undefined && { "Content-Type": "application/json" }),
       ...headers,

@@ -1,0 +1,75 @@
+//! `phalanx dev --seed`: imports events into the data directory before the node starts.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use phalanx_actors::layout::Layout;
+use phalanx_base::settings::Settings;
+use phalanx_modules::offline::{OfflineModules, OfflineTypes};
+
+use super::data::DATA_DIR;
+use super::printer::say;
+use crate::cli::backup::{code, import, offline};
+use crate::cli::modules::ModuleFile;
+use crate::cli::output;
+use crate::node::NodeBuilder;
+
+/// An open file of events, and the code that checks them.
+pub(super) struct Seed {
+    path: PathBuf,
+    file: File,
+    types: OfflineTypes,
+    modules: OfflineModules,
+}
+
+impl Seed {
+    /// Opens the file and loads the module, which must succeed before `--reset` deletes anything. Returns `None` if
+    /// the directory keeps its data.
+    pub(super) fn open(
+        path: &Path,
+        module: &ModuleFile,
+        node: &NodeBuilder,
+        is_reset: bool,
+    ) -> Result<Option<Self>, ExitCode> {
+        let name = path.display();
+        let unreadable = |error| output::unusable(&format_args!("failed to read {name}: {error}"));
+        let file = File::open(path).map_err(unreadable)?;
+        if !is_reset && phalanx_journal::is_data_dir(Path::new(DATA_DIR)) {
+            say(&format!(
+                "Did not seed from {name}, because {DATA_DIR} has data. Add --reset to delete it and seed."
+            ));
+            return Ok(None);
+        }
+        let mut reader = NodeBuilder::default();
+        reader.types.clone_from(&node.types);
+        reader.engines.host.clone_from(&node.engines.host);
+        reader.extra.clone_from(&node.extra);
+        let files = [(module.name.as_deref(), module.file.as_path())];
+        let (types, modules) = code::load_named(reader, None, &files)?;
+        Ok(Some(Self {
+            path: path.to_owned(),
+            file,
+            types,
+            modules,
+        }))
+    }
+
+    /// Imports the events and the module. A failure leaves the directory empty.
+    pub(super) fn import(self, settings: &Settings) -> Result<(), ExitCode> {
+        let imported = offline::run(phalanx_backup::import(
+            tokio::fs::File::from_std(self.file),
+            settings,
+            &Layout::new(settings.cluster.shards),
+            self.types.get(),
+            self.modules.streams(),
+            &mut |_, _| {},
+        ));
+        let imported = imported.map_err(|error| {
+            let (name, reason) = (self.path.display(), output::printable(&error.to_string()));
+            output::failed(&format_args!("nothing was seeded: {name}: {reason}"))
+        })?;
+        say(import::describe(&imported, Path::new(DATA_DIR)).trim_end());
+        Ok(())
+    }
+}
