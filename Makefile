@@ -184,8 +184,9 @@ compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis an
 	@.ci/setup peers
 	@.ci/pekko
 	@.ci/fastify
+	@.ci/sdk install || echo "SKIPPED: the TypeScript module: failed to install its packages"
 	$(BUILD)
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
 	$(TARGET)/$(PROFILE)/phalanx-peers compare \
 		--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate --fastify $(TARGET)/fastify \
-		--json $(TARGET)/compare.json $(COMPARE_ARGS)
+		--sdk $(TARGET)/tmp/sdk --json $(TARGET)/compare.json $(COMPARE_ARGS)

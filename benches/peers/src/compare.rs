@@ -15,6 +15,7 @@ mod sagas;
 mod scenarios;
 mod start;
 mod table;
+mod typescript;
 mod usage;
 mod usl;
 mod variant;
@@ -62,6 +63,9 @@ pub(crate) struct Args {
     /// Where `.ci/fastify` has put the Fastify contestant.
     #[arg(long, default_value = "target/fastify")]
     fastify: PathBuf,
+    /// Where `.ci/sdk install` has put the TypeScript module, with its packages.
+    #[arg(long, default_value = "target/tmp/sdk")]
+    sdk: PathBuf,
     /// Accounts.
     #[arg(long, default_value_t = 10_000)]
     aggregates: u64,

@@ -29,6 +29,8 @@ pub(super) enum Contestant {
     Phalanx3OneShard,
     #[value(name = "postgres-3")]
     Postgres3,
+    #[value(name = "fastify-3")]
+    Fastify3,
     #[value(name = "pekko-3")]
     Pekko3,
     #[value(name = "etcd-3")]
@@ -64,7 +66,7 @@ impl Group {
 }
 
 impl Contestant {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 16] = [
         Self::Phalanx,
         Self::PhalanxAccount,
         Self::RocksdbFloor,
@@ -78,6 +80,7 @@ impl Contestant {
         Self::Phalanx3,
         Self::Phalanx3OneShard,
         Self::Postgres3,
+        Self::Fastify3,
         Self::Pekko3,
         Self::Etcd3,
     ];
@@ -90,6 +93,7 @@ impl Contestant {
             Self::Phalanx3
             | Self::Phalanx3OneShard
             | Self::Postgres3
+            | Self::Fastify3
             | Self::Pekko3
             | Self::Etcd3 => Group::Three,
             Self::Phalanx
@@ -129,6 +133,7 @@ impl Contestant {
             Self::Phalanx3 => "phalanx-3",
             Self::Phalanx3OneShard => "phalanx-3-one-shard",
             Self::Postgres3 => "postgres-3",
+            Self::Fastify3 => "fastify-3",
             Self::Pekko3 => "pekko-3",
             Self::Etcd3 => "etcd-3",
         }
@@ -151,6 +156,7 @@ impl Contestant {
             }
             Self::Phalanx3OneShard => "like phalanx-3, but with one shard",
             Self::Postgres3 => "axum + PostgreSQL, two synchronous standbys, ANY 1",
+            Self::Fastify3 => "Fastify in Node.js + PostgreSQL, two synchronous standbys, ANY 1",
             Self::Pekko3 => "three Pekko nodes over PostgreSQL, two synchronous standbys, ANY 1",
             Self::Etcd3 => "etcd, three members, rule enforced with compare-and-put over gRPC",
         }
@@ -181,11 +187,17 @@ impl Contestant {
                 "Pekko is not built in {}: install Maven and a JDK, and run `.ci/pekko`",
                 args.pekko.display()
             )),
-            Self::Fastify if !args.fastify.join("node_modules/fastify").is_dir() => Some(format!(
-                "Fastify is not installed in {}: install Node.js, and run `.ci/fastify`",
-                args.fastify.display()
-            )),
-            Self::Fastify | Self::Pekko | Self::Pekko3 => Self::Postgres.missing(args),
+            Self::Fastify | Self::Fastify3
+                if !args.fastify.join("node_modules/fastify").is_dir() =>
+            {
+                Some(format!(
+                    "Fastify is not installed in {}: install Node.js, and run `.ci/fastify`",
+                    args.fastify.display()
+                ))
+            }
+            Self::Fastify | Self::Fastify3 | Self::Pekko | Self::Pekko3 => {
+                Self::Postgres.missing(args)
+            }
             Self::Restate => (!restate_is_installed(&args.restate)).then(|| {
                 let place = args.restate.display();
                 format!("Restate is not installed in {place}: run `.ci/restate install`")

@@ -9,6 +9,7 @@ use tokio::process::Command;
 use super::contestant::{Contestant, Group};
 use super::running::Running;
 use super::sagas::{self, Sagas};
+use super::typescript::Work;
 use super::variant::Variant;
 use super::{Args, CompareError, restate};
 
@@ -161,6 +162,7 @@ pub(super) struct Load<'a> {
     /// Whether commands have idempotency keys.
     pub(super) keys: bool,
     sagas: Option<Sagas>,
+    typescript: Option<Work>,
     /// Whether a second generator reads a view meanwhile.
     reader: bool,
     /// Extra generator options, which override those derived from the other fields.
@@ -171,16 +173,21 @@ pub(super) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// The load for measuring a variant: deposits, or transfer sagas if the variant enables them.
+    /// The load for measuring a variant: deposits, unless the variant names other work.
     pub(super) fn of_variant(args: &'a Args, variant: &Variant) -> Self {
+        let workload = match variant.features.typescript {
+            Some(Work::Transaction) => TRANSFERS,
+            _ => WRITES,
+        };
         Self {
             route: variant.route.unwrap_or(args.variants.route.as_str()),
             aggregates: variant.aggregates.unwrap_or(args.aggregates),
             only_deposits: true,
             keys: variant.features.keys,
             sagas: variant.features.sagas,
+            typescript: variant.features.typescript,
             reader: variant.features.reader,
-            ..Self::of(args, &WRITES)
+            ..Self::of(args, &workload)
         }
     }
 
@@ -193,6 +200,7 @@ impl<'a> Load<'a> {
             rate: Some(READER_RATE),
             options: &["--view", "accounts"],
             prepare: false,
+            typescript: None,
             ..self
         }
     }
@@ -210,6 +218,7 @@ impl<'a> Load<'a> {
             rate: None,
             keys: false,
             sagas: None,
+            typescript: None,
             reader: false,
             options: &[],
             ledger: workload.ledger,
@@ -311,6 +320,7 @@ pub(super) async fn prepare(
         warmup_seconds: 0,
         rate: None,
         prepare: true,
+        typescript: None,
         ..load
     };
     generate(args, running, load).await?;
@@ -453,6 +463,14 @@ fn generator(args: &Args, running: &Running, load: Load<'_>) -> Result<Command, 
             LedgerLoad::Deposits => ["--withdrawals", "0"],
             LedgerLoad::Transfers(pairs) => ["--transfers", pairs],
         });
+        return Ok(command);
+    }
+    if let Some(options) = load
+        .typescript
+        .map(Work::command)
+        .filter(|it| !it.is_empty())
+    {
+        command.args(options);
         return Ok(command);
     }
     // The other systems support only accounts, and store 100 bytes per event. Phalanx gets orders, whose

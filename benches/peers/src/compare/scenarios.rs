@@ -1,4 +1,4 @@
-//! Phalanx-only scenarios, each run on fresh nodes: growth, the view writer and failover.
+//! Scenarios, each run on fresh nodes: TypeScript, growth, the view writer and failover.
 
 mod failover;
 mod growth;
@@ -9,10 +9,10 @@ mod view_writer;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::contestant::Contestant;
+use super::contestant::{Contestant, Group};
 use super::running::Running;
 use super::variant::Variant;
-use super::{Args, CompareError, measure};
+use super::{Args, CompareError, measure, variants};
 
 /// Options that cannot be combined with a scenario, because they would have no effect.
 const CONFLICTS: [&str; 6] = [
@@ -24,9 +24,26 @@ const CONFLICTS: [&str; 6] = [
     "soak_minutes",
 ];
 
+/// The first of each group is the one that the others are compared with.
+const TYPESCRIPT_VARIANTS: [&str; 10] = [
+    "phalanx+cluster.shards=1",
+    "phalanx+typescript",
+    "fastify",
+    "phalanx+typescript=nested",
+    "phalanx+typescript=saga",
+    "phalanx+typescript=transaction",
+    "postgres-3",
+    "fastify-3",
+    "phalanx-3-one-shard",
+    "phalanx-3+typescript",
+];
+
 /// The options of the scenarios.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct ScenarioOptions {
+    /// Measure only a TypeScript module, on one node and three, beside Rust and beside Fastify over PostgreSQL.
+    #[arg(long, conflicts_with_all = CONFLICTS, conflicts_with = "variants")]
+    typescript: bool,
     /// Run only the growth scenario, which measures the work per node at a fixed load and increasing cluster sizes.
     /// The default variant is `phalanx-3+query-nodes=2`.
     #[arg(long, conflicts_with_all = CONFLICTS)]
@@ -69,6 +86,7 @@ pub(super) struct Outcome {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scenario {
+    TypeScript,
     Growth,
     ViewWriter,
     Failover,
@@ -78,6 +96,7 @@ impl ScenarioOptions {
     /// The scenarios selected by flags.
     pub(super) fn chosen(&self) -> Vec<Scenario> {
         let flags = [
+            self.typescript.then_some(Scenario::TypeScript),
             self.growth.then_some(Scenario::Growth),
             self.view_writer.then_some(Scenario::ViewWriter),
             self.failover.then_some(Scenario::Failover),
@@ -101,7 +120,7 @@ impl Outcome {
         self.skipped.push(format!("{what}: {reason}"));
     }
 
-    fn add(&mut self, name: &str, table: &str, samples: Value) {
+    pub(super) fn add(&mut self, name: &str, table: &str, samples: Value) {
         self.tables += table;
         self.samples.insert(name.to_owned(), samples);
     }
@@ -109,10 +128,11 @@ impl Outcome {
 
 impl Scenario {
     /// The scenarios of the full comparison.
-    pub(super) const STANDARD: [Self; 2] = [Self::Growth, Self::ViewWriter];
+    pub(super) const STANDARD: [Self; 3] = [Self::TypeScript, Self::Growth, Self::ViewWriter];
 
     fn flag(self) -> &'static str {
         match self {
+            Self::TypeScript => "--typescript",
             Self::Growth => "--growth",
             Self::ViewWriter => "--view-writer",
             Self::Failover => "--failover",
@@ -123,6 +143,7 @@ impl Scenario {
     /// variant uses a contestant or an option that this scenario does not support.
     fn variants(self, named: &[Variant]) -> Result<Vec<Variant>, CompareError> {
         let (contestant, defaults): (Contestant, &[&str]) = match self {
+            Self::TypeScript => (Contestant::Phalanx, &TYPESCRIPT_VARIANTS),
             Self::Growth => (Contestant::Phalanx3, &["phalanx-3+query-nodes=2"]),
             Self::ViewWriter => (Contestant::Phalanx, &["phalanx", "phalanx+views=postgres"]),
             Self::Failover => (Contestant::Phalanx3, &["phalanx-3"]),
@@ -142,6 +163,8 @@ impl Scenario {
                 "does not support +route".to_owned()
             } else if features.sagas.is_some() {
                 "sends no sagas".to_owned()
+            } else if features.typescript.is_some() {
+                "does not support +typescript".to_owned()
             } else if features.reader && self != Self::Growth {
                 "does not support variants that read a view".to_owned()
             } else if features.keys && self == Self::ViewWriter {
@@ -189,12 +212,24 @@ pub(super) async fn measure(
     }
     for (scenario, variants) in planned {
         match scenario {
+            Scenario::TypeScript => Box::pin(typescript(args, &variants, outcome)).await,
             Scenario::Growth => Box::pin(growth::compare(args, &variants, outcome)).await,
             Scenario::ViewWriter => Box::pin(view_writer::compare(args, &variants, outcome)).await,
             Scenario::Failover => Box::pin(failover::compare(args, &variants, outcome)).await,
         }
     }
     Ok(())
+}
+
+async fn typescript(args: &Args, all: &[Variant], outcome: &mut Outcome) {
+    for group in Group::ALL {
+        let mut members = all.to_vec();
+        members.retain(|it| it.contestant.group() == group);
+        if !members.is_empty() {
+            let title = format!("TypeScript on {}", group.name());
+            variants::tabulate(args, &title, &members, outcome).await;
+        }
+    }
 }
 
 /// Starts a variant, creates the accounts that `load` needs, and waits until shard leadership is balanced.

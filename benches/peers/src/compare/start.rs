@@ -62,7 +62,10 @@ impl Variant {
             Contestant::Postgres => postgres::start(&path, 0, &mut running).await?,
             Contestant::Postgres3 => postgres::start(&path, 2, &mut running).await?,
             Contestant::Fastify => {
-                postgres::start_fastify(&args.fastify, &path, &mut running).await?
+                postgres::start_fastify(&args.fastify, &path, 0, &mut running).await?
+            }
+            Contestant::Fastify3 => {
+                postgres::start_fastify(&args.fastify, &path, 2, &mut running).await?
             }
             Contestant::Pekko => pekko::start(args, self, &path, 1, &mut running).await?,
             Contestant::Pekko3 => pekko::start(args, self, &path, 3, &mut running).await?,

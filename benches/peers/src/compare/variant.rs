@@ -10,6 +10,7 @@ use thiserror::Error;
 use super::Args;
 use super::contestant::{Contestant, Group};
 use super::sagas::Sagas;
+use super::typescript::Work;
 
 /// The values of `phalanx bench --route`.
 pub(super) const ROUTES: [&str; 3] = ["any", "leader", "other"];
@@ -51,6 +52,10 @@ pub(super) struct Features {
     pub(super) sagas: Option<Sagas>,
     /// A JavaScript module implements the account and its views.
     pub(super) module: Option<ModuleState>,
+    /// A TypeScript module with zod replaces the samples, and does this for each request.
+    pub(super) typescript: Option<Work>,
+    /// That module is deployed in the forms of `api: 2`.
+    pub(super) api_2: bool,
 }
 
 /// The state size of the module's accounts.
@@ -77,6 +82,11 @@ impl Features {
             "sagas=awaited" => self.sagas = Some(Sagas::Awaited),
             "module" => self.module = Some(ModuleState::Small),
             "module=large" => self.module = Some(ModuleState::Large),
+            "typescript" => self.typescript = Some(Work::Deposit),
+            "typescript=nested" => self.typescript = Some(Work::Nested),
+            "typescript=saga" => self.typescript = Some(Work::Saga),
+            "typescript=transaction" => self.typescript = Some(Work::Transaction),
+            "api=2" => self.api_2 = true,
             _ => return false,
         }
         true
@@ -99,7 +109,8 @@ pub(super) enum VariantError {
     #[error(
         "`{0}` is not a valid change; expected one of section.key=VALUE, VARIABLE=VALUE, binary=PATH, \
          aggregates=COUNT, query-nodes=COUNT, views=postgres, keys, token, backup, reader, production, sagas, \
-         sagas=awaited, route=any|leader|other, module or module=large"
+         sagas=awaited, route=any|leader|other, module, module=large, typescript, \
+         typescript=nested|saga|transaction or api=2"
     )]
     Change(String),
     #[error("`{0}` names a node that the benchmarked system does not have")]
@@ -153,6 +164,12 @@ impl Variant {
 
     /// Describes a missing prerequisite, if any.
     pub(super) fn missing(&self, args: &Args) -> Option<String> {
+        if self.features.typescript.is_some() && !args.sdk.join("node_modules/zod").is_dir() {
+            let place = args.sdk.display();
+            return Some(format!(
+                "the SDK is not installed in {place}: install Node.js, and run `.ci/sdk install`"
+            ));
+        }
         let database = self.features.postgres.then_some(Contestant::Postgres);
         let mut needed = std::iter::once(self.contestant).chain(database);
         needed.find_map(|contestant| contestant.missing(args))
@@ -225,6 +242,9 @@ impl FromStr for Variant {
         let mut variant = Self::stock(contestant);
         text.clone_into(&mut variant.name);
         parts.try_for_each(|change| variant.change(change))?;
+        if variant.features.api_2 && variant.features.typescript.is_none() {
+            return Err(VariantError::NoEffect("api=2".to_owned()));
+        }
         Ok(variant)
     }
 }
@@ -288,6 +308,7 @@ mod tests {
             ("phalanx+query-nodes=1", NoEffect("query-nodes=1".into())),
             ("phalanx-3+route=near", Change("route=near".into())),
             ("postgres-3+route=any", NoEffect("route=any".into())),
+            ("phalanx+api=2", NoEffect("api=2".into())),
             ("postgres+keys", NoEffect("keys".into())),
             ("wal+binary=/old", NoEffect("binary=/old".into())),
             (

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::measure::{self, Load, Sample};
 use super::plot::{self, Series};
 use super::running::Running;
+use super::scenarios::Outcome;
 use super::table::{median_of, publish};
 use super::usage::{processor_time, resident_bytes};
 use super::usl::Usl;
@@ -33,7 +34,8 @@ pub(super) struct Options {
     /// Each is a contestant, then any of `+section.key=VALUE` (a setting of Phalanx),
     /// `+VARIABLE=VALUE`, `+binary=PATH` and `+aggregates=COUNT`. `+section.key@2,3=VALUE` applies
     /// to those nodes only. Phalanx also takes `+keys`, `+token`, `+backup`, `+reader`, `+production` (those four),
-    /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`.
+    /// `+sagas`, `+sagas=awaited`, `+module`, `+module=large`, `+typescript`, `+typescript=nested|saga|transaction`,
+    /// `+api=2`, `+views=postgres`, `+route=leader` and `+query-nodes=COUNT`.
     #[arg(value_name = "VARIANT")]
     pub(super) variants: Vec<Variant>,
     /// Numbers of concurrent clients to measure. With four or more, the results are fitted to the Universal
@@ -100,8 +102,35 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
             return Err(CompareError::Measure(why));
         }
     }
+    let (results, failures) = measure_all(args, &options.variants).await?;
+    report(args, &results, &failures)?;
+    Ok(failures)
+}
+
+/// Measures the variants as one table of a scenario.
+pub(super) async fn tabulate(
+    args: &Args,
+    title: &str,
+    variants: &[Variant],
+    outcome: &mut Outcome,
+) {
+    match measure_all(args, variants).await {
+        Ok((results, failures)) => {
+            let text = format!("\n{title}: {}", table(args, "requests/s", &results));
+            outcome.add(title, &text, serde_json::json!(results));
+            outcome.failures.extend(failures);
+        }
+        Err(error) => outcome.failures.push(format!("{title}: {error}")),
+    }
+}
+
+/// Returns each variant's turns, and a description of each failed one.
+async fn measure_all<'a>(
+    args: &Args,
+    variants: &'a [Variant],
+) -> Result<(Vec<Results<'a>>, Vec<String>), CompareError> {
     let mut started = Vec::new();
-    for variant in &options.variants {
+    for variant in variants {
         eprintln!("compare: preparing {}", variant.name);
         let mut running = variant.start(args).await?;
         running.ready().await?;
@@ -112,7 +141,7 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
     }
     let mut failures = Vec::new();
     for round in 1..=args.rounds {
-        for &clients in &options.clients {
+        for &clients in &args.variants.clients {
             // Each round starts with a different variant.
             let first = (round - 1) % started.len();
             let (late, early) = started.split_at_mut(first);
@@ -131,9 +160,8 @@ pub(super) async fn compare(args: &Args) -> Result<Vec<String>, CompareError> {
             }
         }
     }
-    let results: Vec<_> = started.into_iter().map(|(.., results)| results).collect();
-    report(args, &results, &failures)?;
-    Ok(failures)
+    let results = started.into_iter().map(|(.., results)| results);
+    Ok((results.collect(), failures))
 }
 
 fn load<'a>(args: &'a Args, variant: &Variant, clients: u16) -> Load<'a> {
@@ -236,15 +264,8 @@ impl Results<'_> {
     }
 }
 
-fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(), CompareError> {
+fn table(args: &Args, unit: &str, results: &[Results<'_>]) -> String {
     let (options, rounds, seconds) = (&args.variants, args.rounds, args.seconds);
-    let unit = if options.reads {
-        "reads/s"
-    } else if options.variants.iter().any(|v| v.features.sagas.is_some()) {
-        "completed/s"
-    } else {
-        "deposits/s"
-    };
     let mut text = format!(
         "medians of {rounds} rounds of {seconds} s; the servers' processor time for each request, \
          and their peak memory\nclients{unit:>12}{:>24}   p50 us   p99 us   cpu us      MB\n",
@@ -254,6 +275,25 @@ fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(
         let line = |one: &Results<'_>| one.line(results.first()?, clients);
         text.extend(results.iter().filter_map(line));
     }
+    text
+}
+
+fn report(args: &Args, results: &[Results<'_>], failures: &[String]) -> Result<(), CompareError> {
+    let (options, seconds) = (&args.variants, args.seconds);
+    let unit = if options.reads {
+        "reads/s"
+    } else if options.variants.iter().any(|v| v.features.sagas.is_some()) {
+        "completed/s"
+    } else if options
+        .variants
+        .iter()
+        .any(|v| v.features.typescript.is_some())
+    {
+        "requests/s"
+    } else {
+        "deposits/s"
+    };
+    let mut text = table(args, unit, results);
     let series: Vec<_> = results.iter().map(|r| r.series(&options.clients)).collect();
     for one in series.iter().filter(|one| one.fit.is_some()) {
         text += &format!("{}\n", one.describe());

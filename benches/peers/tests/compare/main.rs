@@ -30,6 +30,8 @@ fn comparison(scratch: &Path) -> Option<Command> {
         .arg(program.parent()?.with_file_name("pekko"))
         .arg("--fastify")
         .arg(program.parent()?.with_file_name("fastify"))
+        .arg("--sdk")
+        .arg(program.parent()?.with_file_name("tmp").join("sdk"))
         .arg("--scratch-dir")
         .arg(scratch)
         .arg("--json")

@@ -54,3 +54,18 @@ fn failover_waits_for_an_election() {
     let slowest = json["failover"]["variants"][0]["turns"]["1"]["slowest_ms"].as_f64();
     assert!(slowest > Some(50.0), "{json}");
 }
+
+#[test]
+fn typescript_is_measured_beside_rust_and_fastify() {
+    let Some(json) = samples("TypeScript", "--typescript") else {
+        return;
+    };
+    for (table, count) in [
+        ("TypeScript on one node", 6),
+        ("TypeScript on three nodes", 4),
+    ] {
+        let variants = json[table].as_array().unwrap().iter();
+        let measured = variants.filter(|it| it["turns"][0]["processor_us"].as_f64() > Some(0.0));
+        assert_eq!(measured.count(), count, "{json}");
+    }
+}

@@ -47,32 +47,51 @@ pub(super) async fn start(
         let others = (count + 1..=variant.nodes).collect();
         variant.set_default("node.roles", "command,gateway", others);
     }
-    if variant.features.module.is_some() {
+    let module = module_file(args, &variant, path)?;
+    if module.is_some() {
         variant.set_default("modules.samples", "false", Vec::new());
+    }
+    if variant.features.typescript.is_some() {
+        // As in a new project.
+        variant.set_default("cluster.shards", "1", Vec::new());
     }
     if variant.nodes == 1 {
         start_one(args, &variant, path, running)?;
     } else {
         start_cluster(args, &variant, path, running)?;
     }
-    match variant.features.module {
-        Some(state) => deploy_account(args, state, path, running).await,
+    match module {
+        Some(file) => deploy(args, &file, running).await,
         None => Ok(()),
     }
 }
 
-async fn deploy_account(
+/// The source of the variant's module, if it has one.
+fn module_file(
     args: &Args,
-    state: ModuleState,
+    variant: &Variant,
     path: &Path,
-    running: &mut Running,
-) -> Result<(), CompareError> {
-    let file = path.join("account.js");
-    let source = match state {
-        ModuleState::Small => ACCOUNT_MODULE.to_owned(),
-        ModuleState::Large => format!("{ACCOUNT_MODULE}{LARGE_STATE}"),
+) -> Result<Option<PathBuf>, CompareError> {
+    let features = variant.features;
+    if features.typescript.is_some() {
+        let name = if features.api_2 {
+            "bank-api-2.ts"
+        } else {
+            "bank.ts"
+        };
+        return Ok(Some(args.sdk.join("bench").join(name)));
+    }
+    let source = match features.module {
+        None => return Ok(None),
+        Some(ModuleState::Small) => ACCOUNT_MODULE.to_owned(),
+        Some(ModuleState::Large) => format!("{ACCOUNT_MODULE}{LARGE_STATE}"),
     };
+    let file = path.join("account.js");
     std::fs::write(&file, source).map_err(CompareError::system("write a module"))?;
+    Ok(Some(file))
+}
+
+async fn deploy(args: &Args, file: &Path, running: &mut Running) -> Result<(), CompareError> {
     running.ready().await?;
     let mut command = tokio::process::Command::new(&args.phalanx);
     command.arg("deploy").arg(file);

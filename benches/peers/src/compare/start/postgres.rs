@@ -60,13 +60,14 @@ pub(super) async fn start(
     Ok(())
 }
 
-/// Starts the database, and the Fastify server that `.ci/fastify` has installed in `project`.
+/// Starts the database, its standbys, and the Fastify server that `.ci/fastify` has installed in `project`.
 pub(super) async fn start_fastify(
     project: &Path,
     path: &Path,
+    standbys: usize,
     running: &mut Running,
 ) -> Result<(), CompareError> {
-    let installation = start_servers(path, 0, running).await?;
+    let installation = start_servers(path, standbys, running).await?;
     let [address] = free_addresses()?;
     let mut node = Command::new("node");
     node.arg(project.join("account.js"))
