@@ -5,22 +5,21 @@ import { defineAggregate } from "phalanx-sdk";
 import { z } from "zod";
 import { teamOf } from "./ids.js";
 import { SEAT_CENTS } from "./price.js";
-import { nothing, seats } from "./schemas.js";
+import { seats } from "./schemas.js";
 
 const FIRST_OF_THE_MONTH = "0 3 1 * *";
 
-const plan = z.object({ seats, zone: z.string() });
-const size = plan.pick({ seats: true });
-const bill = z.object({ month: z.string(), cents: z.int().positive() });
+const plan = { seats, zone: z.string() };
+const bill = { month: z.string(), cents: z.int().positive() };
 
-const currentBill = (terms: z.infer<typeof plan>): z.infer<typeof bill> => ({
+const currentBill = (terms: { seats: number; zone: string }): { month: string; cents: number } => ({
   month: DateTime.now().setZone(terms.zone).toFormat("yyyy-MM"),
   cents: terms.seats * SEAT_CENTS,
 });
 
 export const subscription = defineAggregate({
-  initial: { seats: 0, zone: "UTC", billed: "" },
-  rejections: { "unknown-zone": nothing },
+  state: { seats: z.int().default(0), zone: z.string().default("UTC"), billed: z.string().default("") },
+  rejections: ["unknown-zone"],
   commands: {
     Start: {
       internal: true,
@@ -30,7 +29,7 @@ export const subscription = defineAggregate({
           ? [{ type: "Started", data: body }, { type: "Billed", data: currentBill(body) }]
           : { rejection: "unknown-zone", detail: "give a time zone such as Europe/Berlin" },
     },
-    Resize: { internal: true, schema: size, decide: (_state, body) => [{ type: "Resized", data: body }] },
+    Resize: { internal: true, schema: { seats }, decide: (_state, body) => [{ type: "Resized", data: body }] },
     Bill: {
       internal: true,
       decide: (state) => {
@@ -47,7 +46,7 @@ export const subscription = defineAggregate({
       evolve: (state, data) => ({ ...state, ...data }),
       effects: ({ zone }) => [{ timer: "monthly", cron: FIRST_OF_THE_MONTH, zone, command: "Bill" }],
     },
-    Resized: { schema: size, evolve: (state, data) => ({ ...state, ...data }) },
+    Resized: { schema: { seats }, evolve: (state, data) => ({ ...state, ...data }) },
     Billed: {
       schema: bill,
       evolve: (state, { month }) => ({ ...state, billed: month }),
@@ -57,12 +56,18 @@ export const subscription = defineAggregate({
   },
 });
 
-const receipt = z.object({ charge: z.string() });
-const refund = bill.pick({ cents: true });
+const receipt = { charge: z.string() };
+const refund = { cents: bill.cents };
 
 export const invoice = defineAggregate({
-  initial: { month: "", cents: 0, status: "new", charge: "", revenue: 0 },
-  rejections: { "not-paid": nothing, "not-charged": nothing },
+  state: {
+    month: z.string().default(""),
+    cents: z.int().default(0),
+    status: z.enum(["new", "due", "paid", "declined"]).default("new"),
+    charge: z.string().default(""),
+    revenue: z.int().default(0),
+  },
+  rejections: ["not-paid", "not-charged"],
   commands: {
     Issue: { internal: true, schema: bill, decide: (state, body) => (state.status === "new" ? [{ type: "Issued", data: body }] : []) },
     Pay: { internal: true, schema: receipt, decide: (_state, body) => [{ type: "Paid", data: body }] },

@@ -2,17 +2,16 @@
 
 import { defineAggregate } from "phalanx-sdk";
 import { z } from "zod";
-import { label, nothing } from "./schemas.js";
+import { label, trimmed } from "./schemas.js";
 
-const titled = z.object({ title: label });
-const content = z.object({ text: z.string().max(10_000) });
+const content = { text: z.string().max(10_000) };
 
 export const document = defineAggregate({
-  initial: { title: "", text: "", exists: false },
-  rejections: { "id-taken": nothing, "no-document": nothing },
+  state: { title: z.string().default(""), text: z.string().default(""), exists: z.boolean().default(false) },
+  rejections: ["id-taken", "no-document"],
   commands: {
     Create: {
-      schema: titled,
+      schema: { title: trimmed },
       decide: (state, body) => (state.title ? { rejection: "id-taken" } : [{ type: "Created", data: body }]),
     },
     Edit: {
@@ -23,7 +22,7 @@ export const document = defineAggregate({
     Delete: { decide: (state) => (state.exists ? [{ type: "Deleted" }] : []) },
   },
   events: {
-    Created: { schema: titled, evolve: (state, { title }) => ({ ...state, title, exists: true }) },
+    Created: { schema: { title: label }, evolve: (state, { title }) => ({ ...state, title, exists: true }) },
     Edited: { schema: content, evolve: (state, { text }) => ({ ...state, text }) },
     Deleted: { evolve: (state) => ({ ...state, exists: false }) },
   },

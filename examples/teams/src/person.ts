@@ -3,33 +3,31 @@
 import { defineAggregate } from "phalanx-sdk";
 import { z } from "zod";
 import { mainId } from "./ids.js";
-import { label, nothing, oneTeam } from "./schemas.js";
-
-const named = z.object({ name: label });
+import { label, slug, trimmed } from "./schemas.js";
 
 export const person = defineAggregate({
-  initial: { name: "", teams: [] as string[] },
-  rejections: { "already-registered": nothing, "not-registered": nothing },
+  state: { name: z.string().default(""), teams: z.array(slug).default([]) },
+  rejections: ["already-registered", "not-registered"],
   commands: {
     Register: {
-      schema: named,
+      schema: { name: trimmed },
       decide: (state, body) => (state.name ? { rejection: "already-registered", detail: "you are registered already" } : [{ type: "Registered", data: body }]),
     },
     Join: {
       internal: true,
-      schema: oneTeam,
+      schema: { team: slug },
       decide: ({ name }, { team }) => (name ? [{ type: "Joined", data: { team, name } }] : { rejection: "not-registered" }),
     },
     Leave: {
       internal: true,
-      schema: oneTeam,
+      schema: { team: slug },
       decide: (state, body) => (state.teams.includes(body.team) ? [{ type: "Left", data: body }] : []),
     },
   },
   events: {
-    Registered: { schema: named, evolve: (state, { name }) => ({ ...state, name }) },
-    Joined: { schema: oneTeam.extend(named.shape), evolve: (state, { team }) => ({ ...state, teams: [...state.teams, team] }) },
-    Left: { schema: oneTeam, evolve: (state, { team }) => ({ ...state, teams: state.teams.filter((each) => each !== team) }) },
+    Registered: { schema: { name: label }, evolve: (state, { name }) => ({ ...state, name }) },
+    Joined: { schema: { team: slug, name: label }, evolve: (state, { team }) => ({ ...state, teams: [...state.teams, team] }) },
+    Left: { schema: { team: slug }, evolve: (state, { team }) => ({ ...state, teams: state.teams.filter((each) => each !== team) }) },
   },
   erase: (state, { id }) => state.teams.map((team) => ({ send: "team", id: mainId(team), command: "Remove", body: { person: id } })),
 });

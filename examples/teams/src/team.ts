@@ -3,17 +3,22 @@
 import { defineAggregate } from "phalanx-sdk";
 import { z } from "zod";
 import { teamOf } from "./ids.js";
-import { label, nothing, onePerson, slug } from "./schemas.js";
+import { label, slug } from "./schemas.js";
 
 export const INVITATION_MS = 7 * 86_400_000;
 
-const founding = z.object({ name: label, owner: slug });
+const founding = { name: label, owner: slug };
 
 export const team = defineAggregate({
   stateVersion: 2,
-  // `removed` lists a person once for each time that they were removed from the team.
-  initial: { name: "", owner: "", members: [] as string[], removed: [] as string[] },
-  rejections: { "team-exists": nothing, "already-member": nothing },
+  state: {
+    name: z.string().default(""),
+    owner: z.string().default(""),
+    members: z.array(slug).default([]),
+    // Lists a person once for each time that they were removed from the team.
+    removed: z.array(slug).default([]),
+  },
+  rejections: ["team-exists", "already-member"],
   commands: {
     Create: {
       internal: true,
@@ -22,21 +27,21 @@ export const team = defineAggregate({
     },
     Add: {
       internal: true,
-      schema: onePerson,
+      schema: { person: slug },
       decide: (state, { person }) =>
         state.members.includes(person)
           ? { rejection: "already-member", detail: "you are in this team already" }
           : [{ type: "Added", data: { person, isOwner: person === state.owner } }],
     },
     Remove: {
-      schema: onePerson,
+      schema: { person: slug },
       decide: (state, body) => (state.members.includes(body.person) ? [{ type: "Removed", data: body }] : []),
     },
   },
   events: {
     Created: { schema: founding, evolve: (state, data) => ({ ...state, ...data }) },
     Added: {
-      schema: onePerson.extend({ isOwner: z.boolean() }),
+      schema: { person: slug, isOwner: z.boolean() },
       evolve: (state, { person }) => ({ ...state, members: [...state.members, person] }),
       // The person is outside the team's partition, so this needs an effect. If they are erased or not registered,
       // `Join` is rejected and they are removed from the team again.
@@ -45,7 +50,7 @@ export const team = defineAggregate({
       ],
     },
     Removed: {
-      schema: onePerson,
+      schema: { person: slug },
       evolve: (state, { person }) => ({ ...state, members: state.members.filter((each) => each !== person), removed: [...state.removed, person] }),
       effects: (state, { person }, { id }) => [
         { send: "person", id: person, command: "Leave", body: { team: teamOf(id) } },
@@ -59,11 +64,16 @@ export const team = defineAggregate({
  * `removals` is the number of times the person had been removed from the team before this invitation. If they are
  * removed again, the invitation becomes invalid.
  */
-const offer = onePerson.extend({ message: label, removals: z.int().optional() });
+const offer = { person: slug, message: label, removals: z.int().optional() };
 
 export const invitation = defineAggregate({
   stateVersion: 2,
-  initial: { person: "", message: "", removals: 0, isOpen: false },
+  state: {
+    person: z.string().default(""),
+    message: z.string().default(""),
+    removals: z.int().default(0),
+    isOpen: z.boolean().default(false),
+  },
   commands: {
     Invite: { internal: true, schema: offer, decide: (_state, body) => [{ type: "Invited", data: body }] },
     Close: { decide: (state) => (state.isOpen ? [{ type: "Closed" }] : []) },

@@ -16,14 +16,14 @@ const ourRefund = z.object({
 });
 
 export default defineModule({
-  api: 2,
+  api: 3,
   aggregates: { person, team, invitation, document, subscription, invoice },
   transactions: { CreateTeam, Invite, JoinTeam, SetSeats },
 
   calls: {
     charge: {
       endpoint: "payments",
-      schema: z.object({ invoice: z.string(), cents: z.int() }),
+      schema: { invoice: z.string(), cents: z.int() },
       request: (input) => ({ method: "POST", path: "/v1/charges", form: { amount: input.cents, metadata: { invoice: input.invoice } } }),
       response: ({ status, json }) => {
         if (status === 402) return { rejection: "card-declined" };
@@ -63,7 +63,7 @@ export default defineModule({
         },
       },
     },
-    people: { from: "person", key: "id", columns: { id: "text", name: "text" } },
+    people: { from: "person", columns: ["name"] },
     members: {
       description: "The names that teammates see. A name is deleted when its person is erased.",
       scope: "aggregate",
@@ -79,29 +79,25 @@ export default defineModule({
     },
     teams: {
       from: "team",
-      key: "id",
-      columns: { id: "text", name: "text", owner: "text", members: "list" },
+      columns: { name: "text", owner: "text", members: "list" },
       links: { plan: { column: "id", view: "plans" } },
     },
-    plans: { from: "subscription", key: "id", columns: { id: "text", seats: "integer", zone: "text" } },
+    plans: { from: "subscription", columns: ["seats", "zone"] },
     invitations: {
       from: "invitation",
-      key: "id",
-      columns: { id: "text", team: "text", person: "text", message: "text" },
+      columns: { team: "text", person: "text", message: "text" },
       indexes: [["person"], ["team"]],
       row: (offer, { id }) => (offer.isOpen ? { team: teamOf(id), person: offer.person, message: offer.message } : null),
     },
     documents: {
       from: "document",
-      key: "id",
-      columns: { id: "text", team: "text", title: "text", text: "text", revision: "integer" },
+      columns: { team: "text", title: "text", text: "text", revision: "integer" },
       indexes: [["team"]],
       row: ({ exists, ...content }, { id, sequence }) => (exists ? { team: teamOf(id), revision: sequence, ...content } : null),
     },
     invoices: {
       from: "invoice",
-      key: "id",
-      columns: { id: "text", team: "text", month: "text", cents: "integer", status: "text", charge: "text", revenue: "integer" },
+      columns: { team: "text", month: "text", cents: "integer", status: "text", charge: "text", revenue: "integer" },
       indexes: [["team"]],
       row: (state, { id }) => ({ team: teamOf(id), ...state }),
     },

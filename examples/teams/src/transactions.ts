@@ -4,7 +4,7 @@ import { defineTransaction } from "phalanx-sdk";
 import { z } from "zod";
 import { subscription } from "./billing.js";
 import { invitationId, mainId, teamOf } from "./ids.js";
-import { label, nothing, oneTeam, seats, slug } from "./schemas.js";
+import { seats, slug, trimmed } from "./schemas.js";
 import { invitation, team } from "./team.js";
 
 const types = { team, subscription, invitation };
@@ -17,7 +17,7 @@ const teamAndSubscription = (name: string): [{ type: "team"; id: string }, { typ
 const removalsOf = (person: string, removed: readonly string[]): number => removed.filter((each) => each === person).length;
 
 export const CreateTeam = defineTransaction(types, {
-  schema: oneTeam.extend({ name: label, owner: slug, seats, zone: z.string().regex(/^[A-Z][\w+/-]{1,60}$/) }),
+  schema: { team: slug, name: trimmed, owner: slug, seats, zone: z.string().regex(/^[A-Z][\w+/-]{1,60}$/) },
   participants: (body) => teamAndSubscription(body.team),
   decide: (_states, body) => [
     { send: "team", id: mainId(body.team), command: "Create", body: { name: body.name, owner: body.owner } },
@@ -28,8 +28,8 @@ export const CreateTeam = defineTransaction(types, {
 
 /** Inviting a person again renews their invitation. */
 export const Invite = defineTransaction(types, {
-  schema: oneTeam.extend({ person: slug, message: label }),
-  rejections: { "already-member": nothing },
+  schema: { team: slug, person: slug, message: trimmed },
+  rejections: ["already-member"],
   participants: (body) => [{ type: "team", id: mainId(body.team) }, { type: "invitation", id: invitationId(body.team, body.person) }],
   decide: ([{ members, removed }], { team: name, person, message }) => {
     if (members.includes(person)) return { rejection: "already-member", detail: "that person is in the team already" };
@@ -39,8 +39,8 @@ export const Invite = defineTransaction(types, {
 });
 
 export const JoinTeam = defineTransaction(types, {
-  schema: z.object({ invitation: z.string().regex(/^[a-z0-9-]+![a-z0-9-]+$/) }),
-  rejections: { "not-invited": nothing, "no-seat": nothing },
+  schema: { invitation: z.string().regex(/^[a-z0-9-]+![a-z0-9-]+$/) },
+  rejections: ["not-invited", "no-seat"],
   participants: (body) => [...teamAndSubscription(teamOf(body.invitation)), { type: "invitation", id: body.invitation }],
   decide: ([{ members, removed }, plan, { person, removals, isOpen }], body, { principal }) => {
     if (!isOpen || person !== principal) return { rejection: "not-invited", detail: "the invitation is closed, or not yours" };
@@ -54,8 +54,8 @@ export const JoinTeam = defineTransaction(types, {
 });
 
 export const SetSeats = defineTransaction(types, {
-  schema: oneTeam.extend({ seats }),
-  rejections: { "seats-in-use": nothing },
+  schema: { team: slug, seats },
+  rejections: ["seats-in-use"],
   participants: (body) => teamAndSubscription(body.team),
   decide: ([{ members }], body) =>
     body.seats < members.length
