@@ -10,8 +10,9 @@ use super::project::Name;
 const SDK_FILE: &str = concat!("phalanx-sdk-", env!("CARGO_PKG_VERSION"), ".tgz");
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-const TEMPLATE: [(&str, &str); 7] = [
+const TEMPLATE: [(&str, &str); 8] = [
     (".gitignore", include_str!("typescript/gitignore.in")),
+    ("AGENTS.md", include_str!("typescript/AGENTS.md.in")),
     ("README.md", include_str!("typescript/README.md.in")),
     ("package.json", include_str!("typescript/package.json.in")),
     ("policy.toml", include_str!("typescript/policy.toml.in")),
