@@ -1,5 +1,6 @@
 //! Follows the module guides step by step against a node, and checks the output that they show.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +8,7 @@ use std::process::Command;
 use harness::cluster::SOON;
 use harness::node::binary;
 use harness::tools::run;
-use harness::{build, skipped, wait};
+use harness::{build, repository, skipped, wait};
 
 use crate::cases::Fixture;
 use crate::docs::history_page::has_curl_with_json;
@@ -22,6 +23,16 @@ const PAGES: [&str; 7] = [
     include_str!("../../../docs/modules/testing.md"),
     include_str!("../../../docs/modules/deploying.md"),
     include_str!("../../../docs/erasure.md"),
+];
+/// Guides whose first blocks of TypeScript are whole modules, with the number of those. Other tests run them.
+const OTHER_MODULES: [(&str, usize); 7] = [
+    ("modules/calls.md", 1),
+    ("modules/webhooks.md", 1),
+    ("presenting.md", 1),
+    ("rules.md", 2),
+    ("security/hiding.md", 1),
+    ("transactions.md", 1),
+    ("unique.md", 1),
 ];
 const TEST: &str = "the page about modules";
 
@@ -137,7 +148,7 @@ fn the_steps_of_the_page_give_what_it_shows() {
     let mut compared = 0;
     while let Some((language, block)) = blocks.next() {
         match language {
-            "js" | "ts" => {
+            "ts" => {
                 let (path, text) = terminal.file(block);
                 fs::write(path, text).unwrap();
             }
@@ -165,7 +176,30 @@ fn the_steps_of_the_page_give_what_it_shows() {
     }
     assert_eq!(compared, 9);
 
-    // The project's own module, with the commands of its README.
+    check_types(&mut terminal);
+    follow_readme(&mut terminal);
+    check_citations(&terminal.directory);
+}
+
+/// Checks the edited modules, and those of the other guides that need no further library.
+fn check_types(terminal: &mut Terminal) {
+    for (page, count) in OTHER_MODULES {
+        let page = fs::read_to_string(repository().join("docs").join(page)).unwrap();
+        let blocks: Vec<_> = page.split("\n```ts\n").skip(1).collect();
+        for block in &blocks[..count] {
+            let (path, text) = terminal.file(block.split_once("```").unwrap().0);
+            assert!(!path.exists(), "two guides write {}", path.display());
+            fs::write(path, text).unwrap();
+        }
+    }
+    let example = repository().join("examples/from-sql/billing.ts");
+    fs::copy(example, terminal.directory.join("src/from-sql.ts")).unwrap();
+    let (has_succeeded, printed) = terminal.run("npm run check");
+    assert!(has_succeeded, "{printed}");
+}
+
+/// Deploys the project's own module, and runs the requests of its README.
+fn follow_readme(terminal: &mut Terminal) {
     let readme = fs::read_to_string(terminal.directory.join("README.md")).unwrap();
     let requests = readme
         .split("\n```")
@@ -176,9 +210,50 @@ fn the_steps_of_the_page_give_what_it_shows() {
     let block = format!("npm run deploy -- --url http://127.0.0.1:8080\n{requests}");
     let (has_succeeded, printed) = terminal.run(&block);
     assert!(has_succeeded, "{printed}");
-    let shown =
-        "shop version 1 is active\nHeld\nseat-taken\nSold\n\"status\":\"sold\"\n{\"rows\":[";
+    let shown = "shop version 1 is active\nHeld\nseat-taken\nSold";
     assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
+    let reads = &requests[requests.find("curl $V1/views").unwrap()..];
+    let shown = "{\"id\":\"a-1\"...\"sold\"\n{\"rows\":[{\"id\":\"a-1\"";
+    wait::until("the view has the sale", SOON, || {
+        shows(&terminal.run(reads).1, shown).then_some(())
+    });
+}
+
+/// Asserts that an installed project has every path that its two pages cite, and every file that they lead to.
+fn check_citations(project: &Path) {
+    let mut pending = vec![project.join("README.md"), project.join("AGENTS.md")];
+    for page in &pending {
+        let text = prose(page);
+        let quoted = text.split('`').skip(1).step_by(2);
+        let is_file = |it: &&str| !it.contains(' ') && Path::new(it).extension().is_some();
+        let paths = quoted
+            .filter(is_file)
+            .filter(|it| !it.starts_with("context."));
+        for path in paths {
+            assert!(project.join(path).exists(), "{}: {path}", page.display());
+        }
+    }
+    let mut seen = BTreeSet::new();
+    while let Some(page) = pending.pop() {
+        for link in prose(&page).split("](").skip(1) {
+            let link = link.split([')', '#']).next().unwrap();
+            if link.is_empty() || link.contains("://") {
+                continue;
+            }
+            let path = page.with_file_name(link).canonicalize();
+            let path = path.unwrap_or_else(|error| panic!("{}: {link}: {error}", page.display()));
+            if path.extension() == Some("md".as_ref()) && seen.insert(path.clone()) {
+                pending.push(path);
+            }
+        }
+    }
+    assert!(seen.iter().any(|it| it.ends_with("docs/runbook.md")));
+}
+
+/// A page without its code blocks.
+fn prose(page: &Path) -> String {
+    let text = fs::read_to_string(page).unwrap();
+    text.split("```").step_by(2).collect()
 }
 
 #[test]
@@ -193,11 +268,15 @@ fn the_guide_on_rules_gives_what_it_shows() {
         address: fixture.setup.address.to_string(),
         variables: String::new(),
     };
+    if harness::sdk::link_packages("the guide on rules", fixture.directory()).is_none() {
+        return;
+    }
+    fs::create_dir(fixture.directory().join("src")).unwrap();
     let page = include_str!("../../../docs/rules.md");
     let (mut printed, mut compared) = (String::new(), 0);
     for block in page.split("\n```").skip(1).step_by(2) {
         match block.split_once('\n').unwrap() {
-            ("js", source) => {
+            ("ts", source) => {
                 let (path, text) = terminal.file(source);
                 fs::write(path, text).unwrap();
             }

@@ -31,7 +31,7 @@ node.data_dir = "data"
 http.listen = "127.0.0.1:8081"
 modules.samples = false
 END
-phalanx import --config node.toml --module billing.js events.ndjson
+phalanx import --config node.toml --module billing.ts events.ndjson
 phalanx serve --config node.toml > node.log 2>&1 &
 V1=http://127.0.0.1:8081/v1
 ```
@@ -62,8 +62,11 @@ fn follow_with_example(page: &str, outputs: usize) {
         return skipped("the guide from SQL", "no sqlite3, Python 3.11 or tzdata");
     }
     let home = temp_dir();
+    if harness::sdk::link_packages("the guide from SQL", home.path()).is_none() {
+        return;
+    }
     let example = repository().join("examples/from-sql");
-    for file in ["billing.sql", "convert.py", "billing.js"] {
+    for file in ["billing.sql", "convert.py", "billing.ts"] {
         fs::copy(example.join(file), home.path().join(file)).unwrap();
     }
     // Only the queries of views use `-g`.

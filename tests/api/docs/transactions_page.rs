@@ -52,7 +52,7 @@ fn the_commands_of_the_page_give_what_it_shows() {
                 assert!(shows(&found, &shown), "{found}\n{shown}");
                 compared += 1;
             }
-            ("js" | "toml", _) => {}
+            ("js" | "ts" | "toml", _) => {}
             (other, _) => panic!("a block of {other}"),
         }
     }

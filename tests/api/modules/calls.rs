@@ -1,4 +1,4 @@
-//! Calls from the module of `docs/modules/calls.md` to a provider.
+//! Calls from a module to a provider, which is configured as in `docs/modules/calls.md`.
 
 use std::fs;
 use std::time::Duration;
@@ -24,10 +24,10 @@ fn block(language: &str) -> &'static str {
         .unwrap()
 }
 
-/// The page's module, patched by `statements`, which can use `charge` and `cart`.
+/// `cart.js`, patched by `statements`, which can use `charge` and `cart`.
 fn module(statements: &str) -> String {
     patched(
-        block("js"),
+        &super::fixture("cart"),
         &format!("const {{charge}} = m.calls, {{cart}} = m.aggregates; {statements}"),
     )
 }
@@ -41,6 +41,10 @@ struct Shop {
 
 impl Shop {
     fn start(statements: &str, settings: &str) -> Self {
+        Self::serving(&module(statements), settings)
+    }
+
+    fn serving(source: &str, settings: &str) -> Self {
         let (home, provider) = (temp_dir(), Receiver::start());
         let file = home.path().join("payments.headers");
         fs::write(&file, format!("Authorization: Bearer {TOKEN}\n")).unwrap();
@@ -53,10 +57,7 @@ impl Shop {
         assert!(!section.contains("example"));
         let setup = two_shards(NodeSetup::new(home.path())).with_config(&(section + settings));
         let node = setup.start();
-        assert_eq!(
-            node.deploy("shop", &module(statements))["warnings"],
-            json!([])
-        );
+        assert_eq!(node.deploy("shop", source)["warnings"], json!([]));
         Self {
             node,
             setup,
@@ -104,6 +105,20 @@ impl Shop {
             .map(|it| it.message["headers"]["idempotency-key"].clone())
             .collect()
     }
+}
+
+#[test]
+fn the_manuals_cart_is_paid_or_declined() {
+    let Some(source) = super::documented_module("modules/calls.md", "") else {
+        return;
+    };
+    let shop = Shop::serving(&source, "");
+    shop.check_out("a", &["409 Conflict", CHARGED]);
+    shop.wait_reply("a", json!({"receipt": "ch_1"}));
+    shop.check_out("b", &["402 Payment Required"]);
+    shop.wait_reply("b", json!({"reason": "card-declined"}));
+    let body = &shop.provider.received()[0].message["body"];
+    assert_eq!(body, "amount=500&metadata%5Bshop%5D=A%20%26%20B");
 }
 
 #[test]

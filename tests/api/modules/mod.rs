@@ -93,6 +93,11 @@ fn documented(page: &str, language: &str) -> String {
     rest.split_once("```").unwrap().0.to_owned()
 }
 
+/// The first module of a page in `docs`, [`patched`] and bundled. `None` skips the test.
+fn documented_module(page: &str, statements: &str) -> Option<String> {
+    harness::sdk::bundled(page, &patched(&documented(page, "ts"), statements))
+}
+
 #[track_caller]
 fn assert_refused(response: &Response, status: u16, code: &str, words: &str) {
     crate::cases::assert_problem(response, status, code);

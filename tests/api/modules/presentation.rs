@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::access::{by, policy};
 use super::{
-    Modules as _, SOON, activate, assert_refused, command, documented, item, patched, post, put,
-    serving, tally, transaction, two_shards,
+    Modules as _, SOON, activate, assert_refused, command, item, post, put, serving, tally,
+    transaction, two_shards,
 };
 use crate::cases::Fixture;
 
@@ -180,14 +180,13 @@ fn only_the_log_says_why_a_transaction_an_effect_or_an_erasure_has_failed() {
 
 #[test]
 fn the_example_of_the_manual_is_served_and_described() {
-    let site = serving(&[]);
-    let opens = "const {wallet} = m.aggregates;
-        wallet.commands = {Open: {decide: () => [{type: 'Opened'}]}};
+    let opens = "wallet.commands = {Open: {decide: () => [{type: 'Opened'}]}};
         wallet.events = {Opened: {evolve: (state) => state}};";
-    site.deploy(
-        "wallet",
-        &patched(&documented("presenting.md", "js"), opens),
-    );
+    let Some(module) = super::documented_module("presenting.md", opens) else {
+        return;
+    };
+    let site = serving(&[]);
+    site.deploy("wallet", &module);
     let reply = site.run("wallet/a", "Open?state=true", json!({}));
     assert_eq!(reply["state"], json!({"balance": 0}));
     assert_eq!(

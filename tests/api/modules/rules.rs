@@ -11,18 +11,20 @@ use crate::cases::Fixture;
 const PAGE: &str = include_str!("../../../docs/rules.md");
 const CLIENTS: usize = 12;
 
-fn module(name: &str) -> &'static str {
+/// `None` skips the test.
+fn module(name: &str) -> Option<String> {
     let (_, rest) = PAGE
-        .split_once(&format!("// {name}.js\n"))
+        .split_once(&format!("// src/{name}.ts\n"))
         .expect("a module");
-    rest.split_once("```").expect("its end").0
+    harness::sdk::bundled("rules.md", rest.split_once("```").expect("its end").0)
 }
 
 /// A single-shard node that runs the page's module `name`.
-fn running(name: &str) -> Fixture {
+fn running(name: &str) -> Option<Fixture> {
+    let source = module(name)?;
     let site = Fixture::with(|setup| setup.set("CLUSTER__SHARDS", 1));
-    assert_eq!(site.deploy(name, module(name))["warnings"], json!([]));
-    site
+    assert_eq!(site.deploy(name, &source)["warnings"], json!([]));
+    Some(site)
 }
 
 /// Spreads requests over concurrent clients, and counts the successes. The rest must be rejections.
@@ -52,7 +54,9 @@ fn school(name: &str, course: &str, student: &str) -> Request {
 
 #[test]
 fn no_course_and_no_student_exceeds_its_limit() {
-    let site = running("school");
+    let Some(site) = running("school") else {
+        return;
+    };
     let courses = ["a", "b", "c", "d", "e", "f"];
     site.run("course/small", "Offer", json!({"seats": 5}));
     for course in courses {
@@ -91,7 +95,9 @@ fn no_course_and_no_student_exceeds_its_limit() {
 
 #[test]
 fn invoice_numbers_have_no_gaps_despite_rejections_duplicates_and_a_crash() {
-    let mut site = running("billing");
+    let Some(mut site) = running("billing") else {
+        return;
+    };
     let mut requests = Vec::new();
     for n in 0..60 {
         if n % 3 != 0 {
@@ -117,9 +123,12 @@ fn invoice_numbers_have_no_gaps_despite_rejections_duplicates_and_a_crash() {
 
 #[test]
 fn with_several_shards_the_deployment_warns_and_the_ids_need_a_partition() {
+    let Some(source) = module("school") else {
+        return;
+    };
     let site = serving(&[]);
     for target in ["school?dry_run=true", "school"] {
-        let warnings = site.deploy(target, module("school"))["warnings"].to_string();
+        let warnings = site.deploy(target, &source)["warnings"].to_string();
         for words in ["2 shards", "`Enrol`", "`Unenrol`", "partition"] {
             assert!(warnings.contains(words), "{warnings}");
         }

@@ -6,9 +6,7 @@ use harness::temp_dir;
 use serde_json::{Value, json};
 
 use super::access::{by, policy};
-use super::{
-    Modules as _, assert_refused, documented, each, fund, patched, post, put, reasons, serving,
-};
+use super::{Modules as _, assert_refused, each, fund, post, put, reasons, serving};
 use crate::cases::{Fixture, assert_problem};
 
 const SWEEP: &str = "/v1/transactions/Sweep";
@@ -32,8 +30,10 @@ fn send(aggregate: &str, name: &str, body: Value) -> Value {
 
 #[test]
 fn the_manuals_transaction_is_atomic_and_described() {
+    let Some(source) = super::documented_module("transactions.md", "") else {
+        return;
+    };
     let site = serving(&[]);
-    let source = documented("transactions.md", "js");
     site.deploy("bank", &source);
     fund(&site, "p!a", 50);
     let refused = site.answer(&sweep("p!a", "p!b"));
@@ -88,10 +88,8 @@ fn the_manuals_transaction_is_atomic_and_described() {
             ["name-taken"]
         );
     }
-    let reserved = patched(
-        &source,
-        "m.transactions.Sweep.rejections.late = {properties: {index: {}}};",
-    );
+    let late = "Sweep.rejections = {late: {index: z.int()}};";
+    let reserved = super::documented_module("transactions.md", late).unwrap();
     assert!(
         site.answer(&put("bank", reserved))
             .text()
@@ -101,21 +99,21 @@ fn the_manuals_transaction_is_atomic_and_described() {
 
 #[test]
 fn a_retry_gets_its_first_reply_from_later_versions() {
-    let site = serving(&[]);
     let version = |change: &str| {
-        patched(
-            &documented("transactions.md", "js"),
-            &format!("const t = m.transactions.Sweep; {change}"),
-        )
+        super::documented_module("transactions.md", &format!("const t = Sweep; {change}"))
     };
-    site.deploy("bank", &version(""));
+    let Some(source) = version("") else {
+        return;
+    };
+    let site = serving(&[]);
+    site.deploy("bank", &source);
     fund(&site, "p!a", 50);
     fund(&site, "p!b", 1);
     let first = site.ok(&sweep("p!a", "p!b").key("k"));
     for (change, status) in [
         ("t.decide = () => { throw new Error('bug'); };", 500),
         (
-            "t.schema.required.push('fees'); t.participants = it => [it.fees, it.to, it.from].map(id => ({type: 'account', id}));",
+            "t.schema.fees = z.string(); t.participants = it => [it.fees, it.to, it.from].map(id => ({type: 'account', id}));",
             400,
         ),
         (
@@ -123,7 +121,7 @@ fn a_retry_gets_its_first_reply_from_later_versions() {
             400,
         ),
     ] {
-        site.deploy("bank", &version(change));
+        site.deploy("bank", &version(change).unwrap());
         assert_eq!(site.ok(&sweep("p!a", "p!b").key("k")), first, "{change}");
         assert_eq!(
             site.answer(&sweep("p!a", "p!b").key("new")).status,

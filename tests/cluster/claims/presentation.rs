@@ -13,7 +13,7 @@ allow = ["command:team/*/*", "read:team/*", "view:documents?id={claim:teams}!*"]
 "#;
 
 /// Only a team's members see who is in it.
-const PRESENT: &str = "m.aggregates.team.justifications = {operator: 1000};
+const PRESENT: &str = "m.aggregates.team.justifications = {operator: 1000}; m.aggregates.team.presented = {};
     m.aggregates.team.present = ({members}, {id, claims}) => ({members: claims.teams?.includes(id) ? members : null})";
 const WATCH: &str = "/v1/aggregates/team/red/watch";
 

@@ -33,8 +33,13 @@ pub(super) fn three(directory: &Path) -> Cluster {
 
 /// The team `red` with Ada, Bob, Eve and a document. Returns the operator.
 pub(super) fn fill(nodes: &[SocketAddr]) -> User {
+    fill_with(nodes, "")
+}
+
+/// Like [`fill`], with the statements of a [`deployment`].
+pub(super) fn fill_with(nodes: &[SocketAddr], statements: &str) -> User {
     let root = User("root", nodes[0]);
-    root.ok(&deployment(""));
+    root.ok(&deployment(statements));
     for person in ["ada", "bob", "eve"] {
         root.ok(&change("red", "Add", person));
     }

@@ -5,7 +5,7 @@ use harness::http::Request;
 use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
-use super::removal::{fill, three};
+use super::removal::{fill, fill_with, three};
 use super::{
     User, assert_refused, change, deployment, example, keyed, operate, single, write_policy,
 };
@@ -93,7 +93,10 @@ fn schedules_from_before_and_after_an_upgrade_are_checked() {
         .variable("FAILPOINTS", "cluster::protocol=return(5-9)");
     cluster.start_all();
     (1..=3).for_each(|node| cluster.wait_log(node, "is at format 4"));
-    let root = fill(&[cluster.address(1)]);
+    // That format has no `api: 3`.
+    let long_form = "m.api = 2; m.aggregates.team.rejections = {taken: {}};
+        for (const view of Object.values(m.views)) { view.key = 'id'; view.columns.id = 'text'; }";
+    let root = fill_with(&[cluster.address(1)], long_form);
     root.ok(&effects("pause"));
     let schedule = || ["ada", "bob"].map(|name| User(name, root.1).ok(&later("Add", name)));
     let before = schedule();

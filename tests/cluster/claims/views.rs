@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{assert_refused, change, deployment, example, found, operate, single, write};
 
-const UNSCOPED: &str = "delete m.views.teams.from;
+const UNSCOPED: &str = "delete m.views.teams.from; m.views.teams.key = 'id'; m.views.teams.columns.id = 'text';
     m.views.teams.on = {team: {Added: ({person}, {id}, rows) => rows.put({id, members: [person]})}}";
 
 #[test]

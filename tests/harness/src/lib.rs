@@ -44,6 +44,7 @@ pub mod receiver;
 pub mod relay;
 pub mod s3;
 pub mod scratch_disk;
+pub mod sdk;
 pub mod settled;
 pub mod sse;
 pub mod standby;

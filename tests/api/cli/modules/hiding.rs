@@ -29,6 +29,9 @@ fn ok(response: Response) -> Value {
 
 #[test]
 fn only_the_payroll_and_its_owner_see_a_salary() {
+    let Some(module) = harness::sdk::bundled("docs/security/hiding.md", examples("ts")[0]) else {
+        return;
+    };
     let mut policy = format!("{}[roles.admin]\nallow = ['*']\n", examples("toml")[0]);
     for (name, role) in [("root", "admin"), ("ada", "colleague"), ("pat", "payroll")] {
         let hash = sha256(name);
@@ -43,7 +46,7 @@ fn only_the_payroll_and_its_owner_see_a_salary() {
     };
     let deployment = Request::new("PUT", "/v1/modules/staff")
         .header("Content-Type", "text/javascript")
-        .body(examples("js")[0]);
+        .body(module);
     assert_eq!(ok(send("root", deployment))["warnings"], json!([]));
     for (id, salary) in [("ada", 1), ("bob", 2)] {
         let body = json!({"name": id, "salary": salary}).to_string();
@@ -73,12 +76,12 @@ fn only_the_payroll_and_its_owner_see_a_salary() {
 
 #[test]
 fn a_voucher_needs_its_code_which_no_file_holds() {
-    let Some(project) = libraries::project("docs/security/hiding.md") else {
+    let Some(project) = libraries::project_with_sdk("docs/security/hiding.md") else {
         return;
     };
     let site = Fixture::new();
-    project.write("vouchers.js", examples("js")[1]);
-    project.run(&site, "deploy vouchers.js").ok();
+    project.write("src/vouchers.ts", examples("ts")[1]);
+    project.run(&site, "deploy src/vouchers.ts").ok();
     let send = |command: &str, body: Value| {
         (site.node).send(&Request::command("voucher", "v", command, body.to_string()))
     };

@@ -26,6 +26,13 @@ pub(super) fn project(test: &str) -> Option<Project> {
     Some(project)
 }
 
+/// A [`project`] whose files in `src` can also import the SDK and zod.
+pub(super) fn project_with_sdk(test: &str) -> Option<Project> {
+    let project = project(test)?;
+    harness::sdk::link_packages(test, &project.path("src"))?;
+    Some(project)
+}
+
 #[test]
 fn results_and_refusals_agree_with_the_kit_and_with_node_js() {
     let Some(project) = project("libraries in modules") else {
@@ -64,19 +71,19 @@ fn only_the_second_api_keeps_names_in_a_bundle() {
 
 #[test]
 fn the_example_of_the_manual_gives_what_it_says() {
-    let Some(project) = project("docs/modules/libraries.md") else {
+    let Some(project) = project_with_sdk("docs/modules/libraries.md") else {
         return;
     };
     let (code, rest) = PAGE
-        .split_once("```js\n")
+        .split_once("```ts\n")
         .unwrap()
         .1
         .split_once("```")
         .unwrap();
     let quoted: Vec<_> = rest.split('`').skip(1).step_by(2).collect();
     let fixture = Fixture::new();
-    project.write("plans.js", code);
-    project.run(&fixture, "deploy plans.js").ok();
+    project.write("src/plans.ts", code);
+    project.run(&fixture, "deploy src/plans.ts").ok();
     let start = Request::command("plan", "p", quoted[0], quoted[1])
         .header("Prefer", "return=representation");
     let reply = fixture.node.client().send(&start).json();
