@@ -145,3 +145,13 @@ fn raising_the_version_keeps_states_and_rows() {
     assert_eq!(deployed["rebuilds"], json!([]));
     assert_eq!(seen(), before);
 }
+
+#[test]
+fn the_plain_module_of_the_reference_runs() {
+    let site = serving(&[]);
+    site.deploy("notes", &super::documented("reference/modules.md", "js"));
+    let reply = site.run("note/a", "Write?state=true", json!({"title": "Milk"}));
+    assert_eq!(reply["state"], json!({"title": "Milk"}));
+    let untitled = site.answer(&command("note/a", "Write", json!({})));
+    assert_refused(&untitled, 400, "malformed-body", "title");
+}
