@@ -129,8 +129,10 @@ fn the_tutorial_leads_to_three_nodes_without_findings() {
                 let shown = blocks.next_if(|(language, _)| *language == "text");
                 let shown = shown.map_or("", |(_, text)| text);
                 let (mut has_succeeded, mut printed) = shell.run(block);
-                // View queries and `phalanx doctor` depend on background work, so poll.
-                if shown.starts_with(r#"{"rows""#) || block == "phalanx doctor" {
+                // View queries, the log and `phalanx doctor` depend on background work, so poll.
+                if shown.starts_with(r#"{"rows""#)
+                    || matches!(block, "phalanx doctor" | "cat dev.log")
+                {
                     wait::poll(WITHIN, || {
                         (has_succeeded, printed) = shell.run(block);
                         shows(&printed, shown).then_some(())
@@ -147,5 +149,5 @@ fn the_tutorial_leads_to_three_nodes_without_findings() {
             other => panic!("a block of {other}"),
         }
     }
-    assert_eq!(compared, 8);
+    assert_eq!(compared, 9);
 }
