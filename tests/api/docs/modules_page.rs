@@ -171,6 +171,8 @@ fn the_steps_of_the_page_give_what_it_shows() {
                 assert!(shows(&printed, shown), "{shown}\nis not in\n{printed}");
                 compared += usize::from(!shown.is_empty());
             }
+            // An illustration, which no command of the page prints.
+            "log" => {}
             other => panic!("a block of {other}"),
         }
     }
