@@ -9,6 +9,12 @@ import { isStandard, jsonSchemaOf, validate } from "./schema.js";
 /** @typedef {[name: string, schema: any][]} Fields */
 
 /**
+ * The fields of each result of `objectSchema`.
+ * @type {WeakMap<object, Fields>}
+ */
+const fieldsOf = new WeakMap();
+
+/**
  * Whether a schema is written as bare fields. `undefined` does not count against that, because `strict.js` names it.
  * @param {unknown} schema
  * @returns {schema is Record<string, any>}
@@ -25,12 +31,25 @@ export function isBare(schema) {
  */
 export function objectSchema(bare, path) {
   const fields = Object.entries(bare).filter(([, schema]) => schema !== undefined);
-  return {
+  const schema = {
     "~standard": {
       validate: (/** @type {unknown} */ value) => validateFields(fields, value),
       jsonSchema: { input: () => describeObject(fields, "input", path), output: () => describeObject(fields, "output", path) },
     },
   };
+  fieldsOf.set(schema, fields);
+  return schema;
+}
+
+/**
+ * Whether two schemas are one, or were written as the same bare fields.
+ * @param {any} one
+ * @param {any} other
+ */
+export function isSameSchema(one, other) {
+  const [ours, theirs] = [fieldsOf.get(one), fieldsOf.get(other)];
+  if (ours === undefined || theirs === undefined) return one === other;
+  return ours.length === theirs.length && ours.every(([name, schema], at) => name === theirs[at]?.[0] && schema === theirs[at][1]);
 }
 
 /**

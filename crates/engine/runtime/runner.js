@@ -9,6 +9,7 @@ import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "
 import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
 import { conform, isStandard, validate } from "./schema.js";
+import { isValidData, validData } from "./unchanged.js";
 import { uniqueChange } from "./unique.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
@@ -107,10 +108,11 @@ export class Runner {
     const aggregate = this.module.aggregates[type];
     const checked = this.check(type, "commands", name, body);
     if (checked.invalid) return checked;
+    const valid = validData(aggregate, aggregate.commands[name], body, checked.value);
     this.#hook = "decide";
     const outcome = this.random.decide(aggregate.commands[name], state, checked.value, context);
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
-    const events = outcome.map((event) => this.#newEvent(aggregate, event, true));
+    const events = outcome.map((event) => this.#newEvent(aggregate, event, true, valid));
     const effects = [];
     const earlier = state;
     for (let index = 0; index < events.length; index++) {
@@ -146,16 +148,18 @@ export class Runner {
   /**
    * @param {Record<string, any>} aggregate
    * @param {unknown} returned
+   * @param {import("./unchanged.js").ValidData} [valid]
    * @returns {Event}
    */
-  #newEvent(aggregate, returned, isNew = false) {
+  #newEvent(aggregate, returned, isNew = false, valid = undefined) {
     const event = fields(returned, "an event", EVENT_KEYS);
     const type = text(event.type, "`type` of an event");
     const definition = own(aggregate.events, type);
     if (definition === undefined) throw new ContractError(`\`${type}\` is not declared in \`events\``);
     if (definition.replace !== undefined) throw new ContractError(`the event \`${type}\` is retired`);
-    const subject = `the event \`${type}\``;
     const given = event.data ?? {};
+    if (valid !== undefined && isValidData(valid, type, given)) return { type, data: valid.data };
+    const subject = `the event \`${type}\``;
     const data = sealObject(conform(definition.schema, given, subject), subject, isNew);
     if (isNew) this.#checkConversion(definition.schema, subject, given, data);
     return { type, data };

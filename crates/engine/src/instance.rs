@@ -41,6 +41,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "strict.js",
     "load.js",
     "conversions.js",
+    "unchanged.js",
     "calls.js",
     "cron.js",
     "sends.js",
