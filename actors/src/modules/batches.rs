@@ -17,6 +17,10 @@ const MAX_COMMANDS: usize = 32;
 /// A larger request is not batched, so that a batch fits in the socket's buffer.
 const MAX_INPUT_BYTES: usize = 4 << 10;
 
+/// If an engine ends a batch after fewer commands than this, they are slow, and the rest make their own calls, which
+/// spread over all engines.
+const MIN_FAST_COMMANDS: usize = 4;
+
 /// A reply's JSON, and the engine that made it.
 type Output = Result<(String, usize), ScriptError>;
 /// Requests with their reply channels. Drained when the batch is sent.
@@ -53,10 +57,19 @@ impl Batches {
             if inputs.len() == 1 {
                 return Batched::Alone(turn);
             }
-            for (sender, output) in senders.into_iter().zip(script.call_batch(&inputs, engine)) {
-                // A send fails only if the waiting actor is gone. Its leadership term has then ended, so nobody needs
-                // the reply.
-                let _gone = sender.send(output);
+            let (mut rest, mut senders) = (&inputs[..], senders.into_iter());
+            while !rest.is_empty() {
+                let outputs = script.call_batch(rest, engine);
+                let count = outputs.len();
+                for (output, sender) in outputs.into_iter().zip(&mut senders) {
+                    // A send fails only if the waiting actor is gone. Its leadership term has then ended, so nobody
+                    // needs the reply.
+                    let _gone = sender.send(output);
+                }
+                rest = rest
+                    .get(count..)
+                    .filter(|_| count >= MIN_FAST_COMMANDS)
+                    .unwrap_or_default();
             }
         }
         match reply.await {

@@ -33,7 +33,7 @@ use crate::runtime::types::{CommandSchemas, SchemaError, malformed};
 use crate::runtime::unique::Change;
 
 /// States of at least this size are cached in the engine.
-const LARGE_STATE_BYTES: usize = 1024;
+pub(super) const LARGE_STATE_BYTES: usize = 1024;
 
 /// A command that is parsed but not yet validated. It is validated after its idempotency key is looked up.
 #[derive(Debug)]
@@ -43,6 +43,8 @@ pub(crate) struct Command {
     value: Value,
     /// The engine call and its result, if the command was already validated and run as part of a batch.
     batched: Option<Box<(Attempt, Replied)>>,
+    /// The engine's reply, if the command was decided in the call that decided its transaction.
+    pub(super) decided: Option<Box<RawValue>>,
 }
 
 /// The effects and next state of a [`Decision`].
@@ -238,9 +240,14 @@ impl Scripted {
             Some((attempt, replied)) => self.process_reply(state, &attempt, replied)?,
             None => self.check_without_engine(&command).map(|()| None)?,
         };
-        let (decided, next) = match concluded {
-            Some(concluded) => concluded,
-            None => self.call(state, &command, context)?,
+        let (decided, next) = match (concluded, &command.decided) {
+            (Some(concluded), _) => concluded,
+            (None, Some(reply)) => {
+                let mut decided: Decided = read_reply(reply.get())?;
+                let next = decided.state.take().map(Next::Json);
+                (decided, next)
+            }
+            (None, None) => self.call(state, &command, context)?,
         };
         if let Some(invalid) = decided.invalid {
             return Err(malformed(invalid.into()));
@@ -282,6 +289,12 @@ impl Scripted {
             let checked = self.0.events.check_json(name, data);
             checked.map_err(|mismatch| violation("event", name, mismatch))?;
         }
+        let checked = decided
+            .effects
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.is_checked);
+        let checked_effects = checked.map(|(index, _)| index).collect();
         let effects = effects::stored(self.name(), context, decided.effects);
         let effects = effects.map_err(|(_, error)| effects::failure(&error));
         Ok(Ok(Decision {
@@ -291,6 +304,7 @@ impl Scripted {
                 .map(|it| self.event(it))
                 .collect(),
             unique: decided.unique,
+            checked_effects,
             outcome: Box::new(Outcome {
                 effects: effects.inspect_err(|failure| self.log_refusal(failure))?,
                 next: next.ok_or_else(|| {
@@ -333,6 +347,7 @@ impl Decider for Scripted {
             body,
             value,
             batched: None,
+            decided: None,
         }))
     }
 

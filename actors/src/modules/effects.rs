@@ -21,6 +21,9 @@ use crate::runtime::types::decider::Declared;
 pub(super) struct Effect {
     event: u32,
     action: Declaration,
+    /// Whether the target is in the same module, and its Standard Schema has accepted the command's body.
+    #[serde(default, rename = "isChecked")]
+    pub(super) is_checked: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -111,7 +114,7 @@ pub(super) fn stored(
     context: &Context<'_>,
     effects: Vec<Effect>,
 ) -> Declared {
-    let stored = |Effect { event, action }| match action_of(aggregate_type, context, action) {
+    let stored = |Effect { event, action, .. }| match action_of(aggregate_type, context, action) {
         Ok(action) => Ok(StoredEffect { event, action }),
         Err(error) => Err((event, error)),
     };
@@ -270,11 +273,13 @@ pub(super) fn failure(error: &EffectError) -> Failure {
 
 /// Checks that each command sent by a module's effects is valid for its target, and that each reply command is
 /// valid for `source`, the aggregate that declared the effects. The body of a transaction is not checked here,
-/// because `choose_home` has already checked it.
+/// because `choose_home` has already checked it. Nor is that of an effect for whose index and target type `is_checked`
+/// is true.
 pub(crate) fn check_targets(
     types: &TypeRegistry,
     source: &StreamName,
     effects: Declared,
+    is_checked: impl Fn(usize, &str) -> bool,
 ) -> Result<Vec<StoredEffect>, Failure> {
     let effects = effects.map_err(|(_, error)| failure(&error))?;
     let explain = |what: String, refused: Failure| {
@@ -289,7 +294,7 @@ pub(crate) fn check_targets(
         )))
     };
     let command = |name: &str, kind: &str| format!("`{}` for `{kind}`", brief(name.to_owned()));
-    for effect in &effects {
+    for (index, effect) in effects.iter().enumerate() {
         let Action::Deliver(delivery) = &effect.action else {
             continue;
         };
@@ -298,7 +303,7 @@ pub(crate) fn check_targets(
         if delivery.call_name().is_some() {
             let checked = types.check_call(name, body);
             checked.map_err(|it| explain(format!("the call `{name}`"), it))?;
-        } else if delivery.command.transaction().is_none() {
+        } else if delivery.command.transaction().is_none() && !is_checked(index, kind) {
             let checked = types.check_command(kind, name, body.as_bytes(), true);
             checked.map_err(|it| explain(command(name, kind), it))?;
         }

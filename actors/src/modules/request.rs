@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::calls::HttpReply;
 use super::inboxes::ScriptRecord;
 use super::manifest::Pins;
-use super::transactions::TransactionContext;
+use super::transactions::{Target, TransactionContext};
 use crate::api::aggregate::Context;
 use crate::api::inbox::Headers;
 use crate::api::presentation::Identity;
@@ -37,6 +37,11 @@ pub trait Script: Debug + Send + Sync {
         _inputs: &[String],
         _engine: Option<usize>,
     ) -> Vec<Result<(String, usize), ScriptError>> {
+        Vec::new()
+    }
+
+    /// Like [`Self::call_batch`], for folds.
+    fn fold_batch(&self, _inputs: &[String]) -> Vec<Result<(String, usize), ScriptError>> {
         Vec::new()
     }
 
@@ -169,11 +174,15 @@ pub(super) enum Request<'a> {
         now: i64,
         invalid: bool,
     },
+    /// Decides a transaction. With `targets`, the owners of the `states`, it goes on to decide the commands that it
+    /// sends to the module's own types.
     Transact {
         transaction: &'a str,
         states: &'a [Box<RawValue>],
         body: &'a RawValue,
-        context: TransactionContext<'a>,
+        context: &'a TransactionContext<'a>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        targets: Option<Vec<&'a Target>>,
     },
     /// Runs an inbox's mapping. `json` is sent as a string, so that no number in it is rounded.
     Receive {

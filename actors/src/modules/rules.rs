@@ -11,7 +11,7 @@ use super::manifest::AggregateManifest;
 use super::module::{Code, InvalidModule, VariantSchemas};
 use super::names::intern;
 use super::request::{EventRef, Invalid, NewEvent, Request, ScriptError, ScriptMeta};
-use super::state::{self, Event, State};
+use super::state::{self, Event, FoldBatch, State};
 use crate::api::evolution::Upcast;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::codec::{self, CodecError};
@@ -180,6 +180,24 @@ impl Scripted {
         Ok(())
     }
 
+    fn read_records<'a>(
+        &'a self,
+        records: &'a [Record],
+        until: u64,
+    ) -> Result<Vec<EventRef<'a>>, LoadError> {
+        let mut events = Vec::with_capacity(records.len());
+        for record in records {
+            let view = RecordView::open(&record.bytes).map_err(Unreadable::from);
+            let error = match view.and_then(|view| self.read_record(&view, until, &mut events)) {
+                Ok(()) => continue,
+                Err(newer @ Unreadable::Newer(_)) => ScriptError::Unavailable(newer.to_string()),
+                Err(Unreadable::Codec(error)) => ScriptError::failed(error),
+            };
+            return Err(error.into_load_error(|_| record.first_sequence));
+        }
+        Ok(events)
+    }
+
     /// Runs `replace` on the record's events of this name, without upcasting the results.
     pub(super) fn replacements(
         &self,
@@ -283,19 +301,30 @@ impl Rules for Scripted {
     }
 
     fn fold(&self, state: &mut DynState, records: &[Record], until: u64) -> Result<(), LoadError> {
-        let mut events = Vec::with_capacity(records.len());
-        for record in records {
-            let view = RecordView::open(&record.bytes).map_err(Unreadable::from);
-            let error = match view.and_then(|view| self.read_record(&view, until, &mut events)) {
-                Ok(()) => continue,
-                Err(newer @ Unreadable::Newer(_)) => ScriptError::Unavailable(newer.to_string()),
-                Err(Unreadable::Codec(error)) => ScriptError::failed(error),
-            };
-            return Err(error.into_load_error(|_| record.first_sequence));
-        }
-        let first = records.first().map_or(0, |record| record.first_sequence);
+        let events = self.read_records(records, until)?;
         let folded = self.advance(state.get_mut(), &events, false);
-        folded.map_err(|error| error.into_load_error(|step| first + step as u64))
+        folded.map_err(|error| load_error(error, records))
+    }
+
+    fn fold_each(&self, folds: &mut [(Replayed, &[Record])]) -> Vec<Result<(), LoadError>> {
+        let mut batch = FoldBatch::default();
+        for (folded, records) in folds.iter() {
+            let (state, events) = (
+                self.json(folded.state.get()),
+                self.read_records(records, u64::MAX),
+            );
+            match (state, events) {
+                (Ok(state), Ok(events)) if batch.add(self.0.name, &state, &events) => {}
+                _ => break,
+            }
+        }
+        let results = batch.run(&*self.0.code.script).zip(folds);
+        let results = results.map(|(result, (folded, records))| {
+            let json = result.map_err(|error| load_error(error, records))?;
+            folded.state.get_mut::<State>().replace(json);
+            Ok(())
+        });
+        results.collect()
     }
 
     fn evolve(&self, state: &mut DynState, events: &[DynEvent]) -> Result<(), RuleError> {
@@ -440,6 +469,12 @@ impl Rules for Scripted {
         let data = RawValue::from_string(event.data.to_owned()).map_err(RuleError::new)?;
         Ok((self.static_name(event.name), data))
     }
+}
+
+/// Converts the failure of a fold over these records.
+fn load_error(error: ScriptError, records: &[Record]) -> LoadError {
+    let first = records.first().map_or(0, |record| record.first_sequence);
+    error.into_load_error(|step| first + step as u64)
 }
 
 impl From<Invalid> for Mismatch {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::request::{EventRef, Request, Script, ScriptError};
+use super::request::{EventRef, Request, Script, ScriptError, read_reply};
 
 /// Limits the event data per call, because the engine's heap holds it all.
 const MAX_FOLD_BYTES: usize = 128 << 10;
@@ -242,5 +242,63 @@ pub(super) fn fold(
             return Ok(next.into());
         }
         reached = Some(next);
+    }
+}
+
+/// The folds of several aggregates, for one round trip. Each is a call of its own in the engine, with its own limits.
+#[derive(Debug, Default)]
+pub(super) struct FoldBatch {
+    inputs: Vec<String>,
+    /// The number of events in each input.
+    counts: Vec<usize>,
+    bytes: usize,
+}
+
+impl FoldBatch {
+    /// Returns false if the fold does not fit.
+    pub(super) fn add(
+        &mut self,
+        aggregate_type: &str,
+        state: &RawValue,
+        events: &[EventRef<'_>],
+    ) -> bool {
+        let sizes = events.iter().map(|it| it.data.get().len());
+        self.bytes += state.get().len() + sizes.sum::<usize>();
+        if events.is_empty() || self.bytes >= MAX_FOLD_BYTES {
+            return false;
+        }
+        let request = Request::Fold {
+            r#type: aggregate_type,
+            state,
+            events,
+            reconsiders: false,
+        };
+        let Ok(input) = request.text() else {
+            return false;
+        };
+        self.inputs.push(input);
+        self.counts.push(events.len());
+        true
+    }
+
+    /// Yields the resulting states, up to the first fold that the engine did not finish.
+    pub(super) fn run(
+        self,
+        script: &dyn Script,
+    ) -> impl Iterator<Item = Result<Arc<RawValue>, ScriptError>> {
+        let replies = match self.inputs.len() {
+            0 | 1 => Vec::new(),
+            _ => script.fold_batch(&self.inputs),
+        };
+        replies
+            .into_iter()
+            .zip(self.counts)
+            .map_while(|(reply, count)| {
+                match reply.and_then(|(text, _)| read_reply::<Folded>(&text)) {
+                    Ok(folded) if folded.count < count => None,
+                    Ok(folded) => Some(Ok(folded.state?.into())),
+                    Err(error) => Some(Err(error)),
+                }
+            })
     }
 }

@@ -8,10 +8,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
+use super::batches::Batched;
+use super::commands::{Command, LARGE_STATE_BYTES};
 use super::manifest::TransactionManifest;
 use super::module::{Code, InvalidModule, VariantSchemas, check_rejections, describe_variants};
 use super::names::intern;
-use super::request::{Invalid, Request, ScriptError, Sent};
+use super::request::{Invalid, Request, ScriptError, Sent, read_reply};
+use super::revision::Revisions;
 use super::rules::read_object;
 use crate::api::layout::Layout;
 use crate::api::names::StreamName;
@@ -23,6 +26,9 @@ use crate::format::variant::{self, Mismatch};
 use crate::runtime::types::{
     Decide, ErasedType, Prepared, TransactionDescription, TypeRegistry, malformed,
 };
+
+/// The step of a failure in the transaction's own functions. Must match `runtime/main.js`.
+const OWN_STEP: usize = 1;
 
 #[derive(Debug)]
 pub(crate) struct TransactionCode {
@@ -47,8 +53,8 @@ struct Named {
     participants: Vec<Target>,
 }
 
-#[derive(Debug, Deserialize)]
-struct Target {
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Target {
     r#type: String,
     id: String,
 }
@@ -67,6 +73,16 @@ struct Decided {
     invalid: Option<Invalid>,
     rejection: Option<Rejection>,
     commands: Vec<Sent>,
+    /// The replies to the first few commands, which the engine has decided in the same call.
+    decisions: Vec<Box<RawValue>>,
+}
+
+/// A request's body, before its participants are known.
+struct Body {
+    /// The raw JSON, because re-serializing may change a float's last digit.
+    json: Box<RawValue>,
+    /// How it violates a plain JSON Schema.
+    violation: Option<Mismatch>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -105,19 +121,58 @@ impl TransactionCode {
         body: &[u8],
         layout: &Layout,
     ) -> Result<Prepared, InvalidTransaction> {
-        let transaction = self.description.name;
-        let value = read_object(body).map_err(malformed)?;
-        let violation = self.body.check(transaction, &value).err();
-        // Keep the raw JSON: re-serializing may change a float's last digit.
-        let body: Box<RawValue> = serde_json::from_slice(&variant::as_utf8(body))
-            .map_err(|error| members::malformed("", error.to_string()))?;
-        let request = Request::Participants {
-            transaction,
-            body: &body,
-            now: Timestamp::now().as_millisecond(),
-            invalid: violation.is_some(),
+        let body = self.read_body(body)?;
+        let named = self.participants_request(&body).send(&*self.code.script);
+        self.prepared(types, body, named, layout)
+    }
+
+    /// Like [`Self::prepare`], but waits for an engine, and shares the round trip with concurrent requests.
+    pub(crate) async fn prepare_in_batch(
+        self: &Arc<Self>,
+        types: &TypeRegistry,
+        body: &[u8],
+        layout: &Layout,
+        revisions: &Revisions,
+    ) -> Result<Prepared, InvalidTransaction> {
+        let (body, script) = (self.read_body(body)?, &*self.code.script);
+        let request = self.participants_request(&body);
+        let input = request.text().map_err(Failure::from)?;
+        let named = match self.code.batches.call(script, revisions, input, None).await {
+            Batched::Replied(output) => output.and_then(|(text, _)| read_reply(&text)),
+            Batched::Alone(_turn) => request.send(script),
         };
-        let mut named: Named = match request.send(&*self.code.script) {
+        self.prepared(types, body, named, layout)
+    }
+
+    fn read_body(&self, body: &[u8]) -> Result<Body, Failure> {
+        let value = read_object(body).map_err(malformed)?;
+        Ok(Body {
+            violation: self.body.check(self.description.name, &value).err(),
+            json: serde_json::from_slice(&variant::as_utf8(body))
+                .map_err(|error| members::malformed("", error.to_string()))?,
+        })
+    }
+
+    fn participants_request<'a>(&self, body: &'a Body) -> Request<'a> {
+        Request::Participants {
+            transaction: self.description.name,
+            body: &body.json,
+            now: Timestamp::now().as_millisecond(),
+            invalid: body.violation.is_some(),
+        }
+    }
+
+    fn prepared(
+        self: &Arc<Self>,
+        types: &TypeRegistry,
+        Body {
+            json: body,
+            violation,
+        }: Body,
+        named: Result<Named, ScriptError>,
+        layout: &Layout,
+    ) -> Result<Prepared, InvalidTransaction> {
+        let mut named = match named {
             Err(ScriptError::Failed { .. }) if violation.is_some() => Named::default(),
             reply => reply.map_err(Failure::from)?,
         };
@@ -179,13 +234,21 @@ impl TransactionCode {
         if let Some(rejection) = decided.rejection {
             return Err(Abort(Some(Box::new(self.answer(rejection)))));
         }
+        let mut decisions = decided.decisions.into_iter();
         for sent in &decided.commands {
             let Participant { index, kind, .. } = self
                 .recipient(participants, sent)
                 .map_err(|it| tx.fail(it))?;
             let JsonCommand { name, body } = &sent.command;
             let checked = kind.check_schema(name, body.as_bytes());
-            let parsed = checked.and_then(|()| kind.rules.parse_command(name, body.as_bytes()));
+            let mut parsed = checked.and_then(|()| kind.rules.parse_command(name, body.as_bytes()));
+            let command = parsed
+                .as_mut()
+                .ok()
+                .and_then(|it| it.downcast_mut::<Command>());
+            if let (Some(decision), Some(command)) = (decisions.next(), command) {
+                command.decided = Some(decision);
+            }
             tx.send_parsed(*index, name, parsed)?;
         }
         Ok(())
@@ -202,18 +265,34 @@ impl TransactionCode {
         let sequences = participants
             .iter()
             .map(|it| members.sequence_number(it.index));
-        let request = Request::Transact {
-            transaction: self.description.name,
-            states: &states.collect::<Result<Vec<_>, _>>()?,
-            body,
-            context: TransactionContext {
-                now: tx.now().as_millisecond(),
-                principal: tx.principal(),
-                occurred_at: tx.occurred_at().map(Timestamp::as_millisecond),
-                sequences: sequences.collect(),
-            },
+        let states = states.collect::<Result<Vec<_>, _>>()?;
+        let context = TransactionContext {
+            now: tx.now().as_millisecond(),
+            principal: tx.principal(),
+            occurred_at: tx.occurred_at().map(Timestamp::as_millisecond),
+            sequences: sequences.collect(),
         };
-        let decided: Decided = request.send(&*self.code.script)?;
+        let call = |decides_commands: bool| {
+            let request = Request::Transact {
+                transaction: self.description.name,
+                states: &states,
+                body,
+                context: &context,
+                targets: decides_commands
+                    .then(|| participants.iter().map(|it| &it.target).collect()),
+            };
+            request.send::<Decided>(&*self.code.script)
+        };
+        // A large state is cached in an engine, and development mode repeats each command by itself.
+        let is_small = |state: &RawValue| state.get().len() < LARGE_STATE_BYTES;
+        let decides_commands = !self.code.is_development && states.iter().all(|it| is_small(it));
+        let decided = match call(decides_commands) {
+            // A command may have exceeded a limit. It must fail in a call of its own, so that the answer names it.
+            Err(ScriptError::Failed { step, .. }) if decides_commands && step != OWN_STEP => {
+                call(false)
+            }
+            decided => decided,
+        }?;
         match decided.invalid {
             Some(invalid) => Err(malformed(invalid.into())),
             None => Ok(decided),

@@ -90,6 +90,12 @@ pub(crate) trait Rules: Debug + Send + Sync + 'static {
     /// Folds consecutive records, but no event beyond sequence number `until`. It does not panic.
     fn fold(&self, state: &mut DynState, records: &[Record], until: u64) -> Result<(), LoadError>;
 
+    /// Folds the records of several aggregates in one call to a module. Returns the results of the first few, or of
+    /// none, and leaves the other states unchanged. It does not panic.
+    fn fold_each(&self, _folds: &mut [(Replayed, &[Record])]) -> Vec<Result<(), LoadError>> {
+        Vec::new()
+    }
+
     fn evolve(&self, state: &mut DynState, events: &[DynEvent]) -> Result<(), RuleError>;
 
     /// Like [`Self::evolve`], but first passes each event to the aggregate's `reconsider`, which may recompute it from

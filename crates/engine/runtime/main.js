@@ -1,5 +1,6 @@
 // Handles the node's JSON requests to one module. `actors/src/modules/request.rs` is the Rust side.
 
+import { checkEffects, decideCommands } from "./ahead.js";
 import { buildRequest, readResponse } from "./calls.js";
 import { withClock } from "./clock.js";
 import { consume, readRecord, receive } from "./inboxes.js";
@@ -57,6 +58,8 @@ class StateCache {
 }
 
 const NOT_CACHED = { notCached: true };
+/** The step of a failure in a transaction's own functions. Must match `actors/src/modules/transactions.rs`. */
+const OWN_STEP = 1;
 
 // Save the built-in JSON functions, to detect whether a module overrides them. If it does, `native.read` and
 // `native.write` must not be used: they would bypass the overrides, and could change the results of a replay.
@@ -108,6 +111,7 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
         since.length = 0;
       }
       const reply = runner.decide(type, before.state, command, body, context);
+      checkEffects(runner, type, reply.effects, nextEvent);
       if (keep === undefined) return reply;
       if (reply.events?.length) {
         cache.delete(token);
@@ -122,7 +126,15 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
     unique: ({ type, state, id }) => uniqueValues(runner, type, state, id),
     present: ({ type, state, id, identity }) => ({ presented: runner.present(type, state, { id, ...identity }) }),
     participants: ({ transaction, body, now, invalid }) => participants(runner, transaction, body, now, invalid),
-    transact: ({ transaction, states, body, context }) => transact(runner, transaction, states, body, context),
+    transact({ transaction, states, body, context, targets }) {
+      // The transaction's `decide` gets `context.sequences`, and may change it.
+      const untouched = { ...context, sequences: [...context.sequences] };
+      runner.step = OWN_STEP;
+      const reply = transact(runner, transaction, states, body, context);
+      if (targets === undefined || reply.commands === undefined) return reply;
+      runner.step = 0;
+      return { ...reply, decisions: decideCommands(runner, reply.commands, targets, [...states], untouched, nextEvent) };
+    },
     receive: ({ inbox, json, headers, defaultId }) => receive(runner, inbox, json, headers, defaultId),
     consume: ({ inbox, record, headers, defaultId }) => consume(runner, inbox, readRecord(record), headers, defaultId),
     upcast: ({ type, event }) => ({ events: runner.upcast(type, event) }),

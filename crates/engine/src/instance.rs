@@ -52,6 +52,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "runner.js",
     "inboxes.js",
     "transactions.js",
+    "ahead.js",
     "main.js"
 );
 

@@ -215,14 +215,35 @@ impl Engines {
         inputs: &[String],
         engine: Option<usize>,
     ) -> Vec<Result<Output, EngineError>> {
+        self.batch(program, inputs, engine, false)
+    }
+
+    /// Like [`Self::call_batch`], for folds. It also stops after the first one that fails.
+    pub fn fold_batch(
+        &self,
+        program: &Program,
+        inputs: &[String],
+    ) -> Vec<Result<Output, EngineError>> {
+        self.batch(program, inputs, None, true)
+    }
+
+    fn batch(
+        &self,
+        program: &Program,
+        inputs: &[String],
+        engine: Option<usize>,
+        is_folds: bool,
+    ) -> Vec<Result<Output, EngineError>> {
         let request = Request::Batch {
             id: program.id,
             inputs: inputs.into(),
+            is_folds,
         };
-        let Ok(mut lease) = self.lease(engine, true) else {
+        let Ok(mut lease) = self.lease(engine, !is_folds) else {
             return Vec::new();
         };
-        let Ok(Some(Reply::Batch(replies))) = self.round_trip(&mut lease, program, &request, false)
+        let Ok(Some(Reply::Batch(replies))) =
+            self.round_trip(&mut lease, program, &request, is_folds)
         else {
             return Vec::new();
         };

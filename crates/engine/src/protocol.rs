@@ -49,8 +49,12 @@ pub(crate) enum Request<'a> {
         is_long: bool,
         is_command: bool,
     },
-    /// Several commands. The limits apply to each one separately, as if it were a `Call`.
-    Batch { id: u64, inputs: Cow<'a, [String]> },
+    /// Several commands, or several folds. The limits apply to each one separately, as if it were a `Call`.
+    Batch {
+        id: u64,
+        inputs: Cow<'a, [String]>,
+        is_folds: bool,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle, Thread};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::time::ClockId;
 
@@ -22,7 +22,7 @@ const MAX_VERSIONS: usize = 4;
 const MAX_LOADED: usize = 256;
 /// The watchdog gives a call extra time to read an input of at least this size.
 const LARGE_INPUT_BYTES: usize = 64 << 10;
-/// A batch starts no new command after this CPU time, so that slow commands spread over all engines.
+/// A batch starts no new call after this CPU time, so that slow commands spread over all engines.
 const BATCH_CPU: Duration = Duration::from_millis(2);
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -145,20 +145,31 @@ impl Server {
                 is_long,
                 is_command,
             } => self.call(id, &input, is_long, is_command),
-            Request::Batch { id, inputs } => Ok(self.batch(id, &inputs)),
+            Request::Batch {
+                id,
+                inputs,
+                is_folds,
+            } => Ok(self.batch(id, &inputs, is_folds)),
         };
         answered.unwrap_or_else(Reply::Failed)
     }
 
-    fn batch(&mut self, id: u64, inputs: &[String]) -> Reply {
-        let until = cpu_time(ClockId::ThreadCPUTime) + BATCH_CPU;
-        let replies = (inputs.iter())
-            .take_while(|_| cpu_time(ClockId::ThreadCPUTime) < until)
-            .map(|input| {
-                self.call(id, input, false, true)
-                    .unwrap_or_else(Reply::Failed)
-            });
-        Reply::Batch(replies.collect())
+    fn batch(&mut self, id: u64, inputs: &[String], is_folds: bool) -> Reply {
+        let (began, until) = (Instant::now(), cpu_time(ClockId::ThreadCPUTime) + BATCH_CPU);
+        let mut replies = Vec::with_capacity(inputs.len());
+        for input in inputs {
+            let reply = self.call(id, input, is_folds, !is_folds);
+            // A view stops at a failed fold, and would repeat the later ones.
+            let is_last = is_folds && reply.is_err();
+            replies.push(reply.unwrap_or_else(Reply::Failed));
+            // Only the CPU clock needs a system call, and it never runs faster than the other.
+            if is_last
+                || (began.elapsed() >= BATCH_CPU && cpu_time(ClockId::ThreadCPUTime) >= until)
+            {
+                break;
+            }
+        }
+        Reply::Batch(replies)
     }
 
     fn load(

@@ -479,4 +479,14 @@ impl Script for EngineScript {
         let results = self.engines.call_batch(&self.program, inputs, engine);
         results.into_iter().map(|it| self.logged(it)).collect()
     }
+
+    fn fold_batch(&self, inputs: &[String]) -> Vec<Result<(String, usize), ScriptError>> {
+        // Only single calls check the deadline.
+        if self.deadline.is_some() {
+            return Vec::new();
+        }
+        self.count_call();
+        let results = self.engines.fold_batch(&self.program, inputs);
+        results.into_iter().map(|it| self.logged(it)).collect()
+    }
 }

@@ -45,6 +45,7 @@ mod scopes;
 mod second_api;
 mod sent_transactions;
 mod shared_rows;
+mod shortcuts;
 mod stores;
 mod tables;
 mod third_api;

@@ -17,6 +17,8 @@ fn serving(statements: &str) -> Fixture {
     let site = Fixture::with(|setup| {
         harness::load::patient(two_shards(setup))
             .set("MODULES__ENGINES", 1)
+            // Commands wait for neighbours that use up their CPU limit, which takes long on a busy machine.
+            .set("HTTP__REQUEST_TIMEOUT_MS", 25_000)
             .set("MODULES__HEAP_BYTES", 8 << 20)
     });
     site.deploy(

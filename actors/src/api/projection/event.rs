@@ -80,8 +80,13 @@ pub(crate) trait Body: Any + Debug + Send + Sync {
 /// Code that handles many events in one call.
 pub(crate) trait Batcher {
     /// Applies as many of `events` as possible, in order. It may return with no event applied and no `Halt`, but only
-    /// if the next call will make progress.
-    fn apply_many(&self, events: &[&DecodedEvent], workspace: &mut Workspace) -> Slice;
+    /// if the next call will make progress. If it makes several calls to a module, it stops once `is_late` is true.
+    fn apply_many(
+        &self,
+        events: &[&DecodedEvent],
+        workspace: &mut Workspace,
+        is_late: &dyn Fn() -> bool,
+    ) -> Slice;
 }
 
 /// Where a command came from, shared by all of its events.

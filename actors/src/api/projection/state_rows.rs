@@ -5,6 +5,8 @@
 //! Invariant: an aggregate's row and dead letter depend only on its newest state, not on how events were batched. So if
 //! a state gives no valid row, the aggregate has a dead letter and no row, but its later events are still folded.
 
+mod batch;
+
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use jiff::Timestamp;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
-use super::event::{Body, DecodedEvent, DifferenceReporter, Handler, Origin};
+use super::event::{Batcher, Body, DecodedEvent, DifferenceReporter, Handler, Origin};
 use super::extras::ColumnKind;
 use super::row::{Row, Value};
 use super::rows::Rows;
@@ -165,43 +167,18 @@ pub(super) struct StateEvent {
 
 impl Body for StateEvent {
     fn apply(&self, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
-        let (id, states) = (meta.aggregate_id, rows.any_table(STATE_TABLE)?);
-        let stored = rows.get_at(states, id.into())?;
-        if rows.is_looking_ahead() {
-            return Ok(());
-        }
-        let stored = stored.unwrap_or_else(|| Row::default().with("state", Value::Null));
-        let stored = stored.with("id", id);
-        rows.delete_at(0, id.into())?;
-        let tables = rows.tables();
-        let derived = self.derive(&stored, &tables[0], meta);
-        if let Some((handler, reporter)) = self.handler.cross_check.as_deref() {
-            let former = Self {
-                handler: handler.clone(),
-                records: self.records.clone(),
-            };
-            let expected = former.derive(&stored, &tables[0], meta);
-            if former.outcome(&expected, &tables[0])? != self.outcome(&derived, &tables[0])? {
-                return Err(reporter.report().into());
-            }
-        }
-        let Derived { snapshot, row, .. } = match derived {
-            Ok(derived) => derived,
-            Err(HandlerError(Stop::Refused(reason))) => {
-                rows.put_at(states, stored.with("failure", &reason))?;
-                return Err(Stop::Refused(reason).into());
-            }
-            Err(error) => return Err(error),
-        };
-        let stored = stored.with("state", snapshot).with("failure", Value::Null);
-        rows.put_at(states, stored)?;
-        row?.map_or(Ok(()), |row| rows.put_at(0, keyed(row, &tables[0], id)?))
+        self.write(None, meta, rows)
     }
 
     fn name(&self) -> Option<&'static str> {
         let view = RecordView::open(&self.records.last()?.bytes).ok()?;
         let last = view.events().last()?.ok()?;
         Some(self.handler.rules.identify(&last)?.0)
+    }
+
+    fn batcher(&self) -> Option<&dyn Batcher> {
+        let handler = &self.handler;
+        (handler.rules.revision().is_some() && handler.cross_check.is_none()).then_some(self)
     }
 }
 
@@ -221,14 +198,58 @@ enum Outcome {
     Row(Json, Option<Vec<Option<Value>>>),
 }
 
+/// The result of a fold that a batch has already made.
+type Folded = Result<Replayed, LoadError>;
+
+/// An aggregate's row in the state table. Its state is null before the first event.
+fn stored_row(rows: &mut Rows<'_>, id: &str) -> Result<Row, HandlerError> {
+    let stored = rows.get_at(rows.any_table(STATE_TABLE)?, id.into())?;
+    let stored = stored.unwrap_or_else(|| Row::default().with("state", Value::Null));
+    Ok(stored.with("id", id))
+}
+
 impl StateEvent {
+    /// Writes the aggregate's state and row. Folds the records, unless the result is given.
+    fn write(&self, folded: Option<Folded>, meta: &EventMeta<'_>, rows: &mut Rows<'_>) -> Handled {
+        let (id, states) = (meta.aggregate_id, rows.any_table(STATE_TABLE)?);
+        let stored = stored_row(rows, id)?;
+        if rows.is_looking_ahead() {
+            return Ok(());
+        }
+        rows.delete_at(0, id.into())?;
+        let tables = rows.tables();
+        let derived = self.derive(folded, &stored, &tables[0], meta);
+        if let Some((handler, reporter)) = self.handler.cross_check.as_deref() {
+            let former = Self {
+                handler: handler.clone(),
+                records: self.records.clone(),
+            };
+            let expected = former.derive(None, &stored, &tables[0], meta);
+            if former.outcome(&expected, &tables[0])? != self.outcome(&derived, &tables[0])? {
+                return Err(reporter.report().into());
+            }
+        }
+        let Derived { snapshot, row, .. } = match derived {
+            Ok(derived) => derived,
+            Err(HandlerError(Stop::Refused(reason))) => {
+                rows.put_at(states, stored.with("failure", &reason))?;
+                return Err(Stop::Refused(reason).into());
+            }
+            Err(error) => return Err(error),
+        };
+        let stored = stored.with("state", snapshot).with("failure", Value::Null);
+        rows.put_at(states, stored)?;
+        row?.map_or(Ok(()), |row| rows.put_at(0, keyed(row, &tables[0], id)?))
+    }
+
     fn derive(
         &self,
+        folded: Option<Folded>,
         stored: &Row,
         table: &Table,
         meta: &EventMeta<'_>,
     ) -> Result<Derived, HandlerError> {
-        let (state, snapshot) = catch_panic(|| self.fold(stored))?;
+        let (state, snapshot) = catch_panic(|| self.fold(folded, stored))?;
         let row = catch_panic(|| match &self.handler.row {
             Some(row) => row.row(&state, meta),
             None => self.fields(table, &state).map(Some),
@@ -263,9 +284,9 @@ impl StateEvent {
         }
     }
 
-    /// Folds the records into the stored state, and returns the new state and its base64 snapshot. Skips records that
-    /// are already folded, because a retry delivers them again.
-    fn fold(&self, stored: &Row) -> Result<(DynState, String), HandlerError> {
+    /// Returns the stored state, with the sequence number that it will reach, and the records to fold into it. Skips
+    /// records that are already folded, because a retry delivers them again.
+    fn pending(&self, stored: &Row) -> Result<(Replayed, &[Record]), HandlerError> {
         let rules = &self.handler.rules;
         let mut folded = match stored.text("state") {
             Ok(text) => {
@@ -287,15 +308,31 @@ impl StateEvent {
             }
             folded.sequence = last_sequence(record);
         }
-        for records in records.chunks(crate::replay::fold::CHUNK) {
-            let result = rules.fold(&mut folded.state, records, u64::MAX);
-            result.map_err(|error| match error {
-                LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
-                // Build the error directly: `HandlerError::refused` would mask the phrase by which callers detect an
-                // event that needs a newer binary.
-                LoadError::Fold { .. } => Stop::Refused(error.to_string()).into(),
-            })?;
-        }
+        Ok((folded, records))
+    }
+
+    /// Returns the new state and its base64 snapshot.
+    fn fold(
+        &self,
+        folded: Option<Folded>,
+        stored: &Row,
+    ) -> Result<(DynState, String), HandlerError> {
+        let rules = &self.handler.rules;
+        let folded = match folded {
+            Some(folded) => folded,
+            None => {
+                let (mut folded, records) = self.pending(stored)?;
+                let mut chunks = records.chunks(crate::replay::fold::CHUNK);
+                let result = chunks.try_for_each(|it| rules.fold(&mut folded.state, it, u64::MAX));
+                result.map(|()| folded)
+            }
+        };
+        let folded = folded.map_err(|error| match error {
+            LoadError::Journal(error) => HandlerError::unavailable(error.to_string()),
+            // Build the error directly: `HandlerError::refused` would mask the phrase by which callers detect an
+            // event that needs a newer binary.
+            LoadError::Fold { .. } => Stop::Refused(error.to_string()).into(),
+        })?;
         let mut snapshot = Vec::new();
         let written = rules.append_snapshot(&mut snapshot, &folded);
         written.map_err(|error| {

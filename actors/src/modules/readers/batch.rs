@@ -276,7 +276,12 @@ impl ViewEvent {
 }
 
 impl Batcher for ViewEvent {
-    fn apply_many(&self, events: &[&DecodedEvent], workspace: &mut Workspace) -> Slice {
+    fn apply_many(
+        &self,
+        events: &[&DecodedEvent],
+        workspace: &mut Workspace,
+        _: &dyn Fn() -> bool,
+    ) -> Slice {
         let halt = |applied, error: HandlerError| Slice::new(applied, Some(Halt::from(error)));
         let (batch, rows) = self.gather(events, &mut Rows::new(workspace, None));
         if let Some(wants) = workspace.take_misses() {

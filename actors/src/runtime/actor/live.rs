@@ -345,10 +345,12 @@ impl Live {
             ));
         }
         accepted.created = self.folded.sequence == 0;
+        let known_valid = std::mem::take(&mut decision.checked_effects);
         let declared = self.apply(decision, &context);
         let limit = services.max_effects();
-        let checked =
-            declared.and_then(|it| checked_effects(&*self.rules, shard_term, stream, it, limit));
+        let checked = declared.and_then(|it| {
+            checked_effects(&*self.rules, shard_term, stream, it, &known_valid, limit)
+        });
         let effects = match checked {
             Ok(effects) => effects,
             Err(failure) => {

@@ -53,12 +53,13 @@ impl CommandModel {
         transaction: &TransactionEnvelope,
     ) -> Result<Vec<StreamName>, InvalidTransaction> {
         let (name, body) = (transaction.name(), &transaction.request.body);
-        let _turn = match name.is_some_and(|it| self.needs_module(it)) {
-            true => self.revisions().turn().await,
-            false => None,
+        let types = self.current_types();
+        let Some(name) = name.filter(|it| self.needs_module(it)) else {
+            return types.participants_in(name, body, self.layout());
         };
-        self.current_types()
-            .participants_in(name, body, self.layout())
+        // Boxed to keep the common path's future small.
+        let prepared = Box::pin(types.prepare_named(name, body, self.layout(), self.revisions()));
+        Ok(prepared.await?.streams().to_vec())
     }
 
     fn needs_module(&self, transaction: &str) -> bool {
@@ -74,12 +75,11 @@ impl CommandModel {
         transaction: &TransactionEnvelope,
     ) -> TransactionAnswer {
         loop {
-            let turn = self.revisions().turn().await;
             let (revision, body) = (self.revisions().number(), &transaction.request.body);
-            let prepared =
-                self.current_types()
-                    .prepare_transaction(Some(name), body, self.layout());
-            drop(turn);
+            let types = self.current_types();
+            let prepared = types
+                .prepare_named(name, body, self.layout(), self.revisions())
+                .await;
             let answer = match prepared {
                 Ok(prepared) => {
                     self.run_transaction(term, transaction.clone(), prepared, Some(revision))

@@ -45,6 +45,8 @@ pub(crate) struct Decision {
     pub(crate) outcome: Box<dyn Any>,
     /// How the events change the aggregate's unique values, if at all. Only modules set this.
     pub(crate) unique: Option<Box<Change>>,
+    /// The indexes of the effects whose command a module has checked against one of its own types.
+    pub(crate) checked_effects: Vec<usize>,
 }
 
 /// Downcasts a command. Fails if a transaction used a different Rust type with the same `TYPE`.
@@ -205,6 +207,7 @@ impl<A: Aggregate> Decider for Native<A> {
             events: events.into_iter().map(DynEvent::new).collect(),
             outcome: Box::new(()),
             unique: None,
+            checked_effects: Vec::new(),
         })
     }
 

@@ -22,7 +22,7 @@ use crate::api::transaction::members::{
 };
 use crate::api::transaction::{Abort, Participants, Transaction, Tx, check_partition};
 use crate::format::variant::{self, Mismatch, brief};
-use crate::modules::TransactionCode;
+use crate::modules::{Revisions, TransactionCode};
 use crate::replay::fold::guarded;
 
 const MAX_NAME_BYTES: usize = 64;
@@ -339,6 +339,20 @@ impl TypeRegistry {
             decide,
             schemas,
         })
+    }
+
+    /// Like [`Self::prepare_transaction`], but a module's transaction waits for an engine without blocking the thread.
+    pub(crate) async fn prepare_named(
+        &self,
+        name: &str,
+        body: &[u8],
+        layout: &Layout,
+        revisions: &Revisions,
+    ) -> Result<Prepared, InvalidTransaction> {
+        match self.registered(name)? {
+            Named::Module(code) => code.prepare_in_batch(self, body, layout, revisions).await,
+            Named::Rust(_) => self.prepare_transaction(Some(name), body, layout),
+        }
     }
 
     fn types_of(&self, streams: &[StreamName]) -> Option<ParticipantTypes> {

@@ -11,6 +11,8 @@ use super::{
 
 /// The prefix of a publish request. Its state is not frozen, because a publication's mapping may mutate it.
 const PUBLISH: &str = r#"{"op":"publish""#;
+/// The prefix of a fold request, whose events are frozen too.
+const FOLD: &str = r#"{"op":"fold""#;
 
 impl<'js> Values<'js> {
     pub(super) fn read(&self, input: rquickjs::String<'js>) -> Option<Value<'js>> {
@@ -71,6 +73,7 @@ impl<'a, 'js> Reader<'a, 'js> {
             let (item, item_size) = match (depth, &self.text[start..self.at]) {
                 (0, r#""state""#) => self.value(1, !self.text.starts_with(PUBLISH))?,
                 (0, r#""states""#) => self.value(0, true)?,
+                (2, r#""data""#) if self.text.starts_with(FOLD) => self.value(1, true)?,
                 _ => self.value(depth + 1, false)?,
             };
             self.values

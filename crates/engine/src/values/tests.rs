@@ -33,6 +33,7 @@ export default {
     commands: { Do: { decide: (state, body) => [{ type: "Made", data: { code: body.code, saw: show([state, body]) } }, { type: "Shown" }] } },
     events: {
       Made: { evolve: (state, { code }) => ({ old: state?.a, made: make(code, state) }) },
+      Kept: { evolve: (_, data) => show([data, seal([data, data], "it")]) },
       Shown: { evolve: (state) => ({ ...state, shown: show([state, seal([state, state], "it")]), log: log.splice(0) }) },
     },
   } },
@@ -118,6 +119,23 @@ fn returned_values_are_equal() {
         for api in [1, 2] {
             answer(api, &project(STATE, code)).expect(code);
         }
+    }
+}
+
+#[test]
+fn the_data_of_a_folded_event_is_equal() {
+    let deep = |levels| format!("{}1{}", "[".repeat(levels), "]".repeat(levels));
+    for data in [
+        STATE,
+        "[-0, 1e3]",
+        "1e300",
+        r#""\ud800""#,
+        r#"{"data":{}}"#,
+        &deep(99),
+        &deep(100),
+    ] {
+        let input = fold("null", &format!(r#"{{"a":{data}}}"#));
+        drop(answer(2, &input.replace("Made", "Kept")));
     }
 }
 

@@ -111,7 +111,7 @@ impl Workspace {
                 continue;
             }
             let Slice { applied, halt } = match event.batcher() {
-                Some(batcher) => self.run_batch(batcher, rest, skip),
+                Some(batcher) => self.run_batch(batcher, rest, skip, is_late),
                 None => self.run_one(event, later, skip, is_late),
             };
             at += applied;
@@ -145,11 +145,12 @@ impl Workspace {
         batcher: &dyn Batcher,
         events: &[DecodedEvent],
         skip: Skip<'_>,
+        is_late: &dyn Fn() -> bool,
     ) -> Slice {
         let size = (self.credit / 2).clamp(1, MAX_BATCH_EVENTS);
         let unskipped = events.iter().enumerate().filter(|(_, event)| !skip(event));
         let (indexes, batch): (Vec<usize>, Vec<&DecodedEvent>) = unskipped.take(size).unzip();
-        let Slice { applied, halt } = batcher.apply_many(&batch, self);
+        let Slice { applied, halt } = batcher.apply_many(&batch, self, is_late);
         let end = indexes.last().map_or(0, |last| last + 1);
         Slice::new(indexes.get(applied).copied().unwrap_or(end), halt)
     }

@@ -13,11 +13,13 @@ use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::{Decider, Declared};
 
 /// Validates the effects that the aggregate's code has declared, and returns them ready to be stored.
+/// `known_valid` is the decision's `checked_effects`.
 pub(super) fn checked_effects(
     rules: &dyn Decider,
     term: &ShardTerm,
     source: &StreamName,
     effects: Declared,
+    known_valid: &[usize],
     limit: usize,
 ) -> Result<Vec<StoredEffect>, Failure> {
     let types = rules.is_module().then(|| term.services().types()).flatten();
@@ -27,7 +29,12 @@ pub(super) fn checked_effects(
             // the checks below.
             let has_returned = effects.is_ok();
             let list = effects.and_then(|list| deliverable(term, list, limit));
-            let checked = check_targets(types, source, list);
+            // A deployment may have replaced the target's code since the decision.
+            let checked = check_targets(types, source, list, |index, kind| {
+                known_valid.contains(&index)
+                    && (types.erased(kind))
+                        .is_some_and(|it| it.rules.revision() == rules.revision())
+            });
             if has_returned && let Err(failure) = &checked {
                 rules.log_refusal(failure);
             }

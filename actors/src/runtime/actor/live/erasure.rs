@@ -41,7 +41,7 @@ impl Live {
         };
         // Do not limit the number of effects: unlike a command, an erasure cannot be split into smaller ones. The
         // record size limit still applies.
-        let effects = checked_effects(&*self.rules, term, stream, effects, usize::MAX);
+        let effects = checked_effects(&*self.rules, term, stream, effects, &[], usize::MAX);
         let planned = effects.and_then(|effects| {
             let sequence = self.folded.sequence + 1;
             let accepted = self.accepted(stream, term, [tombstone_event(sequence)].into());

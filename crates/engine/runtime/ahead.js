@@ -1,0 +1,79 @@
+// Does work during one call for which the node would otherwise make further calls. Only a result is reported: whatever
+// throws or is refused is left to the node's own call, so that failures are the same with and without this file.
+
+import { seal } from "./json.js";
+import { certainMismatch, isStandard } from "./schema.js";
+
+/** @typedef {import("./runner.js").Runner} Runner */
+/** @typedef {import("./sends.js").Target} Target */
+/** @typedef {() => boolean} NextEvent Resets the CPU limit, and returns whether the call has time left. */
+
+/**
+ * The definition of a command, if this module has it.
+ * @param {Runner} runner
+ * @param {string} type
+ * @param {string} name
+ * @returns {Record<string, any> | undefined}
+ */
+function ownCommand({ module: { aggregates = {} } }, type, name) {
+  const commands = Object.hasOwn(aggregates, type) ? aggregates[type].commands : undefined;
+  return commands !== undefined && Object.hasOwn(commands, name) ? commands[name] : undefined;
+}
+
+/**
+ * Sets `isChecked` on each effect whose command goes to one of this module's types and satisfies its Standard Schema.
+ * @param {Runner} runner
+ * @param {string} ownType
+ * @param {{action: Record<string, any>, isChecked?: boolean}[] | undefined} effects
+ * @param {NextEvent} nextEvent
+ */
+export function checkEffects(runner, ownType, effects, nextEvent) {
+  if (effects === undefined) return;
+  for (let at = 0; at < effects.length; at++) {
+    const effect = /** @type {(typeof effects)[number]} */ (effects[at]);
+    const delivery = effect.action.send ?? effect.action.timer;
+    if (delivery === undefined) continue;
+    const { type = ownType, command } = delivery;
+    const schema = ownCommand(runner, type, command.name)?.schema;
+    if (!isStandard(schema)) continue;
+    if (!nextEvent()) return;
+    runner.enter(type, command.name, "schema");
+    try {
+      effect.isChecked = certainMismatch(schema, JSON.parse(command.body)) === undefined;
+    } catch {
+      return;
+    }
+  }
+}
+
+/**
+ * Decides a transaction's commands in order, up to the first that is not accepted or goes to another module.
+ * @param {Runner} runner
+ * @param {import("./sends.js").Send[]} commands
+ * @param {Target[]} targets The transaction's participants.
+ * @param {unknown[]} states Theirs. This function changes the array, and `context.sequences` too.
+ * @param {import("./transactions.js").Context} context
+ * @param {NextEvent} nextEvent
+ * @returns {Record<string, any>[]}
+ */
+export function decideCommands(runner, commands, targets, states, { now, principal, occurredAt, sequences }, nextEvent) {
+  const decisions = [];
+  for (const { type, id, command } of commands) {
+    const at = targets.findIndex((it) => it.type === type && it.id === id);
+    const sequence = sequences[at];
+    if (sequence === undefined || ownCommand(runner, type, command.name) === undefined || !nextEvent()) break;
+    let decision;
+    try {
+      const context = { id, sequence, now, principal, occurredAt };
+      decision = runner.decide(type, seal(states[at], "the state"), command.name, JSON.parse(command.body), context);
+    } catch {
+      break;
+    }
+    checkEffects(runner, type, decision.effects, nextEvent);
+    decisions.push(decision);
+    if (decision.events === undefined) break;
+    states[at] = decision.state;
+    sequences[at] = sequence + decision.events.length;
+  }
+  return decisions;
+}
