@@ -1,7 +1,9 @@
 //! Builds a node from settings and aggregate types.
 
 pub(super) mod application;
+mod journal;
 mod launch;
+mod listener;
 mod run;
 pub(super) mod task;
 
@@ -18,7 +20,8 @@ use phalanx_actors::runtime::types::{
 use phalanx_actors::transaction::Transaction;
 
 use self::application::Application;
-pub(crate) use self::launch::{journal_options, listen};
+pub(crate) use self::journal::journal_options;
+pub(crate) use self::listener::listen;
 use phalanx_auth::Catalog;
 use phalanx_base::settings::ExtraSettings;
 use phalanx_base::telemetry::metrics;

@@ -1,6 +1,5 @@
 //! Starts the parts of a node in order.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use std::time::Duration;
 use metrics_exporter_prometheus::PrometheusHandle;
 use phalanx_actors::CommandModel;
 use phalanx_actors::projection::ProjectionRegistry;
-use phalanx_actors::replay::ports::{Clock, Feed};
+use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::TypeRegistry;
@@ -25,25 +24,26 @@ use phalanx_cluster::clock::ClusterClock;
 use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_erasure::ErasureDeps;
 use phalanx_http::{Callers, Doctor, HttpApp, HttpLimits, Inboxes};
-use phalanx_journal::{Identity, Journal, JournalOptions, OpenError, Storage};
+use phalanx_journal::Journal;
 use phalanx_modules::{EngineOptions, Modules, ModulesDeps, ViewRunner};
 use phalanx_net::handshake::PROTOCOL_MAX;
 use phalanx_net::otlp;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_outbox::{Sinks, SourceReaders};
 use phalanx_projection::{NodeOptions, ProjectionDeps};
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::NodeBuilder;
 use super::application::RunningApplication;
+use super::journal::open_journal;
+use super::listener::bind;
 use crate::client::Client;
 use crate::node::access::Access;
 use crate::node::care::scrub::Scrubber;
-use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim, restart};
+use crate::node::care::{ballast, clock_file, expired_keys, lease, reclaim};
 use crate::node::core::{Core, CoreDeps};
-use crate::node::members::other_clusters::{self, NonMemberProbe};
+use crate::node::members::other_clusters::NonMemberProbe;
 use crate::node::members::{Members, founding};
 use crate::node::process::clock::MachineClock;
 use crate::node::read_side::ReadSideDeps;
@@ -535,94 +535,8 @@ fn log_listening(settings: &Settings, http_address: SocketAddr) {
     );
 }
 
-/// Binds the client port.
-fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
-    let listener = listen(address).map_err(|source| NodeError::Listen { address, source })?;
-    let address = listener.local_addr().map_err(NodeError::Runtime)?;
-    Ok((listener, address))
-}
-
 /// Returns when the HTTP server should stop.
 async fn stopped(mut stopping: watch::Receiver<bool>) {
     // An error means that the `Node`, which holds the sender, was dropped. The server should stop in that case too.
     let _stopped = stopping.wait_for(|stop| *stop).await;
-}
-
-/// The length of the accept queue. It is large because a full queue drops SYNs, which delays clients by a second. The
-/// kernel caps it at `net.core.somaxconn`.
-const LISTEN_BACKLOG: u32 = 4096;
-
-pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    // Lets a restart bind while old connections are in TIME_WAIT.
-    #[cfg(unix)]
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(LISTEN_BACKLOG)
-}
-
-pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
-    let identity = Identity {
-        cluster_name: settings.cluster.name.clone(),
-        node_id: settings.node.id,
-        shards: settings.cluster.shards,
-    };
-    let journal = &settings.journal;
-    JournalOptions {
-        reserve_free_bytes: journal.reserve_free_bytes,
-        write_buffer_bytes: journal.write_buffer_bytes,
-        index_write_buffer_bytes: journal.index_write_buffer_bytes,
-        block_cache_bytes: journal.block_cache_bytes,
-        log_cache_bytes_per_shard: journal.log_cache_bytes_per_shard,
-        idempotency_retention: Duration::from_secs(journal.idempotency_retention_s),
-        waits_for_clocks: true,
-        max_open_files: journal.max_open_files,
-        is_replicated: members::is_replicated(settings),
-        fatal: restart::fatal_hook(settings.node.data_dir.clone()),
-        ..JournalOptions::new(settings.node.data_dir.clone(), identity)
-    }
-}
-
-async fn open_journal(
-    settings: &Settings,
-    extra: &ExtraSettings,
-    clock: Arc<dyn Clock>,
-) -> Result<Journal, NodeError> {
-    ballast::release_if_needed(&settings.node.data_dir);
-    let options = journal_options(settings);
-    let boundaries = extra.cluster.boundaries.clone();
-    let settings = settings.clone();
-    let open = move || {
-        let journal = Journal::open_with(
-            &options,
-            Some(&boundaries),
-            Storage::RocksDb,
-            Arc::clone(&clock),
-        )?;
-        if !other_clusters::may_start_over(&settings, &journal) {
-            return Ok(journal);
-        }
-        tracing::info!(
-            "discarding this node's empty single-node cluster and starting over with the configured peers"
-        );
-        // Delete the views too. The log that is being discarded may hold a record of event shapes, and the
-        // views' offsets may already be past it.
-        read_side::remove_files(&options.data_dir).map_err(|source| OpenError::Io {
-            path: options.data_dir.clone(),
-            source: Arc::new(source),
-        })?;
-        journal.start_over(&options)?;
-        Journal::open(&options, Storage::RocksDb, clock)
-    };
-    let tasks = Tasks::current();
-    let open = move || tasks.run("journal-open", || Journal::on_blocking_thread(open));
-    let opened = tokio::task::spawn_blocking(open).await;
-    match opened {
-        Ok(result) => Ok(result?),
-        Err(error) => Err(NodeError::Runtime(std::io::Error::other(error))),
-    }
 }
