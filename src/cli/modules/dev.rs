@@ -183,8 +183,8 @@ impl Arguments {
             Some(file) => Seed::open(file, &self.module, node, self.reset)?,
             None => None,
         };
-        data::prepare(self.reset).map_err(|error| output::failed(&error))?;
-        seed.map_or(Ok(()), |seed| seed.import(settings))
+        data::prepare(self.reset && seed.is_none()).map_err(|error| output::failed(&error))?;
+        seed.map_or(Ok(()), |seed| seed.import(settings, self.reset))
     }
 }
 

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 pub(super) const DATA_DIR: &str = ".phalanx/dev";
+/// Where a seed is imported before it replaces the data.
+const REPLACEMENT_DIR: &str = ".phalanx/seeded";
 /// Keeps the data out of the project's repository.
 const IGNORE_FILE: &str = ".phalanx/.gitignore";
 /// What an import leaves in the directory if it is killed.
@@ -28,6 +30,18 @@ pub(super) fn prepare(is_reset: bool) -> Result<(), DataError> {
         fs::write(IGNORE_FILE, "*\n")?;
     }
     Ok(())
+}
+
+/// Returns an unused directory, for data that [`replace`] puts in place.
+pub(super) fn prepare_replacement() -> Result<&'static Path, DataError> {
+    let directory = Path::new(REPLACEMENT_DIR);
+    delete(directory)?;
+    Ok(directory)
+}
+
+pub(super) fn replace() -> Result<(), DataError> {
+    delete(Path::new(DATA_DIR))?;
+    Ok(fs::rename(REPLACEMENT_DIR, DATA_DIR)?)
 }
 
 /// Deletes a node's data directory. Fails if it is in use, is a symbolic link, or is not a data directory.

@@ -8,7 +8,7 @@ use phalanx_actors::layout::Layout;
 use phalanx_base::settings::Settings;
 use phalanx_modules::offline::{OfflineModules, OfflineTypes};
 
-use super::data::DATA_DIR;
+use super::data::{self, DATA_DIR};
 use super::printer::say;
 use crate::cli::backup::{code, import, offline};
 use crate::cli::modules::ModuleFile;
@@ -24,8 +24,7 @@ pub(super) struct Seed {
 }
 
 impl Seed {
-    /// Opens the file and loads the module, which must succeed before `--reset` deletes anything. Returns `None` if
-    /// the directory keeps its data.
+    /// Opens the file and loads the module. Returns `None` if the directory keeps its data.
     pub(super) fn open(
         path: &Path,
         module: &ModuleFile,
@@ -55,11 +54,16 @@ impl Seed {
         }))
     }
 
-    /// Imports the events and the module. A failure leaves the directory empty.
-    pub(super) fn import(self, settings: &Settings) -> Result<(), ExitCode> {
+    /// Imports the events and the module. `is_reset` deletes the former data, but only once the import has succeeded.
+    pub(super) fn import(self, settings: &Settings, is_reset: bool) -> Result<(), ExitCode> {
+        let failed = |error| output::failed(&error);
+        let mut settings = settings.clone();
+        if is_reset {
+            settings.node.data_dir = data::prepare_replacement().map_err(failed)?.into();
+        }
         let imported = offline::run(phalanx_backup::import(
             tokio::fs::File::from_std(self.file),
-            settings,
+            &settings,
             &Layout::new(settings.cluster.shards),
             self.types.get(),
             self.modules.streams(),
@@ -69,6 +73,9 @@ impl Seed {
             let (name, reason) = (self.path.display(), output::printable(&error.to_string()));
             output::failed(&format_args!("nothing was seeded: {name}: {reason}"))
         })?;
+        if is_reset {
+            data::replace().map_err(failed)?;
+        }
         say(import::describe(&imported, Path::new(DATA_DIR)).trim_end());
         Ok(())
     }

@@ -62,7 +62,11 @@ fn a_seed_fills_views_fires_no_effect_and_is_imported_once() {
     refused("rentals.js --seed absent.json").fails(2, "failed to read absent.json");
     project.write("broken.js", RENTALS.replace("required:", "requried:"));
     refused("broken.js --seed events.json").fails(2, "`requried`");
-    assert!(project.path(".phalanx/dev/format").exists());
+    project.write("bad.json", format!("{EVENTS}{{"));
+    refused("rentals.js --seed bad.json").fails(1, "nothing was seeded");
+    let dev = start("--quiet");
+    wait_bikes(&dev, &["a", "c"]);
+    dev.stop();
 
     wait_bikes(&start("--seed events.json --reset"), &["a"]);
 }
