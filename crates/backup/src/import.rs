@@ -54,6 +54,14 @@ pub enum ImportError {
     Directory(#[from] DirectoryError),
 }
 
+impl ImportError {
+    /// Whether an event is of an aggregate type that no given code defines.
+    #[must_use]
+    pub fn is_unknown_type(&self) -> bool {
+        matches!(self, Self::Event { source, .. } if matches!(source, EventError::UnknownType(_)))
+    }
+}
+
 /// What is wrong with an event.
 #[derive(Debug, thiserror::Error)]
 pub enum EventError {

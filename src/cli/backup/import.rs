@@ -78,7 +78,13 @@ impl Arguments {
         line.erase();
         let imported = imported.map_err(|error| {
             let reason = output::printable(&error.to_string());
-            output::failed(&format_args!("nothing was imported: {reason}"))
+            let hint = match &error {
+                offline::Stopped::Failed(it) if it.is_unknown_type() => {
+                    "; if a module defines it, pass that with --module FILE"
+                }
+                _ => "",
+            };
+            output::failed(&format_args!("nothing was imported: {reason}{hint}"))
         })?;
         let data_dir = &settings.node.data_dir;
         Ok(offline::print(&imported, self.json, |imported| {

@@ -133,7 +133,12 @@ fn native_binary(launcher: &Path) -> Option<PathBuf> {
 /// Adds advice where esbuild's own is missing or does not apply to modules.
 fn with_hints(mut messages: String) -> String {
     if messages.contains("built into node") {
-        messages += "\nA Phalanx module cannot do I/O or import Node.js built-in modules.";
+        let kept = messages
+            .lines()
+            .filter(|it| !it.contains("--platform=node"));
+        messages = kept.collect::<Vec<_>>().join("\n");
+        messages += "\nA Phalanx module cannot do I/O or import Node.js built-in modules. For random values, `decide` \
+            has `context.uuid()` and `context.randomHex(bytes)`.";
     }
     if messages.contains(r#"Unexpected "\xf"#) {
         messages += "\nThat file seems to be UTF-16. Save imported files as UTF-8.";

@@ -269,7 +269,7 @@ fn a_bad_line_is_named_by_its_number_and_nothing_is_left() {
         ),
         (
             deposit(json!({"source": "/_members/cluster"})),
-            "this program has no aggregate type",
+            "this program has no aggregate type `_members`; if a module defines it, pass that with --module",
         ),
         (
             deposit(json!({"time": "yesterday"})),

@@ -312,6 +312,7 @@ fn a_first_read_is_told_where_the_row_is_or_what_to_declare() {
     site.deploy("lamps", &module(view));
     let refused = site.send(&read).json();
     assert_eq!(refused["status"], 428);
+    assert!(text(&refused["detail"]).contains("if this aggregate exists"));
     let row = Request::get(text(&refused["row_url"]));
     wait::until("the row is there", SOON, || {
         (site.send(&row).json()["on"] == true).then_some(())

@@ -145,10 +145,10 @@ fn a_rollback_gets_the_same_checks() {
     let clear = "t.commands.Clear = {decide: () => [{type: 'Cleared'}]};";
     site.deploy("tally", &tally("tally", &format!("{NEW_EVENT}{clear}")));
     let schedule = site.run("tally/a", "Clear?delay=1h", json!({}));
-    assert_eq!(
-        reasons(&site.answer(&activate("tally", 2))),
-        ["pending-command"]
-    );
+    let refused = site.answer(&activate("tally", 2));
+    assert_eq!(reasons(&refused), ["pending-command"]);
+    let advice = "no command `Clear`; keep it until none is pending";
+    assert!(refused.text().contains(advice), "{}", refused.text());
     let target = format!("/v1/scheduled/{}", super::text(&schedule["schedule_id"]));
     site.ok(&Request::new("DELETE", &target));
     assert_eq!(site.ok(&activate("tally", 2))["version"], 2);

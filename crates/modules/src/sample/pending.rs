@@ -149,11 +149,14 @@ impl Sampler<'_> {
                 if check(self.active).is_err() {
                     continue;
                 }
-                let detail = format!(
-                    "{}, but this version would refuse it: {}",
-                    pending(),
+                // The failure's own list of commands is for clients, and lacks the internal ones.
+                let is_command = ![CALL_TYPE, TRANSACTION_TYPE].contains(&kind);
+                let why = if is_command && failure.kind == FailureKind::UnknownCommand {
+                    format!("`{kind}` has no command `{name}`; keep it until none is pending")
+                } else {
                     failure.detail
-                );
+                };
+                let detail = format!("{}, but this version would refuse it: {why}", pending());
                 self.survey
                     .refusals
                     .insert(subject.clone(), ReasonCode::PendingCommand.because(detail));

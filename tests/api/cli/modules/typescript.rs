@@ -113,6 +113,10 @@ fn what_cannot_be_bundled_is_refused_with_its_file() {
         project.write("text.js", text);
         project.run(&fixture, "deploy doors.js").fails(1, words);
     }
+    project.write("text.js", "import 'node:crypto';");
+    let refused = project.run(&fixture, "deploy doors.js");
+    assert!(!refused.err.contains("--platform=node"), "{refused:?}");
+    refused.fails(1, "`context.uuid()`");
     project.write("text.js", "\u{feff}export default 'Zoë';\r\n");
     project.run(&fixture, "deploy doors.js").ok();
     assert_eq!(greeting(fixture.node.address), "Zoë");

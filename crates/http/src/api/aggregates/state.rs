@@ -267,7 +267,7 @@ fn with_way_to_read(app: &App, stream: &StreamName, problem: Problem) -> Problem
     };
     let (prefix, id) = (app.public_url.path(), id_in_url(stream.id()));
     let url = format!("{prefix}/v1/views/{view}/{id}");
-    let problem = problem.and(&format!("this aggregate's row is at {url}"));
+    let problem = problem.and(&format!("if this aggregate exists, its row is at {url}"));
     problem.with("row_url", url)
 }
 
