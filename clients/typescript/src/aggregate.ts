@@ -8,7 +8,7 @@ import type { Condition, Version } from "./session.js";
 import { ResumingStream, type Stream, type StreamOptions } from "./stream.js";
 import { checkAtLeast, duration } from "./time.js";
 import type { Transport } from "./transport.js";
-import type { BodyArguments, CommandBody, CommandName, RejectionOf, State } from "./types.js";
+import type { BodyArguments, CommandBody, CommandName, RejectionOf, ReplyEvent, State } from "./types.js";
 import { type Query, segment, timestamp, withQuery } from "./url.js";
 import {
   type Accepted,
@@ -50,7 +50,12 @@ export interface ReadOptions extends CallOptions {
 }
 
 export type SendResult<Api, T extends string> =
-  | (Accepted & CommandReply & { state?: State<Api, T> | null; state_error?: { code: string; detail: string; trace_id?: string } })
+  | (Accepted &
+      Omit<CommandReply, "events"> & {
+        events: ReplyEvent<Api, T>[];
+        state?: State<Api, T> | null;
+        state_error?: { code: string; detail: string; trace_id?: string };
+      })
   | Rejected<RejectionOf<Api, T>>;
 
 export interface Scheduled extends Accepted {

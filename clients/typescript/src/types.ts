@@ -86,6 +86,16 @@ type History<Api, T extends string> = Ok<Api, `${AggregatePath<T>}/events`, "get
  */
 export type EventOf<Api, T extends string> = Typed<Api, Numbers<Api, At<History<Api, T>, [number]>>, CloudEvent>;
 
+type Replies<Api, T extends string> = Ok<Api, CommandPath<T, CommandName<Api, T>>, "post">;
+/**
+ * An event in the reply to a command. Comparing `type` with a name narrows `data`, which is set only with `eventData`,
+ * and only if the caller may see it. `type` stays a `string`, because a newer deployment may add event types.
+ */
+export type ReplyEvent<Api, T extends string> = { type: string; sequence_number: number } & (
+  | Typed<Api, Numbers<Api, At<Replies<Api, T>, ["events", number]>>, { data?: Fields }>
+  | { data?: undefined }
+);
+
 /** A domain rejection: its `code` and `detail`, plus any fields that the domain has added. */
 export interface Rejection {
   code: string;

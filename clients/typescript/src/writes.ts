@@ -35,8 +35,7 @@ export interface CommandReply {
   aggregate_id: string;
   sequence_number: number;
   position: string;
-  /** `data` is set only with `eventData`, and only if the caller may see it. */
-  events: { type: string; sequence_number: number; data?: Record<string, unknown> }[];
+  events: { type: string; sequence_number: number }[];
   /** With `waitMs`: whether the effects have finished. */
   settled?: boolean;
   /** The saga's outcome, once its effects have finished. */

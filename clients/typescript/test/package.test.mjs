@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { reactive, ref } from "vue";
 import { STORED, fakeClient } from "./fake.mjs";
@@ -11,6 +12,10 @@ test("a Node that cannot require an ES module gets the CommonJS build", () => {
     require("react-dom/server").renderToString(require("react").createElement(List))`;
   const output = execFileSync(process.execPath, [...flags, "--print", program], { cwd: new URL("..", import.meta.url) });
   assert.equal(String(output), "loading\n");
+});
+
+test("the README links to no file, because the package has no other page", () => {
+  assert.equal(readFileSync(new URL("../README.md", import.meta.url), "utf8").match(/\]\((?!#|https:)[^)]*\)/g), null);
 });
 
 test("the client and its objects work inside Vue's state", async () => {

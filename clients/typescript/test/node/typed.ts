@@ -1,6 +1,6 @@
 // `run` must compile and pass against the stock node. Each marked line in `mistakes` must be a type error.
 
-import { type Client, NotAppliedError, type QueueStore, type WithBigInt, connect } from "phalanx-client";
+import { type Accepted, type Client, type CommandReply, NotAppliedError, type QueueStore, type SendResult, type WithBigInt, connect } from "phalanx-client";
 import type { paths as Api } from "./api.js";
 
 /** Checks the types at compile time, and the values at run time. */
@@ -14,7 +14,8 @@ export async function run(urls: string): Promise<void> {
   for (const account of [a, b]) await account.send("OpenAccount", { owner: "ada", currency: "EUR" }, { ifMatch: 0 });
 
   const deposit = await a.send("Deposit", { amount_cents: 50 }, { state: true, eventData: true, occurredAt: new Date() });
-  same<unknown>(deposit.ok ? deposit.events[0]?.data?.["amount_cents"] : undefined, 50);
+  const stored = deposit.ok ? deposit.events[0] : undefined;
+  same<number | undefined>(stored?.type === "MoneyDeposited" ? stored.data?.amount_cents : undefined, 50);
   same<number | undefined>(deposit.ok ? deposit.state?.balance_cents : undefined, 50);
   const dry = await a.send("Deposit", { amount_cents: 1 }, { dryRun: true });
   const read = await a.read();
@@ -96,6 +97,13 @@ export async function run(urls: string): Promise<void> {
   const untyped = connect({ urls });
   same((await untyped.aggregate("order", "o").send("Cancel", { reason: "late" })).ok, true);
   same<unknown>((await untyped.view("orders").list({ customer: "ada", cursor: page.next_cursor })).rows[0]?.status, "cancelled");
+}
+
+/** What compiled before the events of a result had types. */
+export function untypedEvents<A, T extends string>(reply: Accepted & CommandReply, result: SendResult<Api, "account">, generic: SendResult<A, T>): unknown[] {
+  const results: [SendResult<Api, "account">, SendResult<A, T>, SendResult<unknown, string>] = [reply, reply, reply];
+  const replies: (CommandReply | false)[] = [result.ok && result, generic.ok && generic];
+  return [results, replies, result.ok && result.events.some((it) => it.type === "OfALaterDeployment")];
 }
 
 export async function mistakes(db: Client<Api>, exact: Client<WithBigInt<Api>>, store: QueueStore): Promise<void> {
