@@ -1,7 +1,7 @@
 // Controls whether the running module function may read the clock and use time zones. Only `api: 2` modules use this.
 
 /**
- * Epoch milliseconds, or `null` where the clock is forbidden. It is 0 while a module loads.
+ * Epoch milliseconds, or `null` where the clock is forbidden. It is 0 while a module loads, unless `setLoadTime` is called.
  * @type {number | null}
  */
 let time = 0;
@@ -12,6 +12,11 @@ let readings = 0;
  * @type {Error | undefined}
  */
 let refusal;
+
+/** @param {number} at The time that the module's top level sees. */
+export function setLoadTime(at) {
+  time = at;
+}
 
 /**
  * Runs a function with the clock set to `at`. `null` forbids the clock, and by default time zones too.

@@ -55,6 +55,19 @@ export function declaredPart(root, value, keepsUnlisted = false, schemas = [root
 }
 
 /**
+ * The first field of an object that is required but missing, or that fails the partial validation of `fits`.
+ * @param {object} root
+ * @param {unknown} value
+ * @returns {string | undefined}
+ */
+export function unfitField(root, value) {
+  if (!isPlain(value)) return undefined;
+  const applied = applicable(root, root, value);
+  const missing = applied.flatMap((it) => it.required ?? []).find((key) => !Object.hasOwn(value, key));
+  return missing ?? Object.keys(value).find((key) => applied.flatMap((it) => children(it, key)).some((it) => !fits(root, it, value[key])));
+}
+
+/**
  * Returns `schema` and those of its subschemas (under `$ref`, `allOf`, `anyOf` etc.) that apply to `value` itself.
  * @type {(root: object, schema: any, value: object) => Record<string, any>[]}
  */

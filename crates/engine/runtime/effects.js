@@ -52,19 +52,22 @@ export function readEffects(returned, event) {
 }
 
 /**
- * Warnings of times that seem to be in seconds, or to be delays. They are no errors, because a client's data may hold any date.
- * @param {ReturnType<typeof readEffects>} effects
- * @param {string} type
+ * Whether a timer or an `eraseAt` seems to be in seconds, or to be a delay. 0 means "at once".
+ * @param {Record<string, any>} action
  * @param {number} now
  */
-export function doubtfulTimes(effects, type, now) {
-  if (now < REAL_CLOCK_FROM) return [];
-  return effects.flatMap(({ action: { timer, eraseAt } }) => {
-    const at = (timer ?? eraseAt)?.at;
-    if (!(at > 0 && at < DOUBTFUL_BELOW)) return [];
-    const subject = timer ? `the timer \`${timer.name}\`` : "`eraseAt`";
-    return [`${subject} of ${type} is set to a time in 1970, so it is due at once; give epoch milliseconds, such as \`context.now + 60_000\``];
-  });
+export function hasDoubtfulTime({ timer, eraseAt }, now) {
+  const at = (timer ?? eraseAt)?.at;
+  return at > 0 && at < DOUBTFUL_BELOW && now >= REAL_CLOCK_FROM;
+}
+
+/**
+ * @param {Record<string, any>} action
+ * @param {string} type
+ */
+export function doubtfulTimeMessage({ timer }, type) {
+  const subject = timer ? `the timer \`${timer.name}\`` : "`eraseAt`";
+  return `${subject} of ${type} is set to a time in 1970, so it is due at once; give epoch milliseconds, such as \`context.now + 60_000\``;
 }
 
 /**

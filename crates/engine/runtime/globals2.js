@@ -1,6 +1,6 @@
 // The globals of `api: 2`: those of `api: 1`, and what libraries need in order to run as in Node.js.
 
-import { now } from "./clock.js";
+import { now, setLoadTime } from "./clock.js";
 import { install as installFirst } from "./globals.js";
 import { DATE_FIELDS, Locale, NumberFormat, TIME_FIELDS, dateTimeFormatOf, unusable } from "./intl.js";
 import { searchParamsOf } from "./search-params.js";
@@ -8,7 +8,7 @@ import { sortArray, sortTypedArray } from "./sort.js";
 
 /**
  * A host that cannot freeze its globals, such as the SDK's test kit, sets `isLoaded` to say that the module has loaded.
- * @typedef {import("./globals.js").Host & import("./intl.js").Zones & {parseQuery: (query: string) => string[][], isLoaded?: boolean}} Host
+ * @typedef {import("./globals.js").Host & import("./intl.js").Zones & {parseQuery: (query: string) => string[][], isLoaded?: boolean, loadTime?: number}} Host
  */
 
 /** @param {Host} host */
@@ -17,6 +17,7 @@ export function install(host) {
   const globals = globalThis;
   const NativeDate = Date;
   installFirst(host);
+  if (host.loadTime !== undefined) setLoadTime(host.loadTime);
   const [DateTimeFormat, URLSearchParams] = [dateTimeFormatOf(host), searchParamsOf(host.parseQuery)];
   define(globals, { Date: dateWithClock(NativeDate), Intl: { DateTimeFormat, Locale, NumberFormat }, URLSearchParams });
   Object.defineProperty(globals.URL.prototype, "searchParams", {

@@ -85,12 +85,13 @@ function write(reply) {
  * @param {() => boolean} nextEvent Resets the CPU limit, and returns whether the call has time for another event.
  * @param {(bytes: number) => string} randomHex
  * @param {boolean} isDevelopment
+ * @param {boolean} isRepeat Whether this instance repeats a call of development. It checks as much, but prints nothing.
  */
-export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopment) {
+export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopment, isRepeat) {
   const { module, manifest: described } = load(definition);
   const manifest = JSON.stringify(described);
   const warn = (/** @type {string} */ message) => /** @type {any} */ (globalThis).console.warn(message);
-  const runner = new Runner(module, randomHex, { replaysWithZones: true, warn: isDevelopment ? warn : undefined });
+  const runner = new Runner(module, randomHex, { replaysWithZones: true, checksStates: isDevelopment || isRepeat, warn: isDevelopment ? warn : undefined });
   const cache = new StateCache(cacheBytes);
   /** @type {(name: string, hook: string) => Record<string, any>} */
   const enterCall = (name, hook) => {
@@ -161,6 +162,7 @@ export function start(definition, cacheBytes, nextEvent, randomHex, isDevelopmen
   let isReading = false;
   return {
     manifest,
+    initialStates: described.aggregates.map((/** @type {{initial: string}} */ it) => it.initial).join(),
     /** @param {string} input */
     call(input) {
       runner.step = 0;

@@ -2,13 +2,14 @@
 // so that a module behaves the same in a test as in a cluster.
 
 import { withAnyClock, withClock } from "./clock.js";
-import { repeatedConversion } from "./conversions.js";
+import { lostField, repeatedConversion } from "./conversions.js";
 import { declaredPart } from "./declared.js";
-import { doubtfulTimes, readEffects } from "./effects.js";
+import { doubtfulTimeMessage, hasDoubtfulTime, readEffects } from "./effects.js";
 import { ContractError, fields, isPlain, kindOf, seal, sealObject, text } from "./json.js";
 import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
 import { conform, isStandard, validate } from "./schema.js";
+import { checkState } from "./states.js";
 import { isValidData, validData } from "./unchanged.js";
 import { uniqueChange } from "./unique.js";
 
@@ -44,6 +45,7 @@ export class Runner {
   #warn;
   /** @type {Set<string>} */
   #warned = new Set();
+  #checksStates;
 
   /**
    * Time zone lookups are forbidden in `evolve`. `replaysWithZones` allows them while stored events are replayed.
@@ -51,11 +53,13 @@ export class Runner {
    * library had cached the zone's offsets during `decide`, and so needed no lookup.
    * @param {Record<string, any>} module
    * @param {(bytes: number) => string} randomHex
-   * @param {{replaysWithZones?: boolean, warn?: ((message: string) => void) | undefined}} options `warn` is told of
-   *   what an older module does that would fail a command under `api: 3`, and of timers that seem to be in seconds.
+   * @param {{replaysWithZones?: boolean, checksStates?: boolean, warn?: ((message: string) => void) | undefined}} options
+   *   `warn` is told of what an older module does that would fail a command under `api: 3`, and of fields that an event
+   *   loses. With `checksStates`, a command of `api: 3` fails if its new state does not fit the `state` schema.
    */
-  constructor(module, randomHex, { replaysWithZones = false, warn } = {}) {
+  constructor(module, randomHex, { replaysWithZones = false, checksStates = false, warn } = {}) {
     this.#warn = warn;
+    this.#checksStates = checksStates && module.api >= 3;
     this.module = module;
     this.random = new Random(randomHex);
     this.replaysWithZones = replaysWithZones;
@@ -122,9 +126,15 @@ export class Runner {
       if (definition.effects === undefined) continue;
       this.#hook = "effects";
       const after = Object.freeze({ ...context, sequence: context.sequence + index + 1 });
-      effects.push(...readEffects(definition.effects(state, event.data, after), index));
+      for (const effect of readEffects(definition.effects(state, event.data, after), index)) {
+        if (hasDoubtfulTime(effect.action, context.now)) this.#refuseOrWarn(doubtfulTimeMessage(effect.action, type));
+        effects.push(effect);
+      }
     }
-    if (this.#warn) for (const message of doubtfulTimes(effects, type, context.now)) this.#warnOnce(message);
+    if (this.#checksStates && aggregate.state !== undefined && events.length > 0) {
+      this.enter(type, "", "state");
+      checkState(aggregate.state, state, `the state after \`${name}\``);
+    }
     const unique = aggregate.unique !== undefined && events.length > 0 && uniqueChange(this, type, earlier, state, context);
     return unique ? { events, effects, state, unique } : { events, effects, state };
   }
@@ -167,12 +177,17 @@ export class Runner {
 
   /** @type {(...passed: Parameters<typeof repeatedConversion>) => void} */
   #checkConversion(schema, subject, given, data) {
-    const isRefused = this.module.api >= 3;
-    if (!(isRefused || this.#warn) || !isStandard(schema)) return;
+    if (!(this.module.api >= 3 || this.#warn) || !isStandard(schema)) return;
     const found = repeatedConversion(schema, `${subject} of ${this.#owner}`, given, data);
-    if (found === undefined) return;
-    if (isRefused) throw new ContractError(found);
-    this.#warnOnce(found);
+    if (found !== undefined) this.#refuseOrWarn(found);
+    const lost = this.#warn && lostField(given, data);
+    if (lost) this.#warnOnce(`the schema of ${subject} of ${this.#owner} drops ${lost}, so it is not stored; declare it, or leave it out in \`decide\``);
+  }
+
+  /** @param {string} message */
+  #refuseOrWarn(message) {
+    if (this.module.api >= 3) throw new ContractError(message);
+    this.#warnOnce(message);
   }
 
   /** @param {string} message */

@@ -56,8 +56,18 @@ export function jsonSchemaOf(schema, side, path) {
     return withoutDialect(standard.jsonSchema[side]({ target: "draft-2020-12" }));
   } catch (error) {
     if (error instanceof ContractError) throw error;
-    throw new ContractError(`${path} has no JSON Schema: ${error instanceof Error ? error.message : error}`);
+    const reason = String(error instanceof Error ? error.message : error);
+    throw new ContractError(`${path} has no JSON Schema: ${reason}${adviceFor(reason, side)}`);
   }
+}
+
+/**
+ * @param {string} reason Why a library has no JSON Schema.
+ * @param {"input" | "output"} side
+ */
+function adviceFor(reason, side) {
+  if (/\bdate\b/i.test(reason)) return "; a Date is not JSON, so use `z.iso.datetime()`, or `z.int()` for epoch milliseconds";
+  return side === "output" && /transform/i.test(reason) ? "; keep the transform on the command's schema, and describe only its result here" : "";
 }
 
 /** @param {Record<string, unknown>} schema */

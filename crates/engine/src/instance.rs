@@ -41,6 +41,7 @@ const RUNTIME: &[(&str, &str)] = runtime_files!(
     "strict.js",
     "load.js",
     "conversions.js",
+    "states.js",
     "unchanged.js",
     "calls.js",
     "cron.js",
@@ -67,6 +68,9 @@ const BATCH_TIME: Duration = Duration::from_millis(10);
 /// Replaying events may use this multiple of the heap limit, because the starting state and the remaining events are
 /// on the heap too.
 const LONG_CALL_HEAPS: usize = 3;
+/// The time at the top level of an `api: 3` module that repeats a call. It differs from the usual 0 in every unit of
+/// the calendar.
+const REPEAT_LOAD_TIME_MS: f64 = 1_000_000_123_456.0;
 
 pub(crate) fn cpu_time(clock: ClockId) -> Duration {
     Duration::try_from(clock_gettime(clock)).unwrap_or_default()
@@ -151,16 +155,20 @@ pub(crate) struct Instance {
     context: Context,
     reporter: Reporter,
     pub(crate) random: Rc<Random>,
+    /// The initial states of all types, as text.
+    pub(crate) initial_states: String,
     /// Whether the instance must be reloaded because it ran out of memory, which cached states may have filled.
     pub(crate) needs_reload: bool,
 }
 
 impl Instance {
+    /// `is_repeat` is for an instance that repeats a call in development.
     pub(crate) fn load(
         name: &str,
         source: &str,
         limits: Limits,
         api: u8,
+        is_repeat: bool,
     ) -> Result<(Self, Loaded), LoadFailure> {
         let began = cpu_time(ClockId::ThreadCPUTime);
         // A failure to create the runtime is not the module's fault, so panic instead of returning `LoadFailure`.
@@ -181,12 +189,22 @@ impl Instance {
         };
         let random = Rc::new(Random::default());
         let mut declared = None;
-        let (exports, manifest) = context.with(|ctx| {
-            let started = start(&ctx, &reporter, &random, source, api, &mut declared)
-                .and_then(|exports| Ok((exports.get("manifest")?, exports)));
+        let (exports, manifest, initial_states) = context.with(|ctx| {
+            let started = start(
+                &ctx,
+                &reporter,
+                &random,
+                source,
+                api,
+                is_repeat,
+                &mut declared,
+            )
+            .and_then(|it| Ok((it.get("manifest")?, it.get("initialStates")?, it)));
             let max_chars = declared.map_or(MAX_MESSAGE_CHARS, |_| MAX_MISTAKES_CHARS);
             match started.catch(&ctx) {
-                Ok((manifest, exports)) => Ok((Persistent::save(&ctx, exports), manifest)),
+                Ok((manifest, states, exports)) => {
+                    Ok((Persistent::save(&ctx, exports), manifest, states))
+                }
                 Err(error) => Err(LoadFailure {
                     detail: reporter.explain(&error, max_chars),
                     api,
@@ -206,6 +224,7 @@ impl Instance {
             context,
             reporter,
             random,
+            initial_states,
             needs_reload: false,
         };
         Ok((instance, loaded))
@@ -261,6 +280,7 @@ fn start<'js>(
     random: &Rc<Random>,
     source: &str,
     api: u8,
+    is_repeat: bool,
     declared: &mut Option<u8>,
 ) -> rquickjs::Result<Object<'js>> {
     let (file, limits) = (&*reporter.file.name, reporter.limits);
@@ -285,6 +305,9 @@ fn start<'js>(
         host.set("zoneName", Function::new(ctx.clone(), zones::name)?)?;
         host.set("parseQuery", Function::new(ctx.clone(), parse_query)?)?;
         globals = evaluate(ctx, GLOBALS_2)?;
+    }
+    if is_repeat && api >= 3 {
+        host.set("loadTime", REPEAT_LOAD_TIME_MS)?;
     }
     let install: Function<'_> = globals.get("install")?;
     install.call::<_, ()>((host,))?;
@@ -313,6 +336,7 @@ fn start<'js>(
         next_event,
         random_hex,
         limits.is_development,
+        is_repeat,
     );
     let exports: Object<'_> = start.call(arguments)?;
     exports.prop("values", values)?;

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 
-/// Reads random bytes from the OS. In development mode each command runs twice, so the values of the
-/// first run are recorded for the second.
+/// Reads random bytes from the OS. In development mode each command is repeated, so the values of the
+/// first run are recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Random {
     recorded: RefCell<VecDeque<String>>,
@@ -21,7 +21,7 @@ impl Random {
 
     /// Makes this generator first repeat the values that the generator `first` produced in its latest module call.
     pub(crate) fn replay(&self, first: &Self) {
-        self.replayed.swap(&first.recorded);
+        self.replayed.replace(first.recorded.borrow().clone());
     }
 
     /// Returns `count` random bytes as lower-case hex.

@@ -181,7 +181,7 @@ impl Server {
         api: Option<u8>,
     ) -> Result<Reply, ScriptFailure> {
         let mut load = |limits: Limits, api| {
-            let load = || Instance::load(name, source, limits, api);
+            let load = || Instance::load(name, source, limits, api, false);
             Watchdog::watch(&mut self.watchdog, limits.cpu_of(true), load)
         };
         let mut attempt = match api {
@@ -236,15 +236,10 @@ impl Server {
             return Ok(Reply::NotLoaded);
         }
         if let (Ok(first), Some(source), true) = (&output, &module.source, is_command) {
-            let repeat = || repeat(&module, source, input);
-            let second = Watchdog::watch(&mut self.watchdog, module.limits.cpu_of(true), repeat);
-            if second.ok().as_ref() != Some(first) {
+            let repeat = || is_repeatable(&module, source, input, first);
+            if !Watchdog::watch(&mut self.watchdog, module.limits.cpu_of(true), repeat) {
                 module.instance.needs_reload = true;
-                output = Err(ScriptFailure::new(format!(
-                    "{}.js: the command has a different result in a freshly loaded module. It must be reading a \
-                     variable that an earlier call has changed; keep such values in the aggregate's state",
-                    module.name
-                )));
+                output = Err(unrepeatable(&module));
             }
         }
         let printed = module.instance.take_printed();
@@ -280,9 +275,34 @@ fn quiet(limits: Limits) -> Limits {
     }
 }
 
-/// Makes a call once more, in a fresh instance that prints nothing and gets the same random values.
-fn repeat(module: &Module, source: &str, input: &str) -> Result<String, ScriptFailure> {
-    let (mut fresh, _) = Instance::load(&module.name, source, quiet(module.limits), module.api)?;
-    fresh.random.replay(&module.instance.random);
-    fresh.call(input, false)
+/// Whether a call gives `first` again in a fresh instance that prints nothing and gets the same random values.
+///
+/// Under `api: 3` that instance loads at another time, and makes the call twice: a counter in the module gives equal
+/// results in two fresh instances.
+fn is_repeatable(module: &Module, source: &str, input: &str, first: &str) -> bool {
+    let limits = quiet(module.limits);
+    let Ok((mut fresh, _)) = Instance::load(&module.name, source, limits, module.api, true) else {
+        return false;
+    };
+    let runs = if module.api >= 3 { 2 } else { 1 };
+    // A call gets its state from the node, so its result does not show a different initial state.
+    (module.api < 3 || fresh.initial_states == module.instance.initial_states)
+        && (0..runs).all(|_| {
+            fresh.random.replay(&module.instance.random);
+            fresh.call(input, false).is_ok_and(|it| it == first)
+        })
+}
+
+fn unrepeatable(module: &Module) -> ScriptFailure {
+    let cause = if module.api >= 3 {
+        "Either it is reading a variable that a call changes; keep such values in the aggregate's state. Or the \
+         module reads the clock while it loads, as in `.default(Date.now())`, which gives 0; use `context.now` in \
+         `decide`"
+    } else {
+        "It must be reading a variable that an earlier call has changed; keep such values in the aggregate's state"
+    };
+    ScriptFailure::new(format!(
+        "{}.js: the command has a different result in a freshly loaded module. {cause}",
+        module.name
+    ))
 }

@@ -127,6 +127,38 @@ fn only_development_exposes_a_module_variable() {
     assert!(second.unwrap_err().contains("reading a variable"));
 }
 
+/// A module whose command stores `value`, and whose event sets the state's `n` to that.
+fn stateful(api: u8, top_level: &str, initial: &str, value: &str) -> Program {
+    let source = format!(
+        "{top_level};\nexport default {{api: {api}, aggregates: {{t: {{\
+         state: {{properties: {{n: {{type: 'integer'}}}}}}, initial: {{n: {initial}}},\
+         commands: {{Do: {{decide: (s, b, context) => [{{type: 'Done', data: {{value: {value}}}}}]}}}},\
+         events: {{Done: {{evolve: (state, data) => ({{n: data.value}})}}}}}}}}}};"
+    );
+    Program::new(1, "m", source.into())
+}
+
+#[test]
+fn development_fails_the_first_wrong_command_of_the_third_api() {
+    for (top_level, initial, value, words) in [
+        ("let n = 0", "0", "++n", "reading a variable"),
+        ("const at = Date.now()", "0", "at", "reads the clock"),
+        ("", "new Date().getFullYear()", "1", "reads the clock"),
+        ("", "0", "80.5", "after `Do` violates its schema at /n"),
+    ] {
+        let run = |api, is_development| {
+            let program = stateful(api, top_level, initial, value);
+            decide(&engines(is_development), &program)
+        };
+        let failure = run(3, true).unwrap_err();
+        assert!(failure.contains(words), "{value}: {failure}");
+        assert!(run(3, false).is_ok() && run(2, true).is_ok(), "{value}");
+    }
+    let value = "parseInt(context.randomHex(4), 16)";
+    let pure = stateful(3, "const unused = Date.now()", "0", value);
+    decide(&engines(true), &pure).unwrap();
+}
+
 #[test]
 fn random_values_differ_between_calls_and_hide_no_module_variable() {
     let program = module("context.uuid() + context.randomHex(3)");

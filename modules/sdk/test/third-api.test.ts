@@ -227,12 +227,12 @@ test("an older module is told that a list of rejections needs api 3", () => {
   refuses({ api: 2, rejections: ["full"] }, /aggregates.t.rejections .*`api: 3`/);
 });
 
-test("a time in seconds, or a delay in place of a time, gets a warning", () => {
+test("a time in seconds, or a delay in place of a time, gets a warning in an older module", () => {
   const now = Date.parse("2030-01-01T00:00:00Z");
   const warnings: string[] = [];
   const run = (effect: object, at = now) => {
     const events = { Set: { schema: {}, evolve: () => ({}), effects: () => [effect] } };
-    const runner = new Runner(load(definition({ events })).module, () => "", { warn: (it) => warnings.push(it) });
+    const runner = new Runner(load(definition({ api: 2, events })).module, () => "", { warn: (it) => warnings.push(it) });
     for (const _ of [1, 2]) runner.decide("t", {}, "Set", {}, { id: "a", sequence: 0, now: at, principal: null, occurredAt: null });
     return warnings.splice(0).join("\n");
   };
@@ -241,4 +241,57 @@ test("a time in seconds, or a delay in place of a time, gets a warning", () => {
   for (const at of [0, now - 86_400_000, now + 1]) assert.equal(run({ timer: "due", at, command: "Set" }), "");
   assert.equal(run({ eraseAt: null }), "");
   assert.equal(run({ timer: "due", at: 60_000, command: "Set" }, 0), "");
+});
+
+test("a time in seconds fails the command, also while the kit's clock is in 1970", () => {
+  const timer = (at: (now: number) => number, now: number, api = 3) => {
+    const effects = (_state: any, _data: any, context: any) => [{ timer: "due", at: at(context.now), command: "Set" }];
+    return kit({ api, events: { Set: { schema: {}, evolve: () => ({}), effects } } }).aggregate("t").when("Set", {}, { now });
+  };
+  const real = Date.parse("2030-01-01T00:00:00Z");
+  for (const now of [0, 5000, real]) {
+    assert.throws(() => timer((it) => Math.floor((it + 60_000) / 1000), now), /the timer `due` of t is set to a time in 1970.*milliseconds/);
+    for (const at of [() => 0, (it: number) => it, (it: number) => it + 60]) assert.equal(timer(at, now).effects.length, 1);
+  }
+  assert.throws(() => timer(() => 60_000, real), /in 1970.*in `effects` of t.Set/);
+  assert.equal(timer(() => 60_000, 0).effects.length, 1);
+  assert.equal(timer((it) => it / 1000 + 60, 0, 2).effects.length, 1);
+});
+
+test("a new state must fit its schema, but a replay and a production node do not check", () => {
+  const state = { n: z.int().max(10).default(0), place: z.object({ x: z.int() }).optional() };
+  const plain = { properties: { n: { type: "integer", default: 0 } }, required: ["n"] };
+  const cases: [object, object, RegExp][] = [
+    [state, { n: 8.5 }, /the state after `Set` violates its schema at \/n: .*\(in `state` of t\)/],
+    [state, { n: 11 }, /violates its schema at \/n: .*10/],
+    [state, { n: 1, other: null }, /has \/other, which its schema does not declare/],
+    [state, { n: 1, place: { x: 1, y: 2 } }, /has \/place\/y,/],
+    [z.object(state), {}, /lacks \/n/],
+    [plain, { n: 8.5 }, /violates its schema at \/n/],
+    [plain, {}, /violates its schema at \/n/],
+    [plain, { n: 1, other: 1 }, /has \/other,/],
+  ];
+  const context = { id: "a", sequence: 0, now: 0, principal: null, occurredAt: null };
+  for (const [schema, body, message] of cases) {
+    assert.throws(() => set({ state: schema }, body), message);
+    kit({ state: schema }).aggregate("t").given({ type: "Set", data: body }).thenState(body);
+    assert.deepEqual(new Runner(load(definition({ state: schema })).module, () => "").decide("t", {}, "Set", body, { ...context }).state, body);
+  }
+  set({ state }, { n: 10, place: { x: 1 } }).thenState({ n: 10, place: { x: 1 } });
+  for (const open of [z.looseObject(state), { ...plain, additionalProperties: true }]) set({ state: open }, { n: 1, other: 1 }).thenState({ n: 1, other: 1 });
+  set({ api: 2, state: z.object(state) }, { n: 11 }).thenState({ n: 11 });
+});
+
+test("a field that an event's schema drops gets a warning", () => {
+  const warnings: string[] = [];
+  const runner = new Runner(load(definition({ data: { name } })).module, () => "", { warn: (it) => warnings.push(it) });
+  for (const body of [{}, { name: "Ada", note: undefined }, { note: "x" }, { note: "y" }]) {
+    runner.decide("t", {}, "Set", body, { id: "a", sequence: 0, now: 0, principal: null, occurredAt: null });
+  }
+  assert.match(warnings.join("\n"), /^the schema of the event `Set` of t drops \/note[^\n]*$/);
+});
+
+test("a schema without a JSON Schema gets advice", () => {
+  refuses({ data: { price: z.number().transform((it) => it * 100) } }, /has no JSON Schema.*keep the transform on the command/);
+  refuses({ body: { at: z.coerce.date() } }, /has no JSON Schema.*z.iso.datetime/);
 });

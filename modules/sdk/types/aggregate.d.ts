@@ -208,7 +208,7 @@ export interface Definition<
   Code extends string = never,
 > {
   description?: string;
-  /** Types and documents the state. States are not validated. Under `api: 3`, its defaults stand in for `initial`. */
+  /** Types and documents the state. Under `api: 3`, its defaults stand in for `initial`, and `phalanx dev` and the test kit validate new states. */
   state?: StateSchema & (StandardSchema<unknown, unknown> | JsonSchema);
   initial?: IfTyped<StateSchema, NoInfer<Frozen<Output<StateSchema>>>, Initial>;
   /**

@@ -124,6 +124,16 @@ type InEffect<Effect, To, Own extends string = never> = Effect extends unknown
       | InCommand<Effect extends { timer: string } ? Effect : Get<Effect, "done" | "rejected">, Own, Get<Get<To, "types">, Own>>
   : never;
 
+/** The names of the timers that `Returned` may set; `string` if they are unknown. */
+type Timers<Returned> = unknown extends Returned
+  ? string
+  : Returned extends readonly (infer Effect)[] ? (unknown extends Effect ? string : Get<Effect, "timer">) : never;
+type TimersOf<Events, Hook = Get<Events[keyof Events], "effects">> = Hook extends (...parameters: any) => infer Returned ? Timers<Returned> : never;
+
+type InCancel<Effect, Events, Name = Exclude<Literal<Get<Effect, "cancel">>, TimersOf<Events>>> = Name extends string
+  ? `no event sets the timer '${Name}'. If an earlier version did, write: '${Name}' as string`
+  : never;
+
 type SchemaOf<Event> = Event extends { schema: infer Schema } ? Schema : unknown;
 
 type InEvent<Event, Events> = Event extends { type: infer Name }
@@ -151,7 +161,8 @@ type InAggregate<Type extends string, Written, T, To, Commands = Part<Written, "
   | Each<{
       [Name in Names<Events>]:
         | At<`${Type}.${Name}.evolve`, Compare<"the state", Result<Get<Events, Name>, "evolve">, Declared<T, "state">>>
-        | At<`${Type}.${Name}.effects`, InEffect<Items<Result<Get<Events, Name>, "effects">>, To, Type>>;
+        | At<`${Type}.${Name}.effects`, InEffect<Items<Result<Get<Events, Name>, "effects">>, To, Type>>
+        | At<`${Type}.${Name}.effects`, InCancel<Items<Result<Get<Events, Name>, "effects">>, Events>>;
     }>
   | At<`${Type}.erase`, InEffect<Items<Result<Written, "erase">>, To, Type>>;
 

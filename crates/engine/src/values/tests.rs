@@ -56,7 +56,7 @@ fn load(api: u8, more: &str) -> (Instance, Loaded) {
         is_development: false,
     };
     let source = MODULE.replace("API", &api.to_string()) + more;
-    let loaded = Instance::load("m", &source, limits, api);
+    let loaded = Instance::load("m", &source, limits, api, false);
     loaded.map_err(ScriptFailure::from).expect("it loads")
 }
 

@@ -1,5 +1,6 @@
 // Decides a command or an erasure for one aggregate, and validates the result as a node would.
 
+import { doubtfulTimeMessage } from "../../runtime/effects.js";
 import { ContractError, sealObject } from "../../runtime/json.js";
 import { checkEffects } from "./effects.js";
 
@@ -7,6 +8,9 @@ import { checkEffects } from "./effects.js";
 /** @typedef {import("./answer.js").Reply} Reply */
 /** @typedef {import("../../types/testing.js").Circumstances} Circumstances */
 /** @typedef {{type: string, id: string, sequence: number, state: unknown}} Stream */
+
+/** 52 weeks. */
+const CLOCK_SHIFT_MS = 52 * 7 * 86_400_000;
 
 /**
  * @param {LoadedModule} module
@@ -28,12 +32,37 @@ export function decide(module, stream, command, body, circumstances) {
   if (!reply.events) return { after: stream, reply };
   for (const event of reply.events) module.conform(aggregate, "events", event.type, event.data);
   checkEffects(module, stream.type, reply.effects);
+  if (module.api >= 3) {
+    const later = { ...context, now: context.now + CLOCK_SHIFT_MS };
+    checkTimeUnit(stream.type, reply.effects, () => module.run((runner) => runner.decide(stream.type, stream.state, command, asSent(body, command), later)));
+  }
   // A node replays these events on other members, and quarantines the aggregate if the states differ.
   const replayed = module.run((runner) => runner.fold(stream.type, stream.state, reply.events, false));
   if (JSON.stringify(replayed) !== JSON.stringify(reply.state)) {
     throw new ContractError(`the events of \`${command}\` replay to a different state: \`evolve\` is not pure`);
   }
   return { after: { ...stream, sequence: stream.sequence + reply.events.length, state: reply.state }, reply };
+}
+
+/**
+ * Throws if a timer is in seconds. A test's clock starts in 1970, where the value does not show that. But under a later
+ * clock, such a timer moves by a thousandth of the difference.
+ * @param {string} type
+ * @param {import("./effects.js").Effects} effects
+ * @param {() => Reply} decideLater
+ */
+function checkTimeUnit(type, effects, decideLater) {
+  const timeOf = (/** @type {(typeof effects)[number] | undefined} */ it) => (it?.action.timer ?? it?.action.eraseAt)?.at ?? NaN;
+  if (!effects.some((it) => timeOf(it) < CLOCK_SHIFT_MS)) return;
+  let later;
+  try {
+    later = decideLater().effects;
+  } catch {
+    // The test has not asked for that time.
+    return;
+  }
+  const found = effects.find((it, at) => timeOf(later?.[at]) - timeOf(it) === CLOCK_SHIFT_MS / 1000);
+  if (found) throw new ContractError(doubtfulTimeMessage(found.action, type));
 }
 
 /**

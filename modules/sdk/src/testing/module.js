@@ -28,7 +28,7 @@ export class LoadedModule {
     this.#manifest = manifest;
     /** @type {number} */
     this.api = definition.api;
-    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"), { warn: (message) => emitWarning(message) });
+    this.#runner = new Runner(definition, (bytes) => randomBytes(bytes).toString("hex"), { checksStates: true, warn: (message) => emitWarning(message) });
     for (const group of /** @type {Group[]} */ (["aggregates", "publications", "calls", "transactions"])) {
       for (const owner of this.all(group)) {
         if (owner.schema) this.#validators.set(owner, validator(owner, definition[group][owner.name], `${group}.${owner.name}`, this.api));

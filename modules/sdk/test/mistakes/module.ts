@@ -91,6 +91,34 @@ defineModule({ api: 3, aggregates: sending({ call: "chrage" }), ...rest });
 // @ts-expect-error the call charge needs a number in 'cents'
 defineModule({ api: 3, aggregates: sending({ call: "charge", body: { cents: "1" } }), ...rest });
 
+// Timers.
+const timed = defineAggregate({
+  commands,
+  events: {
+    Set: { evolve, effects: (_state, _data, { now }) => [{ timer: "deadline", at: now, command: "Confirm" }, { claim: "a", value: "b" }] },
+    Met: { evolve, effects: () => [{ cancel: "deadline" }, { cancel: "former" as string }] },
+  },
+});
+const named = defineAggregate({
+  commands,
+  events: {
+    Set: { schema, evolve, effects: (_state, data, { now }) => [{ timer: data.reason, at: now, command: "Confirm" }] },
+    Met: { evolve, effects: () => [{ cancel: "any" }] },
+  },
+});
+const untyped = defineAggregate({ events: { Set: { evolve, effects: (): any => [] }, Met: { evolve, effects: () => [{ cancel: "any" }] } } });
+defineModule({ api: 3, aggregates: { timed, named, untyped } });
+const missed = defineAggregate({
+  commands,
+  events: {
+    Set: { evolve, effects: (_state, _data, { now }) => [{ timer: "deadline", at: now, command: "Confirm" }] },
+    Met: { evolve, effects: () => [{ cancel: "dealine" }] },
+  },
+});
+// @ts-expect-error missed.Met.effects: no event sets the timer 'dealine'
+defineModule({ api: 3, aggregates: { missed } });
+defineModule({ api: 2, aggregates: { missed } });
+
 // Transactions and inboxes.
 const Noted = defineTransaction({ seat }, {
   participants: () => [{ type: "seat", id }],
