@@ -338,6 +338,10 @@ impl Disk for RocksDisk {
         self.scan_with(scan, bound, visit)
     }
 
+    fn scan_uncached(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError> {
+        self.scan_with(scan, |options| options.fill_cache(false), visit)
+    }
+
     fn last(&self, scan: Scan<'_>) -> Result<Option<Row>, DiskError> {
         let mut iterator = self.iterator(scan, |_| {})?;
         // `scan.to` is an exclusive upper bound, so this finds the greatest key below it.

@@ -316,6 +316,11 @@ pub(crate) trait Disk: Debug + Send + Sync {
         self.scan(scan, visit)
     }
 
+    /// Like `scan`, but adds nothing to the block cache. For a sweep over a whole table.
+    fn scan_uncached(&self, scan: Scan<'_>, visit: Visit<'_>) -> Result<(), DiskError> {
+        self.scan(scan, visit)
+    }
+
     /// The last row of a range.
     fn last(&self, scan: Scan<'_>) -> Result<Option<Row>, DiskError>;
 

@@ -51,7 +51,7 @@ impl Journal {
             within_stream: false,
         };
         let (mut seen, mut long, mut next) = (0, None, None);
-        let scanned = shared.disk.scan(scan, &mut |key, value| {
+        let scanned = shared.disk.scan_uncached(scan, &mut |key, value| {
             seen += 1;
             if seen > SEARCH_ROWS {
                 next = Some(key.to_vec());

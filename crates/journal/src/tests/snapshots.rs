@@ -67,6 +67,17 @@ fn the_indexer_and_the_search_find_only_long_streams() {
 }
 
 #[test]
+fn the_search_leaves_the_index_out_of_the_block_cache() {
+    let bench = Bench::rocks();
+    let journal = bench.open();
+    commit_streams(&journal, (0..500).map(|n| (format!("b-{n}"), 1)));
+    let journal = bench.reopen(journal);
+    let search = || journal.find_long_stream(0, &[], 8).map(|it| it.next);
+    assert_eq!(search().unwrap(), None);
+    assert!(crate::disk::blocking::from_memory(search).is_none());
+}
+
+#[test]
 fn the_list_of_due_streams_is_bounded() {
     let journal = Bench::memory(MemoryDisk::inline()).open();
     journal.due_snapshots().set_interval(1);
