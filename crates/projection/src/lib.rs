@@ -296,10 +296,8 @@ impl Projections {
         };
         let (writer, handle) = Writer::new(store, writing);
         let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
-        let workers = Workers::new(
-            NonZero::new(node.workers).map_or_else(cores, NonZero::get),
-            node.engines,
-        );
+        let worker_count = NonZero::new(node.workers).map_or_else(cores, NonZero::get);
+        let workers = Workers::new(worker_count, node.engines);
         let tasks = Tasks::current();
         let writing_task = tasks.spawn("view-writer", writer.run());
         let upkeep_due = Arc::new(Notify::new());
@@ -313,6 +311,7 @@ impl Projections {
                 options.shards,
                 options.batch_bytes,
                 far_behind_events(node.rebuild_buffer_bytes),
+                worker_count,
             )),
             recorder: node.recorder,
             clock: Arc::clone(&deps.clock),

@@ -8,7 +8,7 @@
 //! purges that the reader requires (its `horizon`).
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use phalanx_actors::format::record::Record;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use phalanx_base::util::cgroup;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::state::build::Build;
@@ -38,6 +39,9 @@ pub(crate) struct Passes {
     max_pages: usize,
     /// A reader at most this many events behind in a shard bypasses the cache.
     min_lag: u64,
+    /// Limits the concurrent fetches of readers that are far behind. Each may start a blocking thread, for which the
+    /// allocator then keeps about 10 MiB.
+    fetches: Semaphore,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +51,8 @@ struct Pass {
     members: Mutex<Vec<Weak<Member>>>,
     /// The position after which the next page begins. It changes only while `pages` is locked.
     end: AtomicU64,
+    /// The number of pages cached so far.
+    fetched: AtomicUsize,
     fetching: tokio::sync::Mutex<()>,
 }
 
@@ -121,33 +127,69 @@ impl Pass {
         }
     }
 
-    /// Whether caching the page after `position` would evict a page that another reader still needs.
-    fn is_full_at(&self, position: u64, max_pages: usize) -> bool {
-        let (pages, members) = (self.pages.lock(), self.members.lock());
+    fn is_needed(&self, page: &Page) -> bool {
+        let members = self.members.lock();
         let mut members = members.iter().filter_map(Weak::upgrade);
-        pages.len() >= max_pages
-            && self.end.load(Ordering::Relaxed) == position
-            && members.any(|it| pages[0].covers(it.position.load(Ordering::Relaxed)))
+        members.any(|it| page.covers(it.position.load(Ordering::Relaxed)))
     }
 
+    /// Whether caching the page after `position` would evict a page that another reader still needs.
+    fn is_full_at(&self, position: u64, max_pages: usize) -> bool {
+        let pages = self.pages.lock();
+        pages.len() >= max_pages
+            && self.end.load(Ordering::Relaxed) == position
+            && self.is_needed(&pages[0])
+    }
+
+    /// Caches the next page. Until the window is full it keeps every page, for rebuilds that start a little later.
+    /// From then on it keeps only those that a member has yet to read.
     fn push(&self, page: Page, max_pages: usize) {
         let mut pages = self.pages.lock();
         self.end.store(page.end.position(), Ordering::Relaxed);
         pages.push_back(Arc::new(page));
-        if pages.len() > max_pages {
-            pages.pop_front();
+        if self.fetched.fetch_add(1, Ordering::Relaxed) >= max_pages {
+            while pages.len() > max_pages || pages.front().is_some_and(|it| !self.is_needed(it)) {
+                pages.pop_front();
+            }
         }
     }
 }
 
 impl Passes {
-    pub(crate) fn new(shards: u32, page_bytes: usize, far_behind_events: u64) -> Self {
+    pub(crate) fn new(
+        shards: u32,
+        page_bytes: usize,
+        far_behind_events: u64,
+        max_fetches: usize,
+    ) -> Self {
         Self {
             by_shard: Mutex::default(),
             max_pages: (cgroup::scaled(WINDOW_BYTES) / (shards as usize * page_bytes).max(1))
                 .max(1),
             min_lag: far_behind_events / u64::from(shards.max(1)),
+            fetches: Semaphore::new(max_fetches),
         }
+    }
+
+    fn is_far_behind(&self, feed: &dyn Feed, cursor: &FeedCursor) -> bool {
+        let end = feed.committed_position(cursor.shard());
+        end.saturating_sub(cursor.position()) > self.min_lag
+    }
+
+    /// [`Feed::fetch_types`], for which readers that are far behind take turns.
+    async fn fetch(
+        &self,
+        feed: &dyn Feed,
+        cursor: &mut FeedCursor,
+        types: &[&'static str],
+        max_bytes: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        let _permit = match self.is_far_behind(feed, cursor) {
+            // The semaphore is never closed.
+            true => self.fetches.acquire().await.ok(),
+            false => None,
+        };
+        feed.fetch_types(cursor, types, max_bytes).await
     }
 
     fn join(&self, shard: ShardId, request: &Request) -> Arc<Member> {
@@ -202,11 +244,7 @@ impl PassReader {
     }
 
     fn shares(&self, feed: &dyn Feed, cursor: &FeedCursor) -> bool {
-        self.build.is_rebuild()
-            && feed
-                .committed_position(cursor.shard())
-                .saturating_sub(cursor.position())
-                > self.passes.min_lag
+        self.build.is_rebuild() && self.passes.is_far_behind(feed, cursor)
     }
 
     /// [`Feed::fetch_types`] through the cache. `feed` must have applied the purges up to `horizon`.
@@ -221,7 +259,7 @@ impl PassReader {
         let (shard, after, max_pages) = (cursor.shard(), cursor.position(), self.passes.max_pages);
         let mut joined = self.joined.remove(&shard);
         if !self.shares(feed, cursor) {
-            return feed.fetch_types(cursor, types, max_bytes).await;
+            return self.passes.fetch(feed, cursor, types, max_bytes).await;
         }
         let request = Request {
             after,
@@ -240,7 +278,7 @@ impl PassReader {
                 Lookup::Outside => continue,
                 Lookup::Page(page) => page.read(&request, cursor),
                 Lookup::AtEnd => {
-                    let records = feed.fetch_types(cursor, types, max_bytes).await?;
+                    let records = self.passes.fetch(feed, cursor, types, max_bytes).await?;
                     if !records.is_empty() {
                         let page = Page {
                             request,

@@ -34,11 +34,17 @@ pub(crate) fn encode(value: &Value, out: &mut String) {
     // Writing to a string cannot fail.
     let _written = match value {
         Value::Null => out.write_str("0n"),
-        Value::Text(text) => write!(out, "{}s{text}", text.len()),
+        Value::Text(text) => return encode_text(text, out),
         Value::Integer(number) => write!(out, "{number}i"),
         Value::Boolean(yes) => write!(out, "{}b", u8::from(*yes)),
         Value::Time(time) => write!(out, "{}t", time.as_microsecond()),
     };
+}
+
+/// [`encode`] for a text that is not held in a `Value`.
+pub(crate) fn encode_text(text: &str, out: &mut String) {
+    // Writing to a string cannot fail.
+    let _written = write!(out, "{}s{text}", text.len());
 }
 
 /// Appends the number of values, followed by the values. A deleted row has no values.
@@ -48,21 +54,33 @@ pub(crate) fn encode_row(row: Option<&[Value]>, out: &mut String) {
     row.iter().for_each(|value| encode(value, out));
 }
 
+/// An encoded value that borrows its text. Values of one type compare as they do once decoded.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Encoded<'a> {
+    tag: u8,
+    /// Empty unless the value is a text.
+    pub(crate) text: &'a str,
+    number: i64,
+}
+
 /// Reads encoded values in order.
 pub(crate) struct Decoder<'a>(pub(crate) &'a str);
 
-impl Decoder<'_> {
-    fn try_value(&mut self) -> Option<Value> {
+impl<'a> Decoder<'a> {
+    pub(crate) fn encoded(&mut self) -> Option<Encoded<'a>> {
         let at = self.0.bytes().position(|it| it.is_ascii_lowercase())?;
         let (number, tag) = (self.0[..at].parse::<i64>().ok()?, self.0.as_bytes()[at]);
-        self.0 = &self.0[at + 1..];
+        let length = usize::try_from(if tag == b's' { number } else { 0 }).ok()?;
+        let text;
+        (text, self.0) = self.0[at + 1..].split_at_checked(length)?;
+        Some(Encoded { tag, text, number })
+    }
+
+    fn try_value(&mut self) -> Option<Value> {
+        let Encoded { tag, text, number } = self.encoded()?;
         match tag {
             b'n' => Some(Value::Null),
-            b's' => {
-                let (text, rest) = self.0.split_at_checked(usize::try_from(number).ok()?)?;
-                self.0 = rest;
-                Some(text.into())
-            }
+            b's' => Some(text.into()),
             b'i' => Some(Value::Integer(number)),
             b'b' => Some(Value::Boolean(number != 0)),
             b't' => moment(number).map(Value::Time),

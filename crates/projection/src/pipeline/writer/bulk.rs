@@ -239,9 +239,13 @@ impl Writer {
             false => self.options.disk_quota.pause_reason(&load.build),
         };
         if failure.is_none() {
-            // Give unused buffer memory to SQLite's page cache, so that each page is written once.
+            // Give unused buffer memory to SQLite's page cache, so that each page is written once. Staging only
+            // appends, and the allocator keeps most of the buffer's memory until all of its rows are staged.
             let used = load.bytes() + budget::used(&self.loads);
-            let free = self.options.buffer_bytes.saturating_sub(used);
+            let free = match load.phase {
+                Phase::Applying => self.options.buffer_bytes.saturating_sub(used),
+                _ => 0,
+            };
             Box::pin(self.store.set_extra_cache(free)).await;
             let flushed = Box::pin(self.try_flush(load)).await;
             Box::pin(self.store.set_extra_cache(0)).await;

@@ -1,7 +1,11 @@
 //! A bulk load's in-memory buffer of changed rows, encoded and in key order. When a projector reads a row, the buffered
 //! version takes precedence over the stored one.
+//!
+//! Rows with neighbouring keys are packed into one string, a *leaf*. An allocation and a tree entry for each row would
+//! take more memory than a small row itself.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use phalanx_actors::projection::{Change, Key, Loaded, Scan, Value};
 
@@ -9,18 +13,17 @@ use super::ledger::{Ledger, MAX_PREFETCHED_ROWS};
 use crate::pipeline::work::Found;
 use crate::state::error::StoreError;
 use crate::store::Store;
-use crate::store::staged::{Decoder, encode, encode_row};
+use crate::store::staged::{Decoder, Encoded, encode, encode_row, encode_text};
 
-/// The row and byte limits of one slice of buffered rows. Updates to other views wait while a slice is written.
+/// A slice of buffered rows ends with the leaf that reaches one of these limits. Updates to other views wait while a
+/// slice is written.
 const SLICE_ROWS: usize = 1024;
 const SLICE_BYTES: usize = 256 << 10;
 
-/// The estimated memory overhead per buffered row: its share of the `BTreeMap`'s nodes, plus the allocator's overhead
-/// for its key and its values.
-const ROW_OVERHEAD_BYTES: usize = 120;
-
-/// A key with its first bytes inline, so that few comparisons follow a pointer.
-type SortKey = ([u64; 2], Key);
+/// A leaf that exceeds this size is split, unless it holds a single row.
+const LEAF_BYTES: usize = 2048;
+/// The estimated memory for a leaf's share of the `BTreeMap`'s nodes, and for the header of its bound.
+const LEAF_OVERHEAD_BYTES: usize = 100;
 
 fn text_of(key: &Key) -> &str {
     match key {
@@ -29,20 +32,71 @@ fn text_of(key: &Key) -> &str {
     }
 }
 
-fn sort_key(key: Key) -> SortKey {
-    let (text, mut head) = (text_of(&key).as_bytes(), [0; 16]);
-    let length = text.len().min(head.len());
-    head[..length].copy_from_slice(&text[..length]);
-    let head = u128::from_be_bytes(head);
-    ([(head >> 64) as u64, head as u64], key)
+/// A leaf's estimated memory use. The allocator rounds sizes up by about an eighth.
+fn weight(bound: &Key, leaf: &str) -> usize {
+    LEAF_OVERHEAD_BYTES + text_of(bound).len() + leaf.len() + leaf.len() / 8
 }
 
-fn weight(key: &Key, row: &str) -> usize {
-    ROW_OVERHEAD_BYTES + text_of(key).len() + row.len()
+fn encoded(key: &Key) -> String {
+    let mut text = String::new();
+    encode(key, &mut text);
+    text
+}
+
+/// A row in a leaf, which stores the encoded key and then the encoded row as a text value.
+struct Entry<'a> {
+    key: &'a str,
+    row: &'a str,
+    /// The entry's place in its leaf.
+    span: Range<usize>,
+    order: Option<Encoded<'a>>,
+}
+
+fn entries(leaf: &str) -> impl Iterator<Item = Entry<'_>> {
+    let mut decoder = Decoder(leaf);
+    std::iter::from_fn(move || {
+        let start = leaf.len() - decoder.0.len();
+        let order = decoder.encoded();
+        let key = &leaf[start..leaf.len() - decoder.0.len()];
+        let row = decoder.encoded()?.text;
+        Some(Entry {
+            key,
+            row,
+            span: start..leaf.len() - decoder.0.len(),
+            order,
+        })
+    })
+}
+
+/// The entry of `leaf` that has the encoded `key`, or else the place at which to insert it.
+fn search<'a>(leaf: &'a str, key: &str) -> Result<Entry<'a>, usize> {
+    let order = Decoder(key).encoded();
+    match entries(leaf).find(|it| it.order >= order) {
+        Some(entry) if entry.key == key => Ok(entry),
+        next => Err(next.map_or(leaf.len(), |it| it.span.start)),
+    }
+}
+
+/// Maps the lowest key that a leaf may hold, its *bound*, to the leaf. The first bound is `Value::Null`.
+type Leaves = BTreeMap<Key, Box<str>>;
+
+/// Inserts `leaf`, as several leaves if it is too large. Returns the weight that this adds.
+fn insert_split(leaves: &mut Leaves, bound: Key, leaf: &str) -> usize {
+    let later = entries(leaf).skip(1).filter(|_| leaf.len() > LEAF_BYTES);
+    let middle = later.min_by_key(|it| it.span.start.abs_diff(leaf.len() / 2));
+    if let Some(middle) = middle
+        && let Ok(key) = Decoder(middle.key).value()
+    {
+        let (low, high) = leaf.split_at(middle.span.start);
+        return insert_split(leaves, bound, low) + insert_split(leaves, key, high);
+    }
+    let bytes = weight(&bound, leaf);
+    leaves.insert(bound, leaf.into());
+    bytes
 }
 
 pub(super) struct RowBuffer {
-    tables: Vec<BTreeMap<SortKey, Box<str>>>,
+    tables: Vec<Leaves>,
     /// The buffer's estimated memory use.
     pub(super) bytes: usize,
     /// Whether the build's tables may have had rows when the bulk load began. If not, they need not be
@@ -61,31 +115,52 @@ impl RowBuffer {
 
     pub(super) fn absorb<'a>(&mut self, changes: impl Iterator<Item = Change<'a>>) {
         let mut row = String::new();
-        for Change {
-            table, key, values, ..
-        } in changes
-        {
+        for change in changes {
             row.clear();
-            encode_row(values, &mut row);
-            self.bytes += weight(key, &row);
-            let old = self.tables[table].insert(sort_key(key.clone()), row.as_str().into());
-            self.bytes -= old.map_or(0, |old| weight(key, &old));
+            encode_row(change.values, &mut row);
+            self.put(change.table, change.key, &row);
         }
+    }
+
+    fn put(&mut self, table: usize, key: &Key, row: &str) {
+        let (leaves, mut entry) = (&mut self.tables[table], encoded(key));
+        let key_bytes = entry.len();
+        encode_text(row, &mut entry);
+        let Some((bound, leaf)) = leaves.range_mut(..=key).next_back() else {
+            self.bytes += insert_split(leaves, Value::Null, &entry);
+            return;
+        };
+        let old = search(leaf, &entry[..key_bytes]).map_or_else(|at| at..at, |it| it.span);
+        let new = [&leaf[..old.start], &entry, &leaf[old.end..]].concat();
+        self.bytes -= weight(bound, leaf);
+        if new.len() <= LEAF_BYTES {
+            self.bytes += weight(bound, &new);
+            *leaf = new.into();
+        } else {
+            let bound = bound.clone();
+            self.bytes += insert_split(leaves, bound, &new);
+        }
+    }
+
+    /// The encoded row with this key, which may be a deletion.
+    fn get(&self, table: usize, key: &Key) -> Option<&str> {
+        let (_, leaf) = self.tables[table].range(..=key).next_back()?;
+        Some(search(leaf, &encoded(key)).ok()?.row)
     }
 
     /// Removes a table's first rows and encodes them as a slice: the table's index, followed by each key and its row.
     pub(super) fn pop_slice(&mut self) -> Option<String> {
         let table = self.tables.iter().position(|rows| !rows.is_empty())?;
-        let (mut slice, mut count) = (String::new(), 0);
-        encode(&Value::Integer(table as i64), &mut slice);
+        let (mut slice, mut count) = (encoded(&Value::Integer(table as i64)), 0);
         while count < SLICE_ROWS
             && slice.len() < SLICE_BYTES
-            && let Some(((_, key), row)) = self.tables[table].pop_first()
+            && let Some((bound, leaf)) = self.tables[table].pop_first()
         {
-            encode(&key, &mut slice);
-            slice.push_str(&row);
-            self.bytes -= weight(&key, &row);
-            count += 1;
+            for Entry { key, row, .. } in entries(&leaf) {
+                slice.extend([key, row]);
+                count += 1;
+            }
+            self.bytes -= weight(&bound, &leaf);
         }
         Some(slice)
     }
@@ -101,20 +176,15 @@ impl RowBuffer {
     ) -> Result<Found, StoreError> {
         let (mut loaded, mut missing) = (Vec::with_capacity(keys.len()), Vec::new());
         for (table, key) in keys {
-            let sorted = sort_key(key);
-            let values = match self.tables[table].get(&sorted) {
+            let values = match self.get(table, &key) {
                 Some(row) => Decoder(row).row()?,
                 None if self.has_stored_rows => {
-                    missing.push((table, sorted.1));
+                    missing.push((table, key));
                     continue;
                 }
                 None => None,
             };
-            loaded.push(Loaded {
-                table,
-                key: sorted.1,
-                values,
-            });
+            loaded.push(Loaded { table, key, values });
         }
         loaded.extend(Box::pin(ledger.read(store, &missing)).await?);
         let (mut scanned, mut count) = (Vec::new(), 0);
@@ -126,9 +196,7 @@ impl RowBuffer {
                 let scans = [scan];
                 let stored = Box::pin(ledger.scan(store, &scans)).await?;
                 let stored = stored.into_iter().flatten();
-                rows.extend(
-                    stored.filter(|it| !self.tables[table].contains_key(&sort_key(it.key.clone()))),
-                );
+                rows.extend(stored.filter(|it| self.get(table, &it.key).is_none()));
             }
             rows.retain(|row| row.values.is_some());
             rows.truncate(limit);
@@ -145,16 +213,24 @@ impl RowBuffer {
     fn owned(&self, scan: &Scan) -> Result<Vec<Loaded>, StoreError> {
         let (table, id) = (scan.table, text_of(&scan.value));
         // `0` follows `/` in ASCII, so `from..to` covers all keys with the prefix `id/`.
-        let [own, from, to] = ["", "/", "0"].map(|end| sort_key(format!("{id}{end}").into()));
-        let (rows, mut found) = (&self.tables[table], Vec::new());
-        for ((_, key), row) in rows
-            .get_key_value(&own)
-            .into_iter()
-            .chain(rows.range(from..to))
-        {
-            let (key, values) = (key.clone(), Decoder(row).row()?);
-            found.push(Loaded { table, key, values });
+        let [own, from, to] = ["", "/", "0"].map(|end| Key::from(format!("{id}{end}")));
+        let mut rows = Vec::from_iter(self.get(table, &own).map(|row| (own, row)));
+        let leaves = &self.tables[table];
+        let first = leaves.range(..&from).next_back();
+        for (_, leaf) in first.into_iter().chain(leaves.range(&from..&to)) {
+            let prefix = text_of(&from);
+            let is_owned = |it: &Entry<'_>| it.order.is_some_and(|it| it.text.starts_with(prefix));
+            for entry in entries(leaf).filter(is_owned) {
+                rows.push((Decoder(entry.key).value()?, entry.row));
+            }
         }
-        Ok(found)
+        let loaded = |(key, row)| {
+            let values = Decoder(row).row()?;
+            Ok(Loaded { table, key, values })
+        };
+        rows.into_iter().map(loaded).collect()
     }
 }
+
+#[cfg(test)]
+mod tests;
