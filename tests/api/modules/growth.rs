@@ -6,7 +6,8 @@ use harness::http::Request;
 use harness::{measured, number_from_env, wait};
 use serde_json::json;
 
-use super::{Modules as _, SOON, activate, command, put, serving, tally, two_shards};
+use super::deployments::finished_check;
+use super::{Modules as _, SOON, activate, command, put, tally, two_shards};
 use crate::cases::Fixture;
 
 /// Deployments needed to warm up caches and allocators.
@@ -31,7 +32,13 @@ fn bytes_in(path: &Path) -> u64 {
 
 #[test]
 fn deployments_leave_memory_level_and_the_first_version_usable() {
-    let (site, count) = (serving(&[]), number_from_env("PHALANX_DEPLOYMENTS", 300));
+    // Huge pages, and pages that the allocator returns late, would make readings vary by 60 MiB.
+    let site = Fixture::with(|setup| {
+        two_shards(setup)
+            .variable("MIMALLOC_ALLOW_THP", "0")
+            .variable("MIMALLOC_PURGE_DELAY", "0")
+    });
+    let count = number_from_env("PHALANX_DEPLOYMENTS", 300);
     let deploy = |number: u64| {
         assert_eq!(site.deploy("tally", &version(number))["version"], number);
         site.add("tally/a", 0);
@@ -39,14 +46,19 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
         // This aggregate gets no more commands, so its actor never loads newer code.
         site.add(&format!("tally/once-{number}"), 0);
         site.get("/v1/types/tally");
+    };
+    // A background check loads the code of up to eight unchecked revisions, whose texts then stay resident until the
+    // next deployment. So measure after a deployment that found no check pending.
+    let memory_after = |first: u64, last: u64| {
+        (first..last).for_each(deploy);
+        finished_check(&site, "tally");
+        deploy(last);
+        finished_check(&site, "tally");
         site.node.anonymous_bytes()
     };
     let log_bytes = || bytes_in(&site.setup.data_dir.join("db"));
-    // The allocator returns memory late, so single readings vary by 30 MiB.
-    let early = (1..=WARM_UP).map(deploy).max().unwrap();
-    let early_log = log_bytes();
-    let later: Vec<u64> = (WARM_UP + 1..=count).map(deploy).collect();
-    let late = later.iter().rev().take(5).min().unwrap();
+    let (early, early_log) = (memory_after(1, WARM_UP), log_bytes());
+    let late = memory_after(WARM_UP + 1, count);
     let (memory, log) = (
         late.saturating_sub(early),
         log_bytes().saturating_sub(early_log),
@@ -60,8 +72,9 @@ fn deployments_leave_memory_level_and_the_first_version_usable() {
         (1..count * 20_000).contains(&log),
         "the log has grown by {log} bytes"
     );
-    let resident = site.node.metric("phalanx_actors_resident").unwrap();
-    assert!(resident < 20.0, "{resident} actors are resident");
+    wait::until("fewer than 20 actors are resident", SOON, || {
+        (site.node.metric("phalanx_actors_resident")? < 20.0).then_some(())
+    });
 
     let source = site.answer(&Request::get("/v1/modules/tally/versions/1"));
     assert_eq!(source.text(), version(1));
