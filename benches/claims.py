@@ -20,6 +20,7 @@ from pathlib import Path
 from queries import Node, running
 
 MANUAL = Path(__file__).parent.parent / "docs/security/teams.md"
+MODULE = Path(__file__).parent.parent / "tests/cluster/claims/teams.js"
 ISSUER = "https://id.example.com"
 CONNECTIONS = 64
 # Each kind of token needs a warm-up after idling while the other was measured.
@@ -129,7 +130,7 @@ def main() -> None:
         tokens = [{name: bearer(directory, name, role) for name in names} for role in ("own", "person")]
         with running(options.binary, "sqlite", directory) as node:
             node.headers["Authorization"] = bearer(directory, "root", "admin")
-            node.ask("/v1/modules/teams", "PUT", example("js"), "text/javascript")
+            node.ask("/v1/modules/teams", "PUT", MODULE.read_text(), "text/javascript")
             for name in names:
                 node.ask(f"/v1/aggregates/team/{name}/commands/Add", "POST", json.dumps({"person": name}))
                 node.ask(f"/v1/aggregates/document/{name}!a/commands/Write", "POST", '{"text":"a"}')

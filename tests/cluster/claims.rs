@@ -33,12 +33,16 @@ fn policy_with_events() -> String {
     example("toml").replace("allow = [", "allow = ['events:document/{claim:teams}!*',")
 }
 
-/// Deploys the manual's module after running `statements`, which can modify it as `m`.
+/// Deploys the module of teams after running `statements`, which can modify it as `m`.
 fn deployment(statements: &str) -> Request {
-    let module = example("js").replace("export default", "const m =");
+    let module = include_str!("claims/teams.js").replace("export default", "const m =");
     let source = format!(
         "{module} m.aggregates.document.justifications = {{operator: 1000}}; {statements}; export default m;"
     );
+    deployment_of(source)
+}
+
+fn deployment_of(source: String) -> Request {
     Request::new("PUT", "/v1/modules/teams")
         .header("Content-Type", "text/javascript")
         .body(source)

@@ -25,12 +25,13 @@ const PAGES: [&str; 7] = [
     include_str!("../../../docs/erasure.md"),
 ];
 /// Guides whose first blocks of TypeScript are whole modules, with the number of those. Other tests run them.
-const OTHER_MODULES: [(&str, usize); 7] = [
+const OTHER_MODULES: [(&str, usize); 8] = [
     ("modules/calls.md", 1),
     ("modules/webhooks.md", 1),
     ("presenting.md", 1),
     ("rules.md", 2),
     ("security/hiding.md", 1),
+    ("security/teams.md", 1),
     ("transactions.md", 1),
     ("unique.md", 1),
 ];

@@ -6,9 +6,31 @@ use harness::{client, wait};
 use serde_json::json;
 
 use super::{
-    DOCUMENTS, assert_refused, change, deployment, example, found, keyed, policy_with_events,
-    single, write, write_policy,
+    DOCUMENTS, assert_refused, change, deployment, deployment_of, example, found, keyed,
+    policy_with_events, single, write, write_policy,
 };
+
+#[test]
+fn the_example_of_the_manual_does_what_it_says() {
+    let Some(module) = harness::sdk::bundled("docs/security/teams.md", example("ts")) else {
+        return;
+    };
+    let (_fixture, [root, ada, bob]) = single(example("toml"));
+    root.ok(&deployment_of(module));
+    ada.ok(&found("red"));
+    ada.ok(&write("red!plan"));
+    assert_eq!(bob.send(&write("red!plan")).status, 403);
+
+    let added = ada.store(&change("red", "Add", "bob"));
+    let documents = bob.ids(&format!("{DOCUMENTS}?{added}"));
+    assert_eq!(documents, json!(["red!plan"]));
+    bob.ok(&write("red!plan"));
+
+    ada.ok(&change("red", "Remove", "bob"));
+    wait::until("the removal takes effect", SOON, || {
+        (bob.send(&write("red!plan")).status == 403).then_some(())
+    });
+}
 
 #[test]
 fn joining_and_leaving_a_team_changes_what_somebody_may_do() {
