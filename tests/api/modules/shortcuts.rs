@@ -153,7 +153,8 @@ fn a_view_folds_many_aggregates_in_one_call_and_parks_only_those_that_fail() {
     let rows = site.get("/v1/views/boxes?limit=1000");
     let rows = rows["rows"].as_array().unwrap();
     assert!(
-        rows.iter().all(|it| it["id"] == it["total"].to_string()),
+        rows.iter()
+            .all(|it| it["id"].as_str() == Some(&it["total"].to_string())),
         "{rows:?}"
     );
     assert_eq!(rows.len(), 297);

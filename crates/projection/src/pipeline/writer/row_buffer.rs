@@ -189,7 +189,8 @@ impl RowBuffer {
         loaded.extend(Box::pin(ledger.read(store, &missing)).await?);
         let (mut scanned, mut count) = (Vec::new(), 0);
         for mut scan in scans {
-            let (mut rows, table, limit) = (self.owned(&scan)?, scan.table, scan.limit);
+            let (table, limit) = (scan.table, scan.limit);
+            let mut rows = self.owned(table, text_of(&scan.value))?;
             if self.has_stored_rows {
                 // Read extra rows, because each buffered row may replace or delete a stored one.
                 scan.limit += rows.len();
@@ -210,8 +211,7 @@ impl RowBuffer {
     }
 
     /// An aggregate's buffered rows, including deletions.
-    fn owned(&self, scan: &Scan) -> Result<Vec<Loaded>, StoreError> {
-        let (table, id) = (scan.table, text_of(&scan.value));
+    fn owned(&self, table: usize, id: &str) -> Result<Vec<Loaded>, StoreError> {
         // `0` follows `/` in ASCII, so `from..to` covers all keys with the prefix `id/`.
         let [own, from, to] = ["", "/", "0"].map(|end| Key::from(format!("{id}{end}")));
         let mut rows = Vec::from_iter(self.get(table, &own).map(|row| (own, row)));

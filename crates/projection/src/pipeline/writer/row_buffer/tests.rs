@@ -68,13 +68,7 @@ fn rows_of_any_size_are_read_and_staged_as_from_a_sorted_map() {
             model.insert(key, row);
         }
         for id in (0..21).map(|it| format!("é{it}")) {
-            let scan = Scan {
-                table: 0,
-                column: Scan::OWNER,
-                value: id.as_str().into(),
-                limit: 1,
-            };
-            let found = buffer.owned(&scan).unwrap().into_iter();
+            let found = buffer.owned(0, &id).unwrap().into_iter();
             let mut owned = model.clone();
             owned.retain(|key, _| text_of(key).split('/').next() == Some(id.as_str()));
             assert!(found.map(|it| (it.key, it.values)).eq(owned), "{id}");
