@@ -9,6 +9,7 @@ mod rebuild;
 
 use std::fmt::{Display, Write as _};
 use std::process::ExitCode;
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -87,8 +88,32 @@ struct Letter {
     #[command(flatten)]
     named: Named,
     #[command(flatten)]
-    selection: Selection<u64>,
+    selection: Selection<LetterId>,
 }
+
+/// Identifies a parked event.
+#[derive(Debug, Clone)]
+enum LetterId {
+    /// Its number on one node, as `dead-letters` lists it.
+    Number(u64),
+    /// Its aggregate as `TYPE/ID`, which is the same on every node.
+    Aggregate(String),
+}
+
+impl FromStr for LetterId {
+    type Err = InvalidLetterId;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.contains('/') {
+            true => Ok(Self::Aggregate(text.to_owned())),
+            false => text.parse().map(Self::Number).map_err(|_| InvalidLetterId),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected an aggregate such as account/a-1, from the first column of `parked`")]
+struct InvalidLetterId;
 
 #[derive(Debug, Args)]
 struct Letters {
@@ -106,6 +131,8 @@ enum Failed {
     Request(RequestError),
     /// The operation did not complete. Holds the response with `--json`, otherwise an explanation.
     Incomplete(String),
+    /// This aggregate has no parked event.
+    NotParked(String),
     /// The response cannot be parsed.
     Malformed(serde_json::Error),
 }
@@ -217,6 +244,8 @@ struct DeadLetter {
 
 #[derive(Debug, Deserialize)]
 struct DeadLetters {
+    #[serde(default)]
+    node: u64,
     dead_letters: Vec<DeadLetter>,
 }
 
@@ -281,6 +310,10 @@ impl Node {
                 ExitCode::FAILURE
             }
             Err(Failed::Incomplete(why)) => output::failed(&why),
+            Err(Failed::NotParked(aggregate)) => output::failed(&format_args!(
+                "the view has no parked event of {}",
+                output::printable(&aggregate)
+            )),
             Err(Failed::Malformed(error)) => output::failed(&format_args!(
                 "failed to parse the response from {}: {error}",
                 self.url
@@ -350,6 +383,25 @@ impl Named {
         self.node.get(&self.path(&rest))
     }
 
+    /// Returns a node, and the number that it has given to the aggregate's parked event.
+    fn find(&self, aggregate: &str) -> Result<(u64, i64), Failed> {
+        let mut after = None;
+        loop {
+            let page: DeadLetters = read(&self.page(after)?)?;
+            let mut letters = page.dead_letters.iter();
+            let wanted = aggregate.split_once('/');
+            if let Some(it) =
+                letters.find(|it| wanted == Some((&it.aggregate_type, &it.aggregate_id)))
+            {
+                return Ok((page.node, it.id));
+            }
+            after = page.dead_letters.last().map(|it| it.id);
+            if after.is_none() {
+                return Err(Failed::NotParked(aggregate.to_owned()));
+            }
+        }
+    }
+
     /// Retries or skips all dead letters, page by page. `--json` prints one response per line.
     fn attempt_all(&self, what: &str) -> Result<String, Failed> {
         let path = self.path(&format!("/dead-letters/{what}?limit={RETRY_PAGE_SIZE}"));
@@ -404,11 +456,21 @@ impl Letters {
 
 impl Letter {
     fn attempt(&self, what: &str) -> Result<String, Failed> {
-        let (named, Some(letter)) = (&self.named, self.selection.id) else {
-            return self.named.attempt_all(what);
+        let named = &self.named;
+        let (letter, answer) = match &self.selection.id {
+            None => return named.attempt_all(what),
+            Some(LetterId::Number(number)) => {
+                let path = named.path(&format!("/dead-letters/{number}/{what}"));
+                (number.to_string(), named.node.post(&path, RETRY_TIMEOUT)?)
+            }
+            Some(LetterId::Aggregate(aggregate)) => {
+                // Name the node, because a load balancer may send this request to another one.
+                let (node, number) = named.find(aggregate)?;
+                let path = named.path(&format!("/dead-letters/{number}/{what}?node={node}"));
+                let answer = client::post(&named.node.url, &path, "", RETRY_TIMEOUT);
+                (aggregate.clone(), answer.map_err(Failed::Request)?)
+            }
         };
-        let path = named.path(&format!("/dead-letters/{letter}/{what}"));
-        let answer = named.node.post(&path, RETRY_TIMEOUT)?;
         let retried: Retried = read(&answer)?;
         warn_if_local(retried.cluster_wide == Some(false));
         if !retried.resolved {

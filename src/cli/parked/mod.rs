@@ -19,7 +19,7 @@ where
     /// The id, from the first column of `parked`
     #[arg(required_unless_present = "all", value_parser = str::parse::<Id>)]
     pub(super) id: Option<Id>,
-    /// Everything that is parked
+    /// Everything that is parked, unless it is being retried
     #[arg(long, conflicts_with = "id")]
     pub(super) all: bool,
 }
@@ -60,6 +60,15 @@ impl Owner {
         }
     }
 
+    /// Replaces the number of a view's parked event with its aggregate, because each node numbers those events itself.
+    fn with_common_id(self, mut item: Value) -> Value {
+        if matches!(self, Self::Projection) {
+            let (kind, id) = (cell(&item["aggregate_type"]), cell(&item["aggregate_id"]));
+            item["id"] = format!("{kind}/{id}").into();
+        }
+        item
+    }
+
     /// Says what the item is, unless its id does, and why it is parked.
     fn reason(self, item: &Value) -> String {
         let field = |name: &str| cell(&item[name]);
@@ -94,7 +103,8 @@ impl Owner {
         let (mut items, mut cursor) = (Vec::new(), None);
         loop {
             let page = read(cursor.as_deref())?;
-            items.extend(page[self.field()].as_array().into_iter().flatten().cloned());
+            let found = page[self.field()].as_array().into_iter().flatten();
+            items.extend(found.map(|it| self.with_common_id(it.clone())));
             cursor = self.next_cursor(&page);
             if cursor.is_none() {
                 break;

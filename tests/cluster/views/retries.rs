@@ -69,6 +69,38 @@ fn a_mended_handler_gets_the_dead_letters_on_every_node() {
 }
 
 #[test]
+fn an_id_from_one_node_skips_the_same_event_through_another() {
+    let directory = temp_dir();
+    let cluster = with_dead_letter(directory.path(), "sqlite");
+    let ask = |node: u64, arguments: &[&str]| {
+        let arguments = [
+            &["projections", arguments[0], "bill_totals"],
+            &arguments[1..],
+        ]
+        .concat();
+        Ran::asking(cluster.address(node), &arguments)
+    };
+    cluster.store_at(1, &charge("b", "ada", UNLUCKY));
+    let has_both = |node| ask(node, &["parked"]).out.lines().count() == 3;
+    wait::until("both are parked", SOON, || {
+        (1..=3).all(has_both).then_some(())
+    });
+    // A rebuild gives node 2 other numbers.
+    ask(2, &["rebuild", "--wait"]).ok();
+
+    let table = ask(1, &["parked"]).ok();
+    let id = table.lines().nth(1).unwrap().split(' ').next().unwrap();
+    ask(2, &["skip", id]).ok();
+    for node in 1..=3 {
+        wait::until("only the other bill is parked", SOON, || {
+            let table = ask(node, &["parked"]).out;
+            (table.contains("bill/b") && !table.contains("bill/a")).then_some(())
+        });
+    }
+    ask(3, &["skip", id]).fails(1, "no parked event of bill/a");
+}
+
+#[test]
 fn a_skip_holds_on_a_node_that_was_down_and_on_a_new_member() {
     for store in stores("a skip with PostgreSQL") {
         let directory = temp_dir();

@@ -54,6 +54,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
         })
         .access(Permission::Operate, NodeRole::Projections)
         .describe(id, Tag::OPERATION, summary)
+        .details("With SQLite, each node numbers its parked events itself. So pass the `node` of the list.")
         .forward_timeout(RETRY_TIMEOUT)
         .parameters([node()])
         .reply_schema(200, "The result.", reference("Retried"))

@@ -184,12 +184,12 @@ pub(super) const STORE_NOT_KEPT: Kind = Kind(
 );
 pub(super) const VIEW_STOPPED: Kind = Kind(
     "view-stopped",
-    "Resume the view, or fix the error that `GET /v1/projections` shows.",
+    "Resume the view, with `--node` for each of these nodes, or fix the error that `GET /v1/projections` shows.",
 );
 pub(super) const VIEW_DEAD_LETTERS: Kind = Kind(
     "view-dead-letters",
-    "`phalanx projections parked NAME` shows why. Correct the handler, then run `phalanx projections retry NAME \
-     --all`, or give the events up with `phalanx projections skip NAME --all`.",
+    "`phalanx projections parked NAME` shows why. Deploy a corrected handler, which retries them by itself. After \
+     another cause, run `phalanx projections retry NAME --all`, or give the events up with `phalanx projections skip NAME --all`.",
 );
 pub(super) const SUBSCRIPTION_DEAD_LETTERS: Kind = Kind(
     "subscription-dead-letters",

@@ -11,13 +11,14 @@ import { badge, card, table, time } from "../lib/widgets.js";
 /**
  * @param {string} title @param {string} owner The path of the projection or subscription. @param {DeadLetter[]} letters @param {number} total
  * @param {(verb: "retry" | "skip") => Promise<string>} attemptAll
+ * @param {number} [node] The node that numbered the letters, if each node does so itself.
  */
-export function parkedCard(title, owner, letters, total, attemptAll) {
+export function parkedCard(title, owner, letters, total, attemptAll, node) {
   const rows = letters.map((letter) => {
     const name = `${letter.aggregate_type}/${letter.aggregate_id}`;
     const attempt = (/** @type {"retry" | "skip"} */ verb) => async () => {
       /** @type {{resolved?: boolean, reason?: string}} */
-      const { resolved, reason } = await post(owner + path`/dead-letters/${letter.id}/${verb}`);
+      const { resolved, reason } = await post(owner + path`/dead-letters/${letter.id}/${verb}` + (node ? `?node=${node}` : ""));
       if (resolved === false) throw new Error(`${name} failed again: ${reason}`);
       if (resolved) return `The parked event of ${name} is resolved.`;
       // A subscription's response has no `resolved`, because it retries the delivery in the background.

@@ -83,9 +83,9 @@ async function operations(name) {
   /** @type {Projection & {node: number}} */
   const projection = await call(target);
   /** @type {{dead_letters: DeadLetter[]}} */
-  const letters = projection.dead_letters ? await call(`${target}/dead-letters`) : { dead_letters: [] };
+  const letters = projection.dead_letters ? await call(`${target}/dead-letters?node=${projection.node}`) : { dead_letters: [] };
   const { state, rebuild, shards, node } = projection;
-  const order = (/** @type {string} */ verb, /** @type {string} */ done) => () => post(`${target}/${verb}`).then(() => `View ${name} ${done}.`);
+  const order = (/** @type {string} */ verb, /** @type {string} */ done) => () => post(`${target}/${verb}?node=${node}`).then(() => `View ${name} ${done}.`);
   const text = "All events are read again. Queries use the current rows until the new ones are complete.";
   const failures = new Set([rebuild?.failure, ...shards.map((shard) => shard.failure)].filter(Boolean));
   return [
@@ -99,7 +99,7 @@ async function operations(name) {
       h("small", {}, `${count(rebuild.events_left, "event")} left`, rebuild.seconds_left !== null && `, about ${duration(rebuild.seconds_left)}`)),
     projection.kept_rows && notice("warn", "A deployment has kept rows that earlier code wrote. They may differ from a replay until the view is rebuilt."),
     [...failures].map((reason) => notice("bad", reason))),
-    parkedCard("Parked events", target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb)),
+    parkedCard("Parked events", target, letters.dead_letters, projection.dead_letters, (verb) => attemptAll(target, node, verb), node),
   ];
 }
 
