@@ -8,7 +8,7 @@ import { validate } from "./schema.js";
  * Describes the conversion, if the schema has changed the data and would change it again.
  * @param {unknown} schema
  * @param {string} subject
- * @param {unknown} given What `decide` has returned.
+ * @param {unknown} given What `decide` has returned, or `undefined` if the schema may have overwritten it.
  * @param {unknown} data What the schema has made of that.
  * @returns {string | undefined}
  */

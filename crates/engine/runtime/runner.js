@@ -10,7 +10,7 @@ import { Random } from "./random.js";
 import { Tables, nullableColumns, storedRow } from "./rows.js";
 import { conform, isStandard, validate } from "./schema.js";
 import { checkState } from "./states.js";
-import { isValidData, validData } from "./unchanged.js";
+import { isChangedInPlace, isValidData, originalBody, validData } from "./unchanged.js";
 import { uniqueChange } from "./unique.js";
 
 /** @typedef {{type: string, data: Record<string, any>, version?: number}} Event */
@@ -110,13 +110,15 @@ export class Runner {
   /** @type {Runner["decide"]} */
   #decide(type, state, name, body, context) {
     const aggregate = this.module.aggregates[type];
+    const original = originalBody(aggregate, aggregate.commands[name], body);
     const checked = this.check(type, "commands", name, body);
     if (checked.invalid) return checked;
-    const valid = validData(aggregate, aggregate.commands[name], body, checked.value);
+    const valid = original && validData(original, checked.value);
+    const isInPlace = original !== undefined && valid === undefined && isChangedInPlace(original, body);
     this.#hook = "decide";
     const outcome = this.random.decide(aggregate.commands[name], state, checked.value, context);
     if (!Array.isArray(outcome)) return { rejection: this.rejection(aggregate, outcome) };
-    const events = outcome.map((event) => this.#newEvent(aggregate, event, true, valid));
+    const events = outcome.map((event) => this.#newEvent(aggregate, event, true, valid, isInPlace));
     const effects = [];
     const earlier = state;
     for (let index = 0; index < events.length; index++) {
@@ -159,9 +161,10 @@ export class Runner {
    * @param {Record<string, any>} aggregate
    * @param {unknown} returned
    * @param {import("./unchanged.js").ValidData} [valid]
+   * @param {boolean} isInPlace Whether the schema may overwrite its input, which then cannot show a conversion.
    * @returns {Event}
    */
-  #newEvent(aggregate, returned, isNew = false, valid = undefined) {
+  #newEvent(aggregate, returned, isNew = false, valid = undefined, isInPlace = false) {
     const event = fields(returned, "an event", EVENT_KEYS);
     const type = text(event.type, "`type` of an event");
     const definition = own(aggregate.events, type);
@@ -171,7 +174,7 @@ export class Runner {
     if (valid !== undefined && isValidData(valid, type, given)) return { type, data: valid.data };
     const subject = `the event \`${type}\``;
     const data = sealObject(conform(definition.schema, given, subject), subject, isNew);
-    if (isNew) this.#checkConversion(definition.schema, subject, given, data);
+    if (isNew) this.#checkConversion(definition.schema, subject, isInPlace ? undefined : given, data);
     return { type, data };
   }
 

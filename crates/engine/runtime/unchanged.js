@@ -28,22 +28,40 @@ function eventsSharing(aggregate, command) {
 }
 
 /**
- * Takes a frozen copy of a checked body, before `decide` can change it.
+ * Takes a frozen copy of a body, before its schema or `decide` can change it in place.
  * @param {Record<string, any>} aggregate
  * @param {Record<string, any>} command
  * @param {unknown} body
- * @param {unknown} checked What the command's schema has made of `body`.
- * @returns {ValidData | undefined}
+ * @returns {ValidData | undefined} It is valid only once `validData` has confirmed it.
  */
-export function validData(aggregate, command, body, checked) {
+export function originalBody(aggregate, command, body) {
   const types = eventsSharing(aggregate, command);
-  if (types.size === 0 || !isEqual(checked, body, false)) return undefined;
+  if (types.size === 0) return undefined;
   try {
-    return { types, data: sealObject(checked, "the body", true) };
+    return { types, data: sealObject(body, "the body", true) };
   } catch {
     // Too deep for an event. That is an error only if `decide` puts it into one.
     return undefined;
   }
+}
+
+/**
+ * @param {ValidData} original
+ * @param {unknown} checked What the command's schema has made of the body. Its keys may be in another order.
+ * @returns {ValidData | undefined}
+ */
+export function validData(original, checked) {
+  if (isEqual(checked, original.data, true)) return original;
+  return isEqual(checked, original.data, false) ? { types: original.types, data: sealObject(checked, "the body", true) } : undefined;
+}
+
+/**
+ * Whether the command's schema has changed the body itself, and not a copy.
+ * @param {ValidData} original
+ * @param {unknown} body
+ */
+export function isChangedInPlace(original, body) {
+  return !isEqual(body, original.data, true);
 }
 
 /**

@@ -54,3 +54,9 @@ test("the order of keys that decide has chosen is kept", () => {
   const send = sharing({ all: z.record(z.string(), z.int()) }, () => ({ all: { b: 2, a: 1 } }));
   assert.deepEqual(Object.keys(send({ all: { a: 1, b: 2 } }).all), ["b", "a"]);
 });
+
+test("a schema that changes the body in place runs twice, like one that copies it", () => {
+  const schema = z.preprocess((body: any) => Object.assign(body, { ml: body.ml * 1000 }), z.object({ ml: z.number() }));
+  assert.deepEqual(sharing(schema, undefined, 2)({ ml: 2 }), { ml: 2_000_000 });
+  assert.throws(() => sharing({ part: schema })({ part: { ml: 2 } }), /converted twice/);
+});
