@@ -1,5 +1,6 @@
 //! Tests of how responses and advice are rendered.
 
+use super::parked::letter_table;
 use super::*;
 
 fn named() -> Named {
