@@ -13,6 +13,9 @@ PHALANX = $(TARGET)/$(PROFILE)/phalanx
 # The quick node has failpoints, unarmed, because the tests would otherwise compile it again.
 BUILD = $(CARGO) build --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--features phalanx/failpoints)
 CONFIG ?= config/node.toml
+COMPARE = $(TARGET)/$(PROFILE)/phalanx-peers compare \
+	--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate --fastify $(TARGET)/fastify \
+	--sdk $(TARGET)/tmp/sdk --json $(TARGET)/compare.json
 COMPARE_ARGS ?=
 BENCH_ARGS ?= http://127.0.0.1:8080
 
@@ -180,13 +183,18 @@ microbench: setup ## The criterion benches of the parts
 # Pekko needs PostgreSQL too, and: apt-get install maven default-jdk-headless
 # Restate takes part after: .ci/restate install
 .PHONY: compare
-compare: ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis and others
-	@.ci/setup peers
+compare: contestants ## Measure one and three nodes beside PostgreSQL, Pekko, etcd, Redis and others
 	@.ci/pekko
+	$(COMPARE) $(COMPARE_ARGS)
+
+.PHONY: figures
+figures: contestants ## Measure the figures of docs/performance.md, in about 20 minutes; needs PostgreSQL
+	benches/figures $(PHALANX) $(COMPARE)
+
+.PHONY: contestants
+contestants:
+	@.ci/setup peers
 	@.ci/fastify
 	@.ci/sdk install || echo "SKIPPED: the TypeScript module: failed to install its packages"
 	$(BUILD)
 	$(CARGO) build --profile $(PROFILE) --package phalanx-peers
-	$(TARGET)/$(PROFILE)/phalanx-peers compare \
-		--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate --fastify $(TARGET)/fastify \
-		--sdk $(TARGET)/tmp/sdk --json $(TARGET)/compare.json $(COMPARE_ARGS)

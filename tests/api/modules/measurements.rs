@@ -1,4 +1,4 @@
-//! Measures views for `docs/performance.md`. `PHALANX_OLDER` names an optional binary to compare.
+//! Measures a module's views. `PHALANX_OLDER` names an optional binary to compare.
 
 use std::time::{Duration, Instant};
 
