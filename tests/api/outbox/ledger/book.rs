@@ -56,6 +56,10 @@ impl Partition {
                     true => Removal::Retention,
                     false => Removal::Silent,
                 });
+            } else if entry.removal.is_some() && !is_readable && *offset >= reading.first {
+                // After a crash, NATS 2.15 restores messages that a limit had dropped, but not the later ones that a
+                // purge took. No client can tell those from a deletion in mid-stream.
+                entry.removal = Some(Removal::Silent);
             }
         }
     }

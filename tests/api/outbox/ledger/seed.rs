@@ -212,6 +212,10 @@ impl Seed {
         if matches!(upheaval, Upheaval::KillNode) {
             self.counted = None;
         }
+        // A crash can move a stream's start back, and the next writes would hide that.
+        if self.plan.kind == Kind::Nats {
+            self.read_back();
+        }
     }
 
     /// Writes and operates the topic. It ends with a write, so that an upheaval finds the source at work.
