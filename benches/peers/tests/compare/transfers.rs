@@ -39,5 +39,5 @@ fn a_contestant_without_transactions_is_refused() {
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("map takes no transfers"), "{said}");
+    assert!(said.contains("map does not support transfers"), "{said}");
 }
