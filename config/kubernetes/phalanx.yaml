@@ -172,7 +172,7 @@ spec:
       containers:
         - name: phalanx
           # Built from config/docker/Dockerfile and pushed to your registry.
-          image: &image registry.example.com/phalanx:0.6.0
+          image: &image registry.example.com/phalanx:0.7.0
           command: [sh, /etc/phalanx/settings/run, serve]
           env: &env
             - name: POD_NAME
