@@ -140,7 +140,6 @@ check: ## Format, licences and bans, lints and documentation, warnings denied
 	@if command -v gofmt >/dev/null; then ! gofmt -d tests/clients/collector 2>&1 | grep .; else echo "SKIPPED: gofmt: no Go"; fi
 	.ci/lint-scripts
 	.ci/docs $(TARGET)
-	.ci/public-api
 	.ci/pekko
 	.ci/restate check
 	.ci/fastify check

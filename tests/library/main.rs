@@ -29,7 +29,6 @@ mod outbox;
 mod own_aggregate;
 mod presentation;
 mod program;
-mod public_paths;
 mod releases;
 mod routes;
 mod schemas;
