@@ -1,7 +1,6 @@
 //! The drill: three nodes under transfers and kills lose all their disks, and are restored.
 
 mod history;
-mod packs;
 mod service;
 mod transfers;
 

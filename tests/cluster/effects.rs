@@ -2,8 +2,6 @@
 
 mod faults;
 mod lost_shard;
-mod sample_upgrade;
-mod upgrade;
 
 use std::time::Duration;
 

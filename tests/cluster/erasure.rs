@@ -5,7 +5,6 @@
 mod claims;
 mod failures;
 mod progress;
-mod upgrade;
 
 use std::path::Path;
 use std::time::Duration;
@@ -54,7 +53,6 @@ fn no_file_of_three_nodes_or_their_backup_holds_a_purged_text() {
     let mut cluster = backed_up(directory.path());
     cluster.start_all();
     // From then on the backup is compressed.
-    (1..=3).for_each(|node| cluster.wait_log(node, "is at format 6"));
     plant_everywhere(&cluster);
     let accounts = open_accounts(cluster.address(1), 4);
     // An orderly stop flushes the rows to SST files.

@@ -11,7 +11,6 @@ mod failures;
 mod hints;
 mod moves;
 mod overload;
-mod partitions;
 mod resident;
 mod sameness;
 mod tour;

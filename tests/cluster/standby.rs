@@ -5,11 +5,11 @@ mod operator;
 use std::fs;
 use std::time::Duration;
 
-use harness::backup::{Ran, balance, point};
+use harness::backup::{Ran, point};
 use harness::http::Request;
 use harness::standby::traffic::Traffic;
-use harness::standby::{Site, assert_refused, follow, promote, seal_request, unseal_request};
-use harness::{build, client, views};
+use harness::standby::{Site, follow, promote, unseal_request};
+use harness::{client, views};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -17,44 +17,6 @@ const ACCOUNTS: usize = 12;
 
 fn deposit_a_cent(key: &str, random: &mut StdRng) -> Request {
     client::deposit(&format!("a-{}", random.random_range(0..ACCOUNTS)), 1).key(key)
-}
-
-/// `PHALANX_RELEASE_0_4` names a build of that release. Without it, a node of this build speaks its protocol.
-#[test]
-fn a_source_with_a_member_of_the_previous_release_refuses_the_seal_and_names_it() {
-    let release = build::named_by("PHALANX_RELEASE_0_4");
-    if release.is_none() && build::lacks_failpoints("the seal's version gate") {
-        return;
-    }
-    let mut source = Site::new(3, 1);
-    let upgraded = source.cluster.setups[2].clone();
-    source.cluster.setups[2] = match release {
-        Some(binary) => upgraded.clone().built_as(&binary),
-        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-9)"),
-    };
-    source.cluster.start_all();
-    source.ok(&client::open("a"));
-    let standby = source.standby(2);
-    // Under a leader of each release.
-    for (leader, total) in [(3, 1), (1, 2)] {
-        source.cluster.transfer(0, leader);
-        assert_refused(
-            &source.send(&seal_request(standby.timeline())),
-            "old-member",
-        );
-        promote(standby.address(), source.address()).fails(1, "node 3");
-        source.cli(&["cluster", "unseal"]).ok();
-        source.ok(&client::deposit("a", 1).key(&format!("under-{leader}")));
-        standby.wait_for("/v1/views/accounts/a", "/balance_cents", total);
-    }
-
-    source.cluster.kill(3);
-    source.cluster.setups[2] = upgraded;
-    source.cluster.start(3);
-    source.cluster.wait_settled();
-    standby.take_over_from(&source);
-    standby.ok(&client::deposit("a", 1).key("switched"));
-    assert_eq!(balance(&mut standby.http(), "a"), 3);
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn presenting_program() {
     });
 }
 
-/// Node 1 speaks the protocol of 0.4.0, node 2 is a build without `present`, and node 3 has it.
+/// Only node 3 is a build with `present`.
 #[test]
 fn no_real_state_passes_a_node_that_has_present() {
     let directory = temp_dir();
@@ -159,8 +159,6 @@ fn no_real_state_passes_a_node_that_has_present() {
             .set("HTTP__REQUEST_TIMEOUT_MS", 3_000)
             .set("PROJECTIONS__ENABLED", false)
     });
-    cluster.setups[0] =
-        (cluster.setups[0].clone()).variable("FAILPOINTS", "cluster::protocol=return(5-9)");
     cluster.setups[2] = program::node(
         cluster.setups[2].clone(),
         "presentation::presenting_program",
@@ -169,12 +167,7 @@ fn no_real_state_passes_a_node_that_has_present() {
     let open = Request::command("account", "ada", "OpenAccount", OPEN).key("k");
     let position = client::store(&mut cluster.anywhere(), &open);
     let read = Request::get(&format!("/v1/aggregates/account/ada?after={position}"));
-    for (asked, leader, words) in [
-        (2, 3, r#""balance":null"#),
-        (1, 3, "cannot read the state"),
-        (3, 2, "without `present`"),
-        (3, 1, "needs version 10"),
-    ] {
+    for (asked, leader, words) in [(2, 3, r#""balance":null"#), (3, 2, "without `present`")] {
         wait::until(words, SOON, || {
             cluster.transfer(0, leader);
             cluster

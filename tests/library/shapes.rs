@@ -209,7 +209,6 @@ fn a_rolling_deployment_of_harmless_edits_disturbs_no_member_and_a_bad_one_stops
         }
     };
     add_courses(&mut http);
-    cluster.wait_log(1, "at format 6");
     wait::until("the shapes are recorded", SOON, || {
         let logs = (1..=3).map(|node| cluster.node(node).log());
         logs.collect::<String>()

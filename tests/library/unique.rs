@@ -3,7 +3,7 @@
 mod cost;
 
 use harness::client::expect_success;
-use harness::cluster::{Cluster, SOON};
+use harness::cluster::SOON;
 use harness::http::{Client as Http, Request};
 use harness::unique::{set, set_together};
 use phalanx::client::SendError;
@@ -206,40 +206,4 @@ fn a_build_that_adds_the_functions_covers_the_existing_states() {
         expect_success(http, &set(id, &fields(id, "")));
     }
     expect_success(http, &wanted);
-}
-
-#[test]
-#[ignore = "not a test: the program that a test of this module starts"]
-fn unique_program() {
-    crate::program::run("unique", program::<true>);
-}
-
-#[test]
-fn a_value_is_refused_with_the_cause_until_the_last_member_is_upgraded() {
-    if harness::build::lacks_failpoints("the format gate of unique values") {
-        return;
-    }
-    let directory = harness::temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| {
-        crate::program::node(setup.set("CLUSTER__SHARDS", 1), "unique::unique_program")
-    });
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-9)");
-    cluster.start_all();
-    let request = set("ada", &fields("a@x", ""));
-    for node in [1, 2] {
-        // Poll, because a command that times out in the router's retries gets a different code.
-        harness::wait::until("the refusal is final", SOON, || {
-            cluster.transfer(0, 1);
-            let answer = cluster.send_once(node, &request);
-            assert!(answer.status >= 503, "{}", answer.text());
-            (answer.code() == "overloaded" && answer.text().contains("format 5")).then_some(())
-        });
-    }
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    cluster.wait_settled();
-    cluster.store_at(1, &request);
 }

@@ -8,10 +8,10 @@ use harness::cluster::Cluster;
 use harness::http::{Client, Request, Response};
 use harness::node::{Node, NodeSetup};
 use harness::sse::Stream;
-use harness::{build, temp_dir};
+use harness::temp_dir;
 use serde_json::{Value, json};
 
-use super::{block, by, ids, open_account, token};
+use super::{block, by, open_account, token};
 use crate::cases::assert_problem;
 
 const ROLES: &str = r#"
@@ -305,26 +305,4 @@ fn a_view_shows_only_the_callers_rows_also_through_a_node_that_forwards() {
         assert_changes(&cluster, node, "bea", "id[in]=acme2:1,acme:2", "acme:2");
         assert_changes(&cluster, node, "hal", "", "fund");
     }
-}
-
-#[test]
-#[ignore = "needs a build of release 0.2.0 in PHALANX_RELEASE_0_2"]
-fn members_of_release_0_2_0_serve_the_filters_that_they_know_and_no_others() {
-    let binary = build::named_by("PHALANX_RELEASE_0_2").expect("the path of release 0.2.0");
-    let directory = temp_dir();
-    let cluster = cluster_with_accounts(directory.path(), |setup| setup.built_as(&binary));
-    let http = &mut cluster.client(3);
-    assert_eq!(ids(&get(http, "acme", VIEW)), ["acme"]);
-    assert_eq!(ids(&get(http, "ann", VIEW)), ["acme:1", "acme:2"]);
-    assert_changes(&cluster, 3, "acme", "", "acme");
-    for (key, status) in [("acme:1", 200), ("beta:1", 404)] {
-        assert_eq!(get(http, "bea", &format!("{VIEW}/{key}")).status, status);
-    }
-    for (principal, rest) in [("bea", ""), ("bea", "/changes"), ("ann", "/changes")] {
-        let refused = http.send_once(&by(principal, Request::get(&format!("{VIEW}{rest}"))));
-        assert_problem(&refused, 503, "not-ready");
-        assert!(refused.text().contains("0.3.0"), "{}", refused.text());
-    }
-    let listed = paged(http, "ann", "/v1/aggregates/account?limit=1");
-    assert_eq!(listed, ["acme:1", "acme:2"]);
 }

@@ -1,6 +1,4 @@
 //! Sweeps the module `sweep/safe.js` for hidden data; see `harness::sweep`.
-//!
-//! With `PHALANX_RELEASE_0_5`, the cluster's leader is a build of that release.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +10,7 @@ use harness::http::{Client, Request};
 use harness::node::{Node, NodeSetup};
 use harness::otlp::Recorder;
 use harness::sweep::{self, HIDDEN, HIDDEN_IN_FAILURE, MARKERS, Sweep, by, succeed};
-use harness::{build, ports, temp_dir, wait};
+use harness::{ports, temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::SOON;
@@ -211,16 +209,11 @@ fn a_node_that_forwards_every_request_shows_no_more() {
     let (directory, provider) = (temp_dir(), Recorder::start());
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| configured(setup, directory.path(), &provider));
-    let release = build::named_by("PHALANX_RELEASE_0_5");
-    if let Some(release) = &release {
-        cluster.setups[0] = cluster.setups[0].clone().built_as(release);
-    }
     for setup in &mut cluster.setups[1..] {
         *setup = setup.clone().set("NODE__ROLES", "command,gateway");
     }
     start_with_leader_1(&mut cluster);
     // The scenes name no member, so the cluster keeps its members and its leader.
     sweep(cluster.address(3), plant(cluster.address(3)));
-    let first = if release.is_some() { 2 } else { 1 };
-    assert_not_recorded((first..=3).map(|it| cluster.node(it)), &provider);
+    assert_not_recorded((1..=3).map(|it| cluster.node(it)), &provider);
 }

@@ -57,8 +57,6 @@ fn a_payment_whose_transfer_id_is_taken_is_recorded_as_failed() {
     let (state, position) = (&order["state"], order["position"].as_str().unwrap());
     assert_eq!(state["payments"], balance(&fixture, "b"));
     assert_eq!(state["failed_payments"], 1);
-    let log = fixture.node.log();
-    assert!(log.contains("at format 3"), "0.2.0 must not open it: {log}");
     assert_eq!(state["last_failure"], "transfer-already-started");
     let view = format!("/v1/views/standing_orders?after={position}&wait=9s");
     assert_eq!(

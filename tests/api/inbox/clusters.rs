@@ -91,7 +91,6 @@ fn without_a_quorum_an_event_is_not_acknowledged_and_its_repeat_applies_it_once(
     let payments = accounts.iter().map(|(id, _)| payment(id, id, 5));
     let batch = structured(&payments.collect());
     // Inboxes need the storage format upgrade, which requires all three nodes.
-    (1..=3).for_each(|node| cluster.wait_log(node, "at format 6"));
     cluster.kill(2);
     cluster.kill(3);
 

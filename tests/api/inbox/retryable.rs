@@ -2,7 +2,7 @@
 
 use harness::cluster::Cluster;
 use harness::http::{Request, Response};
-use harness::{build, client, load, temp_dir, wait};
+use harness::{client, load, temp_dir, wait};
 use serde_json::json;
 
 use super::{SOON, amounts, counted, outcomes, payment, structured};
@@ -52,10 +52,7 @@ fn assert_early_payments_wait(cluster: &Cluster, account: &str) {
 }
 
 #[test]
-fn an_early_payment_is_applied_by_its_repeat_during_and_after_an_upgrade() {
-    if build::lacks_failpoints("retryable rejections beside an older release") {
-        return;
-    }
+fn an_early_payment_is_applied_by_its_repeat() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
     cluster.set_up(|setup| load::patient(setup).set("CLUSTER__SHARDS", 1));
@@ -64,21 +61,11 @@ fn an_early_payment_is_applied_by_its_repeat_during_and_after_an_upgrade() {
             .clone()
             .with_config("[inboxes.payments]\nretryable = [\"account-not-open\"]\n");
     });
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_3") {
-        Some(binary) => upgraded.clone().built_as(&binary),
-        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-8)"),
-    };
     cluster.start_all();
     cluster.transfer(0, 3);
-    assert_early_payments_wait(&cluster, "during");
-
+    assert_early_payments_wait(&cluster, "forwarded");
     cluster.transfer(0, 1);
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    (1..=3).for_each(|node| cluster.wait_log(node, "at format 6"));
-    assert_early_payments_wait(&cluster, "after");
+    assert_early_payments_wait(&cluster, "local");
 
     // Expect 504: a 503 would claim that nothing was applied, but one deposit is.
     cluster.store_at(1, &client::open("open"));

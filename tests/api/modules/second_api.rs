@@ -1,16 +1,14 @@
 //! What `api: 2` changes for replays and views. `cli/modules/libraries.rs` tests its globals.
 
-use harness::cluster::Cluster;
 use harness::http::Request;
 use harness::postgres::Postgres;
 use harness::receiver::Receiver;
-use harness::{build, load, temp_dir, wait};
+use harness::wait;
 use serde_json::json;
 
 use super::bills::{billing, bills, build_of, charge, on_both_stores, rows};
 use super::{
-    Modules as _, SOON, assert_refused, command, fixture, patched, post, put, reasons, subscribe,
-    two_shards,
+    Modules as _, SOON, assert_refused, fixture, patched, post, put, reasons, subscribe, two_shards,
 };
 use crate::cases::{Fixture, assert_problem};
 
@@ -200,38 +198,4 @@ fn a_schema_that_reads_the_clock_takes_a_valid_body_from_every_sender() {
         events.Noted = {schema, replace: (data) => [{type: 'Written', data}]};";
     site.deploy("diary", &patched(diary, retired));
     assert_eq!(site.history("diary/a")[1]["data"]["at"], 5);
-}
-
-#[test]
-fn it_waits_for_the_upgrade_of_every_member_and_so_does_a_cron_timer() {
-    if build::lacks_failpoints("the version gate of api 2 and cron") {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| load::patient(setup).set("CLUSTER__SHARDS", 1));
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-8)");
-    cluster.start_all();
-    cluster.transfer(0, 1);
-    cluster.store_at(1, &put("script", fixture("script")));
-    let timer = json!({"timer": "t", "cron": "0 3 29 2 *", "command": "Ignore"});
-    let gated = [
-        command("script/a", "Run", json!({"effects": [timer]})).key("timer"),
-        put("bills", bills("m.api = 2; delete m.views;")),
-    ];
-    for request in &gated {
-        wait::until("the gate is named", SOON, || {
-            let refused = cluster.send_once(1, request);
-            assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
-            refused.text().contains("format 4").then_some(())
-        });
-    }
-
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    for request in &gated {
-        cluster.store_at(1, request);
-    }
 }

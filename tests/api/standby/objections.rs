@@ -10,7 +10,7 @@ use harness::cluster::SOON;
 use harness::http::Request;
 use harness::inbox::amounts;
 use harness::standby::{Site, promote};
-use harness::{build, client, tools, wait};
+use harness::{client, tools, wait};
 use serde_json::Value;
 
 use super::{balance, fund, shipping_on_request};
@@ -258,29 +258,4 @@ fn the_lag_is_unknown_while_a_shard_has_neither_a_record_nor_a_heartbeat() {
             .metric("phalanx_standby_lag_seconds");
         lag.filter(|it| it.is_infinite())
     });
-}
-
-#[test]
-#[ignore = "needs PHALANX_RELEASE_0_5, a build of that release"]
-fn a_standby_takes_over_from_a_source_of_release_0_5_in_both_ways() {
-    let release = build::named_by("PHALANX_RELEASE_0_5").expect("PHALANX_RELEASE_0_5");
-    for is_planned in [true, false] {
-        let source = Site::new(1, 2).with(|setup| setup.built_as(&release));
-        let mut source = source.serving();
-        fund(&source, "a", 5);
-        let standby = source.standby(4);
-        source.ok(&client::deposit("a", 2));
-        take_over(&standby, &[]).fails(1, "--ignore source-alive");
-        if is_planned {
-            standby.take_over_from(&source);
-        } else {
-            point(&mut source.http(), "last");
-            source.kill();
-            take_over(&standby, &[]).ok();
-            source.restart();
-        }
-        source.wait_for("/v1/views/accounts/a", "/code", "sealed");
-        standby.ok(&client::deposit("a", 1).key("after"));
-        assert_eq!(amounts(&mut standby.http(), "a"), [5, 2, 1]);
-    }
 }

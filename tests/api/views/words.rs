@@ -1,10 +1,10 @@
-//! Searches for words with symbols and ligatures. `PHALANX_RELEASE_0_4` names a binary that fills the view first.
+//! Searches for words with symbols and ligatures.
 
 use harness::cluster::SOON;
 use harness::http::Request;
 use harness::node::{Node, NodeSetup};
 use harness::postgres::Postgres;
-use harness::{build, client, temp_dir, wait};
+use harness::{client, temp_dir, wait};
 use serde_json::json;
 
 fn finds(node: &Node, filter: &str) -> bool {
@@ -15,23 +15,13 @@ fn finds(node: &Node, filter: &str) -> bool {
 fn search_in(store: &str) {
     let directory = temp_dir();
     let setup = NodeSetup::new(directory.path()).set("PROJECTIONS__STORE", store);
-    let mut node = match build::named_by("PHALANX_RELEASE_0_4") {
-        Some(release) => setup.clone().built_as(&release).start(),
-        None => setup.start(),
-    };
+    let node = setup.start();
     let body =
         json!({"owner": "Acme™ Widget, cœur, José O’Brien, Water\u{ad}meter", "currency": "EUR"})
             .to_string();
     let open = Request::command("account", "a", "OpenAccount", body).key("open");
     client::store(&mut node.client(), &open);
-    wait::until("the view has the row", SOON, || {
-        finds(&node, "[search]=widget").then_some(())
-    });
-    node.stop();
-
-    let node = setup.start();
     wait::until("a word is found beside a symbol", SOON, || {
-        assert!(finds(&node, "[match]=jose"));
         finds(&node, "[search]=acme").then_some(())
     });
     for (filter, is_found) in [

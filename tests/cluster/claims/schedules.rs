@@ -2,10 +2,10 @@
 
 use harness::cluster::SOON;
 use harness::http::Request;
-use harness::{temp_dir, wait};
+use harness::wait;
 use serde_json::{Value, json};
 
-use super::removal::{fill, fill_with, three};
+use super::removal::fill;
 use super::{
     User, assert_refused, change, deployment, example, keyed, operate, single, write_policy,
 };
@@ -81,40 +81,6 @@ fn a_schedule_waits_while_its_claim_cannot_be_read() {
     assert_eq!(shown(root, &schedule)["status"], "pending");
     root.ok(&operate("resume"));
     assert_eq!(outcome(root, &schedule), "done");
-}
-
-#[test]
-fn schedules_from_before_and_after_an_upgrade_are_checked() {
-    let directory = temp_dir();
-    let mut cluster = three(directory.path());
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = upgraded
-        .clone()
-        .variable("FAILPOINTS", "cluster::protocol=return(5-9)");
-    cluster.start_all();
-    (1..=3).for_each(|node| cluster.wait_log(node, "is at format 4"));
-    // That format has no `api: 3`.
-    let long_form = "m.api = 2; m.aggregates.team.rejections = {taken: {}};
-        for (const view of Object.values(m.views)) { view.key = 'id'; view.columns.id = 'text'; }";
-    let root = fill_with(&[cluster.address(1)], long_form);
-    root.ok(&effects("pause"));
-    let schedule = || ["ada", "bob"].map(|name| User(name, root.1).ok(&later("Add", name)));
-    let before = schedule();
-    assert!(!cluster.node(3).log().contains("is at format 6"));
-
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    cluster.wait_log(1, "is at format 6");
-    let after = schedule();
-    root.ok(&change("red", "Remove", "bob"));
-    root.ok(&effects("resume"));
-    for schedules in [before, after] {
-        assert_eq!(
-            schedules.map(|it| outcome(root, &it)),
-            ["done", "forbidden"]
-        );
-    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use harness::backup::Ran;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
-use harness::{build, client, temp_dir, wait};
+use harness::{client, temp_dir, wait};
 use serde_json::{Value, json};
 
 const DOCTOR: [&str; 2] = ["doctor", "--ignore=no-auth,no-allowed-hosts,no-backup"];
@@ -25,16 +25,10 @@ fn wait_verdict(cluster: &Cluster, verdict: &str, codes: &[&str]) -> Value {
     last["reasons"].take()
 }
 
-/// With `PHALANX_RELEASE_0_5`, that member is a build of the release.
 #[test]
 fn the_verdict_covers_the_views_of_another_member() {
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    let release = build::named_by("PHALANX_RELEASE_0_5");
-    if let Some(release) = release {
-        cluster.setups[1] = cluster.setups[1].clone().built_as(&release);
-    }
-    cluster.start_all();
+    let cluster = Cluster::started(directory.path());
     wait_verdict(&cluster, "healthy", &[]);
 
     let act = |action: &str| {

@@ -1,4 +1,4 @@
-//! Members that miss a deployment: one that is away, one that joins later, and one of an older release.
+//! Members that miss a deployment: one that is away, and one that joins later.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::node::NodeSetup;
 use harness::sse::Stream;
-use harness::{build, temp_dir, wait};
+use harness::{temp_dir, wait};
 use serde_json::{Value, json};
 
 use super::{
@@ -233,84 +233,4 @@ fn a_node_that_joins_gets_the_modules() {
     assert_totals(&cluster, 4, "tally", &positions, 12);
     let streamed = stream_from_start(cluster.address(4), 3 * IDS.len());
     assert_eq!(amounts(&streamed), expected(&[("tally", &[1, 2, 3])]));
-}
-
-#[test]
-fn deploying_waits_for_the_last_upgrade() {
-    if build::lacks_failpoints("the version gate of modules") {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = three(directory.path());
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
-        Some(binary) => upgraded.clone().built_as(&binary),
-        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
-    };
-    cluster.start_all();
-    let module = tally("tally", 1, "");
-    // Under leaders of each release.
-    for leader in [3, 1] {
-        for shard in 0..SHARDS {
-            cluster.transfer(shard, leader);
-        }
-        for node in [1, 2] {
-            let refused = wait::until("the gate refuses, and no election", SOON, || {
-                let refused = cluster.send_once(node, &put("tally", &module));
-                assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
-                (refused.code() == "not-ready").then_some(refused)
-            });
-            assert!(refused.text().contains("upgrade"), "{}", refused.text());
-            assert_eq!(get(&cluster, node, "/v1/modules")["modules"], json!([]));
-        }
-    }
-    cluster.store_at(3, &harness::client::open("a"));
-
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    cluster.wait_ready(3);
-    assert_eq!(deploy(&cluster, 1, "tally", &module)["version"], 1);
-    assert_decided_by(&cluster, 3, "tally", 1);
-}
-
-/// With `PHALANX_RELEASE_0_5`, the older member is a build of that release.
-#[test]
-fn the_third_api_waits_for_the_last_member_of_0_5() {
-    if build::lacks_failpoints("the version gate of `api: 3`") {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = three(directory.path());
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_5") {
-        Some(binary) => upgraded.clone().built_as(&binary),
-        None => (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-10)"),
-    };
-    cluster.start_all();
-    (1..=2).for_each(|node| cluster.wait_log(node, "is at format 5"));
-    deploy(&cluster, 1, "tally", &tally("tally", 1, ""));
-    let third = tally("tally", 2, "m.api = 3;");
-    // Under leaders of each release.
-    for leader in [3, 1] {
-        for shard in 0..SHARDS {
-            cluster.transfer(shard, leader);
-        }
-        wait::until("the gate refuses, and no election", SOON, || {
-            let refused = cluster.send_once(2, &put("tally", &third));
-            assert!(matches!(refused.status, 503 | 504), "{}", refused.text());
-            let is_clear = ["format 6", "upgrade"]
-                .iter()
-                .all(|it| refused.text().contains(it));
-            (refused.code() == "not-ready" && is_clear).then_some(())
-        });
-        assert_decided_by(&cluster, 3, "tally", 1);
-    }
-
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    cluster.wait_ready(3);
-    assert_eq!(deploy(&cluster, 1, "tally", &third)["version"], 2);
-    assert_decided_by(&cluster, 3, "tally", 2);
 }

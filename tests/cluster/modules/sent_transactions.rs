@@ -5,7 +5,7 @@ use harness::http::{Client, Request};
 use harness::{client, number_from_env, temp_dir, wait};
 use serde_json::{Value, json};
 
-use super::{IDS, deploy, member, source, three};
+use super::{IDS, deploy, member, source};
 
 fn deploy_both(cluster: &Cluster) {
     for name in ["script", "each"] {
@@ -106,41 +106,4 @@ fn each_transaction_is_applied_once_and_replies_once_under_kills() {
             assert_eq!(found, *wanted, "{id}");
         }
     }
-}
-
-#[test]
-fn they_are_refused_until_the_last_member_is_upgraded() {
-    if harness::build::lacks_failpoints("the format gate of sent transactions") {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = three(directory.path());
-    cluster.set_up(|setup| setup.set("CLUSTER__SHARDS", 1));
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = (upgraded.clone()).variable("FAILPOINTS", "cluster::protocol=return(5-9)");
-    cluster.start_all();
-    cluster.transfer(0, 1);
-    deploy_both(&cluster);
-    let requests = [
-        run("s", &[note("p", "effect")]).key("k"),
-        relay("1", &note("p", "inbox")),
-    ];
-    for request in &requests {
-        wait::until("the format gate refuses it", SOON, || {
-            let answer = cluster.send_once(1, request);
-            assert!(answer.status >= 503, "{}", answer.text());
-            answer.text().contains("format 5").then_some(())
-        });
-    }
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    cluster.wait_settled();
-    for request in &requests {
-        cluster.store_at(1, request);
-    }
-    let mut http = cluster.anywhere();
-    wait::until("both are applied", SOON, || {
-        (sorted_notes(&mut http, "p!2") == ["effect", "inbox"]).then_some(())
-    });
 }

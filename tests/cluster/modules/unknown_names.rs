@@ -3,10 +3,10 @@
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
-use harness::{build, temp_dir, wait};
+use harness::{temp_dir, wait};
 use serde_json::json;
 
-use super::{SHARDS, deploy, member, tally, three};
+use super::{deploy, member, tally, three};
 
 const MORE: &str = "const t = m.aggregates.tally;
     t.commands.Touch = {decide: () => []};
@@ -146,27 +146,4 @@ fn a_joining_node_is_not_ready_until_it_has_the_modules() {
         scope.spawn(|| wait_served(&cluster, 4));
         cluster.admit(4);
     });
-}
-
-#[test]
-fn unknown_names_are_final_beside_a_release_without_modules() {
-    if build::lacks_failpoints("unknown names beside an older release") {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = three(directory.path());
-    let setup = cluster.setups[2].clone();
-    cluster.setups[2] = match build::named_by("PHALANX_RELEASE_0_2") {
-        Some(binary) => setup.built_as(&binary),
-        None => setup.variable("FAILPOINTS", "cluster::protocol=return(5-7)"),
-    };
-    cluster.start_all();
-    (0..SHARDS).for_each(|shard| cluster.transfer(shard, 3));
-    wait_for_final_refusal(&cluster, 1);
-
-    // After a restart, node 1 does not know which release the dead member runs.
-    cluster.kill(3);
-    cluster.kill(1);
-    cluster.start(1);
-    wait_for_final_refusal(&cluster, 1);
 }

@@ -1,14 +1,12 @@
 //! Releases that speak different versions of the protocol between nodes, made by a failpoint.
 
-use std::collections::BTreeSet;
-
 use harness::client;
 use harness::cluster::{Cluster, SOON};
 use harness::http::Request;
 use harness::{build, temp_dir, wait};
 
 /// Versions that this release speaks, from and to.
-const OURS: (u32, u32) = (5, 11);
+const OURS: (u32, u32) = (11, 11);
 
 /// Lets a node speak these versions instead.
 fn speaking(cluster: &mut Cluster, node: u64, (least, most): (u32, u32)) {
@@ -29,51 +27,43 @@ fn neighbouring_versions_run_together_in_the_newest_that_both_speak() {
         return;
     }
     let (least, most) = OURS;
-    // Older releases, and the next one.
-    for neighbour in BTreeSet::from([
-        (least - 1, most),
-        (least, least),
-        (least, most - 1),
-        (least, most + 1),
-    ]) {
-        let common = most.min(neighbour.1);
-        let directory = temp_dir();
-        let mut cluster = Cluster::new(directory.path());
-        speaking(&mut cluster, 2, neighbour);
-        speaking(&mut cluster, 3, neighbour);
-        for node in 1..=3 {
-            cluster.start(node);
-        }
-        let accounts = cluster.open_accounts(16);
-        for (id, _) in &accounts {
-            for node in 1..=3 {
-                let deposit = client::deposit(id, 5).key(&format!("at-{node}"));
-                cluster.store_at(node, &deposit);
-            }
-        }
-        for (node, other) in [(1, 2), (1, 3), (2, 1), (3, 1)] {
-            wait_spoken(&cluster, node, other, common);
-        }
-        // Status exchange and leader transfers work across versions.
-        for node in 1..=3 {
-            wait::until("all are seen to serve", SOON, || {
-                let view = cluster.send(node, &Request::get("/v1/cluster")).json();
-                let mut members = view["members"].as_array()?.iter();
-                members.all(|m| m["role"] == "serving").then_some(())
-            });
-        }
-        for (asked, drained) in [(1, 3), (3, 1)] {
-            cluster.drain(asked, drained);
-        }
-        wait::until("the third one has heard of it", SOON, || {
-            let view = cluster.send(2, &Request::get("/v1/cluster")).json();
-            let roles = [0, 1, 2].map(|at| view["members"][at]["role"].clone());
-            (roles == ["draining", "serving", "draining"]).then_some(())
-        });
-        // Nodes 2 and 3 use their own newest version with each other.
-        wait_spoken(&cluster, 2, 3, neighbour.1);
-        wait_spoken(&cluster, 3, 2, neighbour.1);
+    let next_release = (least, most + 1);
+    let directory = temp_dir();
+    let mut cluster = Cluster::new(directory.path());
+    speaking(&mut cluster, 2, next_release);
+    speaking(&mut cluster, 3, next_release);
+    for node in 1..=3 {
+        cluster.start(node);
     }
+    let accounts = cluster.open_accounts(16);
+    for (id, _) in &accounts {
+        for node in 1..=3 {
+            let deposit = client::deposit(id, 5).key(&format!("at-{node}"));
+            cluster.store_at(node, &deposit);
+        }
+    }
+    for (node, other) in [(1, 2), (1, 3), (2, 1), (3, 1)] {
+        wait_spoken(&cluster, node, other, most);
+    }
+    // Status exchange and leader transfers work across versions.
+    for node in 1..=3 {
+        wait::until("all are seen to serve", SOON, || {
+            let view = cluster.send(node, &Request::get("/v1/cluster")).json();
+            let mut members = view["members"].as_array()?.iter();
+            members.all(|m| m["role"] == "serving").then_some(())
+        });
+    }
+    for (asked, drained) in [(1, 3), (3, 1)] {
+        cluster.drain(asked, drained);
+    }
+    wait::until("the third one has heard of it", SOON, || {
+        let view = cluster.send(2, &Request::get("/v1/cluster")).json();
+        let roles = [0, 1, 2].map(|at| view["members"][at]["role"].clone());
+        (roles == ["draining", "serving", "draining"]).then_some(())
+    });
+    // Nodes 2 and 3 use their own newest version with each other.
+    wait_spoken(&cluster, 2, 3, next_release.1);
+    wait_spoken(&cluster, 3, 2, next_release.1);
 }
 
 #[test]
@@ -110,22 +100,23 @@ fn versions_without_an_overlap_refuse_each_other_with_both_ranges() {
 }
 
 #[test]
-fn an_id_that_an_older_member_cannot_read_waits_for_its_upgrade() {
-    if build::lacks_failpoints("an id that an older member cannot read") {
+fn a_member_of_0_5_0_is_refused_with_the_remedy() {
+    if build::lacks_failpoints("a member of 0.5.0") {
         return;
     }
     let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    let upgraded = cluster.setups[2].clone();
-    speaking(&mut cluster, 3, (5, 5));
-    cluster.start_all();
-    wait_spoken(&cluster, 1, 3, 5);
-    let open = client::open("ada+shop@example.com");
-    let refused = cluster.send_once(1, &open);
-    assert_eq!((refused.status, &*refused.code()), (503, "not-ready"));
-    assert!(refused.text().contains("node 3"), "{}", refused.text());
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
+    let mut cluster = Cluster::started(directory.path());
+    cluster.stop(3);
+    speaking(&mut cluster, 3, (5, 10));
     cluster.start(3);
-    assert_eq!(cluster.store_at(1, &open).status, 201);
+    let reason = wait::until("the member is refused", SOON, || {
+        let view = cluster.send(1, &Request::get("/v1/cluster")).json();
+        let member = &view["members"][2];
+        (member["state"] == "refused").then(|| member["reason"].to_string())
+    });
+    for words in ["stop all", "0.6.0"] {
+        assert!(reason.contains(words), "{reason}");
+        cluster.wait_log(1, words);
+    }
+    cluster.store_at(1, &client::open("a"));
 }

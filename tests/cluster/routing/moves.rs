@@ -1,15 +1,14 @@
 //! Leaders that are moved on purpose, under load.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use harness::cluster::{Cluster, SOON};
 use harness::http::{Client, Request, Response};
-use harness::load::{Load, assert_unharmed, assert_went_on, audit, patient, summary};
-use harness::node::NodeSetup;
-use harness::{build, measured, temp_dir, wait};
+use harness::load::{Load, assert_unharmed, assert_went_on, audit, summary};
+use harness::{measured, temp_dir, wait};
 use serde_json::json;
 
-use crate::routing::{leaders, patient_cluster, ready, ready_cluster};
+use crate::routing::{leaders, patient_cluster, ready_cluster};
 
 const CLIENTS: i64 = 6;
 const ACCOUNTS: usize = 12;
@@ -140,7 +139,7 @@ fn a_drained_node_leads_nothing_and_still_answers() {
     assert_went_on(&deposits, began, drained);
     audit(Client::new(cluster.address(2)), &deposits);
     // A restart ends the drain.
-    stop(&mut cluster, 2);
+    cluster.stop(2);
     cluster.start(2);
     cluster.wait_ready(2);
     let back = wait::until("the node may lead again", SOON, || {
@@ -150,21 +149,16 @@ fn a_drained_node_leads_nothing_and_still_answers() {
     assert_eq!(back.json()["to"], 2);
 }
 
-fn stop(cluster: &mut Cluster, node: u64) {
-    let at = usize::try_from(node - 1).expect("fits");
-    let mut stopped = cluster.nodes[at].take().expect("the node runs");
-    stopped.stop();
-}
-
-/// Restarts the nodes one by one with these setups, under load.
-fn restart_all(what: &str, mut cluster: Cluster, setups: Vec<NodeSetup>) {
+#[test]
+fn a_rolling_restart_shows_no_client_an_error() {
+    let directory = temp_dir();
+    let mut cluster = patient_cluster(directory.path());
     let accounts = accounts(&cluster);
     let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
     let began = Instant::now();
-    cluster.setups = setups;
     for node in 1..=3 {
         load.progress(30);
-        stop(&mut cluster, node);
+        cluster.stop(node);
         load.progress(30);
         cluster.start(node);
         cluster.wait_ready(node);
@@ -172,76 +166,8 @@ fn restart_all(what: &str, mut cluster: Cluster, setups: Vec<NodeSetup>) {
     load.goes_on();
     let restarted = Instant::now();
     let deposits = load.stop_after(300);
-    measured(what, summary(&deposits));
+    measured("rolling restart", summary(&deposits));
     assert_unharmed(&deposits, 300);
     assert_went_on(&deposits, began, restarted);
-    audit(cluster.anywhere(), &deposits);
-}
-
-#[test]
-fn a_rolling_restart_shows_no_client_an_error() {
-    let directory = temp_dir();
-    let cluster = patient_cluster(directory.path());
-    let setups = cluster.setups.clone();
-    restart_all("rolling restart", cluster, setups);
-}
-
-/// Upgrades nodes from the previous protocol version to a binary that speaks both versions.
-#[test]
-fn a_rolling_restart_from_the_protocol_before_shows_no_client_an_error() {
-    let what = "rolling restart from the protocol before";
-    if build::lacks_failpoints(what) {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(patient);
-    let todays = cluster.setups.clone();
-    cluster.set_up(|setup| setup.variable("FAILPOINTS", "cluster::protocol=return(5-5)"));
-    restart_all(what, ready(cluster), todays);
-}
-
-/// Needs an older release's binary in `PHALANX_OLDER`.
-#[test]
-#[ignore = "needs an older build, which `make upgrade FROM=<commit>` makes"]
-fn a_rolling_upgrade_from_an_older_build_shows_no_client_an_error() {
-    let older = build::named_by("PHALANX_OLDER").expect("PHALANX_OLDER names an older build");
-    let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    let todays = cluster.setups.clone();
-    cluster.set_up(|setup| setup.built_as(&older));
-    cluster.start_all();
-    let accounts = accounts(&cluster);
-    let load = Load::start(CLIENTS, &cluster.addresses(), &accounts);
-    let began = Instant::now();
-    let mut stored = Vec::new();
-    for (node, today) in (1..=3).zip(todays) {
-        // Whichever release stores a command and whichever gets its retry, it is a replay.
-        for number in 0..12 {
-            let body = r#"{ "owner": "ada", "currency": "EUR" }"#;
-            let id = format!("retried-{node}-{number}");
-            let open = Request::command("account", &id, "OpenAccount", body).key("\"open\"");
-            stored.push((cluster.store_at(number % 3 + 1, &open).body, open));
-        }
-        wait::let_pass(Duration::from_secs(2));
-        stop(&mut cluster, node);
-        let at = usize::try_from(node - 1).expect("fits");
-        let replay_all = |cluster: &Cluster, at| {
-            for (reply, open) in &stored {
-                assert_eq!(&cluster.store_at(at, open).body, reply, "{open:?}");
-            }
-        };
-        replay_all(&cluster, node % 3 + 1);
-        cluster.setups[at] = today;
-        cluster.start(node);
-        cluster.wait_ready(node);
-        replay_all(&cluster, node);
-    }
-    wait::let_pass(Duration::from_secs(2));
-    let replaced = Instant::now();
-    let deposits = load.stop_after(300);
-    measured("rolling upgrade", summary(&deposits));
-    assert_unharmed(&deposits, 300);
-    assert_went_on(&deposits, began, replaced);
     audit(cluster.anywhere(), &deposits);
 }

@@ -65,14 +65,10 @@ fn fill(cluster: &Cluster, nodes: &[u64]) {
     }
 }
 
-/// If `PHALANX_OLDER` is set, the first three nodes run that binary.
 #[test]
 fn a_new_member_answers_with_the_rows_of_others_until_it_has_its_own() {
     let directory = temp_dir();
     let mut cluster = Cluster::new(directory.path());
-    if let Some(older) = build::named_by("PHALANX_OLDER") {
-        cluster.set_up(|setup| setup.built_as(&older));
-    }
     cluster.start_all();
     // Node 4 asks this one first.
     operate(&cluster, 2, "pause");

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use harness::backup::Ran;
 use harness::cluster::{Cluster, SOON};
-use harness::{build, load, temp_dir, wait};
+use harness::{load, temp_dir, wait};
 use serde_json::json;
 
-use super::bills::{UNLUCKY, charge, deploy, join, postgres, put, rows};
+use super::bills::{UNLUCKY, charge, deploy, join, postgres, rows};
 
 /// Three nodes, on each of which the bill `a` has the total 5 and a dead letter.
 fn with_dead_letter(directory: &Path, store: &str) -> Cluster {
@@ -115,41 +115,4 @@ fn a_skip_holds_on_a_node_that_was_down_and_on_a_new_member() {
         });
         assert_totals(&cluster, 12);
     }
-}
-
-#[test]
-fn beside_a_member_of_an_older_release_a_skip_says_that_it_is_local_and_scopes_are_refused() {
-    if build::lacks_failpoints("the version gate of skips and scopes") {
-        return;
-    }
-    let directory = temp_dir();
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(load::patient);
-    let upgraded = cluster.setups[2].clone();
-    cluster.setups[2] = upgraded
-        .clone()
-        .variable("FAILPOINTS", "cluster::protocol=return(5-8)");
-    cluster.start_all();
-    deploy(&cluster, "bills", "");
-    for amount in [5, UNLUCKY, 7] {
-        cluster.store_at(1, &charge("a", "ada", amount));
-    }
-    assert_totals(&cluster, 5);
-    let skip = ["projections", "skip", "bill_totals", "--all"];
-    Ran::asking(cluster.address(1), &skip).fails(0, "only to the copy of the view");
-    let totals = [1, 2].map(|node| rows(&cluster, node, "bill_totals")[0]["total"].clone());
-    assert_eq!(totals, [12, 5]);
-    let refused = cluster.send_once(1, &put("owned", ""));
-    assert!(
-        refused.status == 503 && refused.text().contains("format 4"),
-        "{}",
-        refused.text()
-    );
-
-    cluster.kill(3);
-    cluster.setups[2] = upgraded;
-    cluster.start(3);
-    cluster.wait_ready(3);
-    deploy(&cluster, "owned", "");
-    assert_eq!(rows(&cluster, 3, "bill_states")[0]["total"], 12 + UNLUCKY);
 }

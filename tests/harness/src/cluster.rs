@@ -140,6 +140,12 @@ impl Cluster {
         killed.kill();
     }
 
+    /// Stops a node with SIGTERM, as an operator does.
+    pub fn stop(&mut self, node: u64) {
+        let mut stopped = self.nodes[index(node)].take().expect("the node runs");
+        stopped.stop();
+    }
+
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.setups.iter().map(|setup| setup.address).collect()
     }

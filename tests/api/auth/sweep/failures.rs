@@ -115,36 +115,3 @@ fn a_payer_learns_that_its_effect_is_parked_but_nothing_of_the_payee() {
     let whole = reason("operator", "/v1/effects?state=parked");
     assert!(whole.contains(FOREIGN_IN_FAILURE), "{whole}");
 }
-
-/// Node 3 is `PHALANX_RELEASE_0_5`, or else this build speaking its protocol.
-#[test]
-fn a_leader_sends_no_failure_to_a_member_that_would_pass_it_on() {
-    let release = build::named_by("PHALANX_RELEASE_0_5");
-    if release.is_none() && build::lacks_failpoints("failures beside an older member") {
-        return;
-    }
-    let (directory, provider) = (temp_dir(), Recorder::start());
-    let mut cluster = Cluster::new(directory.path());
-    cluster.set_up(|setup| configured(setup, directory.path(), &provider));
-    let older = cluster.setups[2].clone();
-    cluster.setups[2] = match release {
-        Some(binary) => older.built_as(&binary),
-        None => older.variable("FAILPOINTS", "cluster::protocol=return(5-10)"),
-    };
-    start_with_leader_1(&mut cluster);
-    deploy(cluster.address(3), MODULE);
-    sweep::plant(cluster.address(3), &["decide", "transaction", "present"]);
-    let read = Request::get("/v1/aggregates/vault/acme:present");
-    for request in [
-        Request::command("vault", "acme:decide", "Touch", "{}"),
-        inspect("vault", "acme:transaction"),
-        read.header("Phalanx-Justification", "operator"),
-        // This build would show that one to an operator, so it tells that the leader has withheld the text.
-        Request::command("purse", "globex:decide", "Touch", "{}"),
-    ] {
-        let answer = cluster.send(3, &by("operator", request));
-        assert_eq!(answer.code(), "module-failed");
-        let text = answer.text();
-        assert!(!MARKERS.iter().any(|it| text.contains(it)), "{text}");
-    }
-}

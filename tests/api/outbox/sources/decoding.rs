@@ -2,11 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use harness::cases::assert_problem;
+use harness::client;
 use harness::http::Request;
 use harness::inbox::amounts;
 use harness::standby::Site;
-use harness::{build, client};
 use serde_json::{Value, json};
 
 use super::bus::Bus;
@@ -200,20 +199,4 @@ fn a_deployment_warns_of_an_inbox_that_loses_decode() {
     let answer = site.any_node().send(&request.body(MODULE)).text();
     let warning = "the inbox `plain` loses its `decode`";
     assert!(answer.contains(warning), "{answer}");
-}
-
-#[test]
-fn decode_is_refused_while_a_member_would_ignore_it() {
-    if build::lacks_failpoints("the version gate of `decode`") {
-        return;
-    }
-    let mut site = Site::new(3, 1);
-    let old = site.cluster.setups[2].clone();
-    site.cluster.setups[2] = old.variable("FAILPOINTS", "cluster::protocol=return(5-10)");
-    site.cluster.start_all();
-    site.deploy(MODULE);
-    let request = Request::new("PUT", "/v1/modules/raw").header("Content-Type", "text/javascript");
-    let answer = site.any_node().send_once(&request.body(DECODERS));
-    assert_problem(&answer, 503, "not-ready");
-    assert!(answer.text().contains("format 6"), "{}", answer.text());
 }
