@@ -13,6 +13,8 @@ PHALANX = $(TARGET)/$(PROFILE)/phalanx
 # The quick node has failpoints, unarmed, because the tests would otherwise compile it again.
 BUILD = $(CARGO) build --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--features phalanx/failpoints)
 CONFIG ?= config/node.toml
+# The last release.
+FROM ?= cb22ed99
 COMPARE = $(TARGET)/$(PROFILE)/phalanx-peers compare \
 	--phalanx $(PHALANX) --pekko $(TARGET)/pekko --restate $(TARGET)/restate --fastify $(TARGET)/fastify \
 	--sdk $(TARGET)/tmp/sdk --json $(TARGET)/compare.json
@@ -99,9 +101,9 @@ test-more: ## Run the other tests at small counts, with faults, browsers and bro
 	.ci/test --rest
 
 .PHONY: test-full
-test-full: ## Run every test at full counts, and lint the build without Kafka and NATS
+test-full: ## Run every test at full counts, with the upgrade from the last release, and lint the build without Kafka and NATS
 	@.ci/setup tests
-	.ci/test
+	older=$$(.ci/release-binary $(FROM)) && PHALANX_OLDER=$$older .ci/test
 	$(CARGO) clippy --release --package phalanx --no-default-features -- -D warnings
 
 # Runs SEEDS seeds from FIRST, by default new ones. A failure prints the command that reproduces it.
@@ -114,12 +116,10 @@ soak: setup ## Simulate many more clusters, and check the views of real ones: ma
 		--test simulation no_seed_breaks_a_promise -- --exact --nocapture
 	PHALANX_ORACLE_SEEDS=$(ORACLE_SEEDS) PHALANX_FIRST_SEED=$(FIRST) .ci/test --test cluster views::oracle
 
-# Replaces a cluster of the commit FROM node by node under load.
-FROM ?= HEAD~1
+# Replaces a cluster of the commit FROM node by node under load, and compares the answers of both builds.
 .PHONY: upgrade
-upgrade: setup ## Rolling upgrade of three nodes from an older build: make upgrade FROM=<commit>
-	older=$$(.ci/release-binary $(FROM)) && PHALANX_OLDER=$$older .ci/test \
-		--test cluster rolling_upgrade -- --ignored --nocapture
+upgrade: setup ## Rolling upgrade of three nodes from the last release, or FROM=<commit>
+	older=$$(.ci/release-binary $(FROM)) && PHALANX_OLDER=$$older .ci/test --test cluster upgrade::
 
 # Verifies a first-release journal of EVENTS events, and tests a broken `evolve` and a what-if query.
 EVENTS ?= 1000000

@@ -19,4 +19,5 @@ mod routing;
 mod standby;
 mod transactions;
 mod unique;
+mod upgrade;
 mod views;
