@@ -16,17 +16,17 @@ use phalanx::domain::Account;
 use phalanx::node::{Node, NodeBuilder};
 use phalanx::settings::Settings;
 use phalanx_actors::CommandModel;
-use phalanx_actors::admission::{Admission, AdmissionLimits};
-use phalanx_actors::incarnation::{ResidencyLimits, Services};
+use phalanx_actors::format::record::Record;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::ports::{
+use phalanx_actors::replay::ports::{
     Batch, BoxFuture, Journal, JournalError, Proposed, ProposedCallback, Replicator, SystemClock,
 };
-use phalanx_actors::record::Record;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
-use phalanx_actors::sequencer::SequencerLimits;
-use phalanx_actors::shard::ShardHandle;
-use phalanx_actors::types::TypeRegistry;
+use phalanx_actors::runtime::admission::{Admission, AdmissionLimits};
+use phalanx_actors::runtime::sequencer::SequencerLimits;
+use phalanx_actors::runtime::shard::ShardHandle;
+use phalanx_actors::runtime::shard_term::{ResidencyLimits, Services};
+use phalanx_actors::runtime::types::TypeRegistry;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

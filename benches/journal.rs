@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use phalanx::journal::{
+use phalanx_actors::format::record::{Draft, Record, RecordHead, hash_key};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::ports::{Journal as _, SystemClock};
+use phalanx_journal::{
     Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, Storage,
 };
-use phalanx_actors::names::StreamName;
-use phalanx_actors::ports::{Journal as _, SystemClock};
-use phalanx_actors::record::{Draft, Record, RecordHead, hash_key};
 use tempfile::TempDir;
 
 /// Commands per raft entry.

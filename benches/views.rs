@@ -12,19 +12,18 @@ use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use phalanx::domain::views::{AccountTotals, Accounts};
 use phalanx::domain::{Account, AccountEvent};
-use phalanx::journal::{
+use phalanx::projection::{Freshness, StoreAddress};
+use phalanx_actors::Aggregate as _;
+use phalanx_actors::evolution::schema_of;
+use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordTrailer};
+use phalanx_actors::names::{Position, ShardId, StreamName};
+use phalanx_actors::projection::{Projection, ProjectionRegistry};
+use phalanx_actors::replay::ports::{BoxFuture, Streams, SystemClock};
+use phalanx_journal::{
     Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, MemoryDisk,
     Storage,
 };
-use phalanx::projection::{
-    Freshness, ProjectionGround, ProjectionOptions, Projections, StoreAddress,
-};
-use phalanx_actors::Aggregate as _;
-use phalanx_actors::evolution::schema_of;
-use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::ports::{BoxFuture, Streams, SystemClock};
-use phalanx_actors::projection::{Projection, ProjectionRegistry};
-use phalanx_actors::record::{Behind, Draft, Record, RecordHead};
+use phalanx_projection::{ProjectionDeps, ProjectionOptions, Projections};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tempfile::TempDir;
@@ -96,9 +95,13 @@ impl Fixture {
             flags: 0,
             traceparent: "",
         };
-        let draft =
-            Draft::of::<Account>(&head, schema_of::<Account>(), &[event], Behind::default())
-                .unwrap();
+        let draft = Draft::of::<Account>(
+            &head,
+            schema_of::<Account>(),
+            &[event],
+            RecordTrailer::default(),
+        )
+        .unwrap();
         let record = Record::from_stored(draft.finish(*position + 1)).unwrap();
         *sequence += 1;
         *position += 1;
@@ -165,7 +168,7 @@ impl Fixture {
     async fn start<P: Projection>(&self) -> Projections {
         let mut registry = ProjectionRegistry::default();
         registry.register::<P>().unwrap();
-        let ground = ProjectionGround {
+        let ground = ProjectionDeps {
             feed: Arc::new(self.journal.clone()),
             journal: Arc::new(self.journal.clone()),
             streams: Arc::new(NoStreams),

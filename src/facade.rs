@@ -3,49 +3,6 @@
 //! An internal crate makes public whatever the crates that depend on it need. Users of `phalanx` get only the items
 //! that are listed here.
 
-/// Membership, request routing and the control plane of a cluster.
-pub mod cluster {
-    #[doc(hidden)]
-    pub use phalanx_cluster::{dispatch, membership, protocol, remote};
-    #[doc(inline)]
-    pub use phalanx_cluster::{manager, routing};
-
-    #[doc(hidden)]
-    pub use crate::compat::cluster::*;
-}
-
-#[doc(hidden)]
-pub mod erasure {
-    pub use phalanx_erasure::{Obstacle, Progress, Status, progress, purge_now, status};
-}
-
-#[doc(hidden)]
-pub mod http {
-    pub use phalanx_http::{Caller, Callers, HttpApp, HttpLimits, metrics, serve};
-
-    #[doc(hidden)]
-    pub use crate::compat::http::*;
-}
-
-#[doc(hidden)]
-pub mod journal {
-    #[doc(hidden)]
-    pub use phalanx_journal::PurgeStep;
-    pub use phalanx_journal::{
-        Applied, AppliedRecord, Done, EXIT_STORAGE_FAILED, FatalHook, Identity, Journal,
-        JournalOptions, LogBounds, LogEntry, LogPayload, MemoryDisk, OpenError, RetainedState,
-        Storage, StorageFailure, Survivors,
-    };
-
-    #[doc(hidden)]
-    pub use crate::compat::journal::*;
-}
-
-#[doc(hidden)]
-pub mod net {
-    pub use phalanx_net::{NodeId, handshake, leader_cache, metrics, rpc, status, tls};
-}
-
 /// The read side: projections build SQL read models from committed events, and views query them.
 pub mod projection {
     #[doc(inline)]
@@ -55,19 +12,6 @@ pub mod projection {
         RebuildStatus, Reset, Retried, RowChanges, ShardStatus, StartError, StoreAddress,
         StoreError, StoreRole, StoreStatus, ViewError, Views,
     };
-    #[doc(hidden)]
-    pub use phalanx_projection::{ProjectionDeps, Projections};
-
-    #[doc(hidden)]
-    pub use crate::compat::projection::*;
-}
-
-#[doc(hidden)]
-pub mod replication {
-    pub use phalanx_replication::{group, network, storage};
-
-    #[doc(hidden)]
-    pub use crate::compat::replication::*;
 }
 
 /// A node's settings: their sections and defaults, loading from TOML and the environment, and validation.

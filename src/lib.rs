@@ -66,7 +66,6 @@
 
 pub mod cli;
 pub mod client;
-mod compat;
 mod facade;
 pub mod node;
 pub mod testkit;
@@ -76,13 +75,11 @@ pub use axum;
 pub use phalanx_actors::{jiff, schemars};
 #[doc(inline)]
 pub use phalanx_domain as domain;
+#[doc(inline)]
+pub use phalanx_http::Caller;
 
 pub use crate::client::Client;
-#[doc(hidden)]
-pub use crate::compat::bench;
 pub use crate::facade::*;
-#[doc(inline)]
-pub use crate::http::Caller;
 
 /// Everything needed to write, test and serve aggregates and projections: the
 /// [prelude of `phalanx-actors`](phalanx_actors::prelude), and the node.

@@ -65,7 +65,6 @@
 compile_error!("a panic of one aggregate must not end the node: build with panic = \"unwind\"");
 
 mod api;
-mod compat;
 #[doc(hidden)]
 pub mod format;
 #[doc(hidden)]
@@ -80,11 +79,6 @@ pub use crate::api::aggregate::{Aggregate, Context, Justification};
 pub use crate::api::{
     aggregate, effects, evolution, inbox, layout, names, presentation, projection, publication,
     request, transaction, unique,
-};
-#[doc(hidden)]
-pub use crate::compat::{
-    activations, admission, codec, fold, history, idempotency, incarnation, json_patch, metrics,
-    model, passivation, ports, record, sequencer, shard, state_hash, types, variant, verify,
 };
 pub use crate::runtime::model::CommandModel;
 pub use {jiff, schemars};

@@ -37,8 +37,6 @@ use super::replicas::NodeReplicas;
 use super::routing::Routing;
 use super::starter::GroupStarter;
 use super::{NodeError, format_gate, hidden_types, members};
-#[doc(hidden)]
-pub use crate::compat::node::core::Ground;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_base::settings::{ExtraSettings, MESSAGE_OVERHEAD_BYTES, Settings};
 use phalanx_base::timeline::Timeline;

@@ -23,9 +23,10 @@ use phalanx::domain::{
     StandingOrderEvent, StandingOrderState, Transfer, TransferEvent, TransferState, WorkshopDay,
     WorkshopDayEvent, WorkshopDayState,
 };
+use phalanx_actors::Aggregate;
 use phalanx_actors::evolution::{Upcast, schema_of};
-use phalanx_actors::record::StoredEvent;
-use phalanx_actors::{Aggregate, codec};
+use phalanx_actors::format::codec;
+use phalanx_actors::format::record::StoredEvent;
 
 #[test]
 fn the_stored_bytes_of_an_account_are_unchanged() {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const MAX_FILES_PER_FOLDER: usize = 20;
 
 /// Top-level modules that are exempt from layering.
-const NOT_LAYERS: &[&str] = &["compat", "facade", "lib", "test_peers", "tests"];
+const NOT_LAYERS: &[&str] = &["facade", "lib", "test_peers", "tests"];
 
 /// The layers of each crate, lowest first. A module may import its own layer and earlier ones.
 /// Modules joined by `+` are one layer. Between crates, the compiler enforces the direction.

@@ -13,11 +13,11 @@ use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftLogStorageE
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{EntryOf, LogIdOf};
 use openraft::{EntryPayload, StorageError};
-use phalanx::journal::{Identity, Journal, JournalOptions, MemoryDisk, Storage};
-use phalanx::replication::log_store::ShardLog;
-use phalanx::replication::state_machine::ShardIndex;
-use phalanx::replication::types::TypeConfig;
-use phalanx_actors::ports::SystemClock;
+use phalanx_actors::replay::ports::SystemClock;
+use phalanx_journal::{Identity, Journal, JournalOptions, MemoryDisk, Storage};
+use phalanx_replication::storage::log_store::ShardLog;
+use phalanx_replication::storage::state_machine::ShardIndex;
+use phalanx_replication::storage::types::TypeConfig;
 use tempfile::TempDir;
 
 /// The storage backend under test.

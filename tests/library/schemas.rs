@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use phalanx::domain::{
     Account, Customer, Order, Prescription, StandingOrder, Transfer, WorkshopDay,
 };
-use phalanx_actors::types::{TypeDescription, TypeRegistry, VariantDescription};
+use phalanx_actors::runtime::types::{TypeDescription, TypeRegistry, VariantDescription};
 use serde_json::{Map, Value, json};
 
 use crate::schemas::compat::Change;

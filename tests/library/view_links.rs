@@ -4,9 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use harness::{temp_dir, wait};
-use phalanx::cluster::roles::Role;
 use phalanx::domain::{Account, AccountEvent};
 use phalanx::prelude::*;
+use phalanx_base::settings::values::roles::Role;
 use serde_json::json;
 
 use crate::members::Members;

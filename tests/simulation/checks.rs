@@ -7,20 +7,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use phalanx::journal::{Journal, LogEntry, LogPayload};
 use phalanx_actors::format::effects::{BOOKKEEPING_TYPE, home_stream};
 use phalanx_actors::format::erasure::is_tombstone;
 use phalanx_actors::format::record::FLAG_GENERATED_KEY;
+use phalanx_actors::format::record::{Record, hash_key};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::ports::{Journal as _, JournalError};
-use phalanx_actors::record::{Record, hash_key};
+use phalanx_actors::replay::ports::{Journal as _, JournalError};
 use phalanx_actors::request::Precondition;
+use phalanx_journal::{Journal, LogEntry, LogPayload};
 
 use crate::clients::{Action, Operation, Outcome};
 use crate::seeded_rng::Trace;
 use crate::{effects, erasure, model, transactions, unique};
-use phalanx::cluster::members::Members;
 use phalanx_actors::Aggregate as _;
+use phalanx_cluster::membership::members::Members;
 
 /// An aggregate after its first `n` events, for each `n`.
 #[derive(Debug, Default)]

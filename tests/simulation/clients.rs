@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition};
 
-use phalanx::cluster::NodeId;
+use phalanx_net::NodeId;
 use tokio::time::Instant;
 
 use crate::node::Endpoint;

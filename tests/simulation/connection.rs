@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use phalanx::cluster::NodeId;
-use phalanx::cluster::transport::{CallKind, Calls, Frame, Lane, Outgoing, Services, Tag};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Calls, Frame, Lane, Outgoing, Services, Tag};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use phalanx::cluster::NodeId;
-use phalanx::cluster::status::ShardView;
-use phalanx::journal::{Journal, MemoryDisk};
 use phalanx::node::core::Core;
 use phalanx_actors::names::ShardId;
+use phalanx_journal::{Journal, MemoryDisk};
+use phalanx_net::NodeId;
+use phalanx_net::status::ShardView;
 use tokio::task::JoinHandle;
 
 use crate::seeded_rng::Trace;

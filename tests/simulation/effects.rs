@@ -15,7 +15,7 @@ use phalanx_actors::format::effects::{self, Change, PendingEffect};
 use phalanx_actors::format::lasting::{Cause, LastingKey, Refusal};
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{Position, ShardId, StreamName};
-use phalanx_actors::ports::Clock as _;
+use phalanx_actors::replay::ports::Clock as _;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -12,16 +12,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use phalanx::cluster::NodeId;
-use phalanx::cluster::router::Router;
-use phalanx::erasure::{Progress, progress, purge_now, status};
-use phalanx::journal::MemoryDisk;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::erasure::{ERASE_COMMAND, PURGE_REQUEST_TYPE};
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::ports::Clock as _;
+use phalanx_actors::replay::ports::Clock as _;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind};
+use phalanx_cluster::routing::Router;
+use phalanx_erasure::{Progress, progress, purge_now, status};
+use phalanx_journal::MemoryDisk;
+use phalanx_net::NodeId;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use phalanx::cluster::NodeId;
+use phalanx_net::NodeId;
 use tokio::time::Instant;
 
 use crate::node::DISK_US;

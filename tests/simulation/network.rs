@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use phalanx::cluster::NodeId;
-use phalanx::cluster::peers::Peers;
-use phalanx::cluster::roster::Contacts;
-use phalanx::cluster::transport::{CallError, CallKind, Calls, Lane, PeerState, Pending, Services};
 use phalanx::settings::TransportSettings;
+use phalanx_net::NodeId;
+use phalanx_net::handshake::peer_addresses::PeerAddresses;
+use phalanx_net::rpc::peers::Peers;
+use phalanx_net::rpc::transport::{CallError, CallKind, Calls, Lane, PeerState, Pending, Services};
 use tokio::sync::oneshot;
 
 use crate::connection::Connection;
@@ -56,7 +56,7 @@ struct State {
     /// Waiters for a node's next answer, by node and call kind.
     answers: BTreeMap<(NodeId, u8), oneshot::Sender<NodeId>>,
     /// The peers that each node knows.
-    contacts: BTreeMap<NodeId, Contacts>,
+    contacts: BTreeMap<NodeId, PeerAddresses>,
     /// Whether only nodes that know each other can talk, and the default keepalive applies.
     is_besieged: bool,
     calm: bool,
@@ -329,7 +329,7 @@ impl Peers for Lines {
         })
     }
 
-    fn follow(&self, contacts: &Contacts) {
+    fn follow(&self, contacts: &PeerAddresses) {
         let mut state = self.net.state.lock();
         state.contacts.insert(self.me, contacts.clone());
     }

@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use phalanx::cluster::NodeId;
-use phalanx::cluster::peers::Peers;
-use phalanx::cluster::roster::Roster;
-use phalanx::cluster::router::Router;
 use phalanx::domain::move_money::MoveMoney;
 use phalanx::domain::{Account, Customer, StandingOrder, Transfer};
-use phalanx::journal::{
+use phalanx::node::core::{Core, CoreDeps};
+use phalanx::settings::Settings;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::Clock;
+use phalanx_actors::runtime::types::TypeRegistry;
+use phalanx_cluster::membership::cache::MembershipCache;
+use phalanx_cluster::routing::Router;
+use phalanx_journal::{
     Done, FatalHook, Identity, Journal, JournalOptions, MemoryDisk, Storage, Survivors,
 };
-use phalanx::node::core::{Core, Ground};
-use phalanx::settings::Settings;
-use phalanx_actors::names::ShardId;
-use phalanx_actors::ports::Clock;
-use phalanx_actors::record::Record;
-use phalanx_actors::types::TypeRegistry;
+use phalanx_net::NodeId;
+use phalanx_net::rpc::peers::Peers;
 use phalanx_replication::storage::seed::LogSeed;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -97,7 +97,7 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     settings: Settings,
     /// Survives crashes, because a real node syncs its roster before using it.
-    roster: Arc<Roster>,
+    roster: Arc<MembershipCache>,
     disk: MemoryDisk,
     network: Arc<Network>,
     trace: Arc<Trace>,
@@ -250,7 +250,7 @@ impl Node {
         (self.build)(&mut types);
         types.register_transaction::<MoveMoney>().unwrap();
         let lines = self.network.join(self.id);
-        let ground = Ground {
+        let ground = CoreDeps {
             types,
             journal: journal.clone(),
             clock: Arc::new(NodeClock(self.id, Arc::clone(&self.clock))),
@@ -355,12 +355,12 @@ impl Node {
 }
 
 /// The nodes in the settings are the founders if `cluster.bootstrap` is set. Otherwise no founder is known.
-fn roster(settings: &Settings) -> Roster {
+fn roster(settings: &Settings) -> MembershipCache {
     let peers = settings.cluster.peers.iter();
     let mut all: BTreeMap<NodeId, String> =
         peers.map(|peer| (peer.id, peer.address.clone())).collect();
     all.insert(settings.node.id, settings.cluster.advertised_address());
-    Roster::in_memory(settings.node.id, all, settings.cluster.bootstrap)
+    MembershipCache::in_memory(settings.node.id, all, settings.cluster.bootstrap)
 }
 
 /// Stops the tasks of a crashed node, which has already lost its disk and network.

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use phalanx::cluster::NodeId;
-use phalanx::cluster::transport::{CallKind, Lane};
+use phalanx_net::NodeId;
+use phalanx_net::rpc::transport::{CallKind, Lane};
 use tokio::time::Instant;
 
 use crate::checks::Copy;
@@ -418,7 +418,7 @@ async fn move_copies(world: &World, roles: &Roles, goal: &BTreeSet<NodeId>) -> b
             }
             let core = world.nodes[world.place(leader)].core();
             if let Some(group) = core.and_then(|core| core.groups.get(roles.shard)) {
-                let step = Box::pin(group.reshape(goal, &reachable));
+                let step = Box::pin(group.change_membership(goal, &reachable));
                 // The next iteration checks the result.
                 let _outcome = tokio::time::timeout(Duration::from_secs(2), step).await;
             }

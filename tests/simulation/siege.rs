@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use phalanx::cluster::NodeId;
-use phalanx::cluster::members::Members;
 use phalanx_actors::request::{Answer, FailureKind};
+use phalanx_cluster::membership::members::Members;
+use phalanx_net::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::{Action, Behaviour, Outcome};

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use harness::unique::history::{self, Operation, Outcome, Streams, Verdict, Write};
 use parking_lot::Mutex;
-use phalanx::cluster::router::Router;
-use phalanx::journal::LogEntry;
+use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_actors::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::record::{Record, RecordView};
 use phalanx_actors::request::{Answer, FailureKind};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::unique::VALUE_TAKEN;
+use phalanx_cluster::routing::Router;
+use phalanx_journal::LogEntry;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use phalanx::cluster::NodeId;
-use phalanx::journal::{Journal, LogPayload};
 use phalanx::node::core::Core;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::shard::ShardHandle;
+use phalanx_actors::runtime::shard::ShardHandle;
+use phalanx_journal::{Journal, LogPayload};
+use phalanx_net::NodeId;
 use tokio::task::JoinHandle;
 
 use crate::seeded_rng::Trace;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use harness::unique::history::Verdict;
 use parking_lot::Mutex;
-use phalanx::cluster::NodeId;
-use phalanx::cluster::status::{MemberRole, MemberView, ShardView};
 use phalanx::settings::{Peer, ReadMode, Settings};
+use phalanx_actors::format::record::Record;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::ports::{Clock as _, Journal as _};
-use phalanx_actors::record::Record;
+use phalanx_actors::replay::ports::{Clock as _, Journal as _};
+use phalanx_net::NodeId;
+use phalanx_net::status::{MemberRole, MemberView, ShardView};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 

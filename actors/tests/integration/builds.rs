@@ -6,8 +6,8 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use phalanx_actors::model::{At, TypeRegistry};
 use phalanx_actors::replay::refresh::RefreshError;
+use phalanx_actors::runtime::model::{At, TypeRegistry};
 use phalanx_actors::{Aggregate, Context};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;

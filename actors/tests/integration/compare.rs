@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::support::*;
-use phalanx_actors::history::{Compared, Comparison, MAX_EVENTS_BETWEEN};
+use phalanx_actors::replay::history::{Compared, Comparison, MAX_EVENTS_BETWEEN};
 use phalanx_actors::request::{Failure, FailureKind};
 use serde_json::{Value, json};
 

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use crate::support::*;
-use phalanx_actors::model::At;
-use phalanx_actors::ports::Proposed;
+use phalanx_actors::replay::ports::Proposed;
 use phalanx_actors::request::{Answer, Failure, FailureKind};
+use phalanx_actors::runtime::model::At;
 
 /// Asserts a retryable failure that reports the damage.
 fn assert_passing(answer: &Answer) {

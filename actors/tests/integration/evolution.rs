@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use crate::support::*;
 use phalanx_actors::evolution::{Upcasters, first, schema_of};
-use phalanx_actors::history::{Comparison, MAX_EVENTS_BETWEEN, parts};
-use phalanx_actors::model::At;
+use phalanx_actors::format::record::{Draft, MIXED, Record, RecordHead, RecordView};
 use phalanx_actors::projection::{
     Projection, ProjectionDefinition, Row, Run, Subscriptions, Table, Workspace,
 };
-use phalanx_actors::record::{Draft, MIXED, Record, RecordHead, RecordView};
+use phalanx_actors::replay::history::{Comparison, MAX_EVENTS_BETWEEN, parts};
 use phalanx_actors::request::{Answer, FailureKind};
-use phalanx_actors::types::{RegistrationError, TypeRegistry};
+use phalanx_actors::runtime::model::At;
+use phalanx_actors::runtime::types::{RegistrationError, TypeRegistry};
 use phalanx_actors::{Aggregate, Context};
 use releases::{Books, MiddleEvent, Never, new, old};
 use serde::Serialize;
@@ -266,7 +266,7 @@ fn optional_fields_that_are_absent_are_not_shown() {
     let shown = |note: Option<&str>| -> Value {
         let note = note.map(str::to_owned);
         let event = new::Event::Deposited { amount: 1, note };
-        let fields = phalanx_actors::variant::variant_fields(&event, "Deposited");
+        let fields = phalanx_actors::format::variant::variant_fields(&event, "Deposited");
         serde_json::from_str(fields.unwrap().get()).unwrap()
     };
     assert_eq!(shown(None), json!({"amount": 1}));

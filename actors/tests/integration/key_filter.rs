@@ -7,7 +7,7 @@ use phalanx_actors::format::effects::home_stream;
 use phalanx_actors::format::lasting::{Cause, LastingKey};
 use phalanx_actors::format::record::{FLAG_GENERATED_KEY, RecordView};
 use phalanx_actors::names::Position;
-use phalanx_actors::ports::Proposed;
+use phalanx_actors::replay::ports::Proposed;
 use phalanx_actors::request::{Answer, CommandRequest};
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use proptest::prelude::*;

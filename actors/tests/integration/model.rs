@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::support::*;
-use phalanx_actors::ports::Proposed;
-use phalanx_actors::record::Record;
+use phalanx_actors::format::record::Record;
+use phalanx_actors::replay::ports::Proposed;
 use phalanx_actors::request::{Answer, FailureKind};
 use proptest::prelude::*;
 use tokio::task::JoinHandle;
@@ -112,9 +112,9 @@ impl Sequential {
     fn from_log(log: &[Record]) -> Self {
         let mut this = Self::default();
         for record in log {
-            let view = phalanx_actors::record::RecordView::open(&record.bytes).unwrap();
+            let view = phalanx_actors::format::record::RecordView::open(&record.bytes).unwrap();
             let id = record.stream.id().parse().unwrap();
-            let events = phalanx_actors::fold::decode_events::<Tally>(&view).unwrap();
+            let events = phalanx_actors::replay::fold::decode_events::<Tally>(&view).unwrap();
             let json = serde_json::to_value(&events[0].events()[0]).unwrap();
             let (kind, fields) = json.as_object().unwrap().iter().next().unwrap();
             let amount = fields["amount"].as_i64().unwrap();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::support::*;
 use jiff::Timestamp;
+use phalanx_actors::format::record::{CommandMetadata, FLAG_METADATA, RecordView};
 use phalanx_actors::projection::{Projection, Row, Subscriptions, Table};
-use phalanx_actors::record::{Circumstances, FLAG_CIRCUMSTANCES, RecordView};
 use phalanx_actors::request::{Answer, CommandRequest, Origin};
 use phalanx_actors::testkit::{given, projecting};
 use phalanx_actors::{Aggregate, Context};
@@ -163,16 +163,16 @@ async fn both_are_stored_with_the_events_and_no_part_of_what_makes_a_command_the
     assert!(matches!(world.ask("a", dry).await, Answer::Accepted(_)));
 
     let log = world.journal.log();
-    let said: Vec<Circumstances<'_>> = log
+    let said: Vec<CommandMetadata<'_>> = log
         .iter()
         .map(|record| {
             let view = RecordView::open(&record.bytes).unwrap();
             assert!(view.state_hash().is_some());
-            assert_eq!(view.head.flags & FLAG_CIRCUMSTANCES, FLAG_CIRCUMSTANCES);
-            view.circumstances().unwrap()
+            assert_eq!(view.head.flags & FLAG_METADATA, FLAG_METADATA);
+            view.metadata().unwrap()
         })
         .collect();
-    let ada = |occurred_at_us| Circumstances {
+    let ada = |occurred_at_us| CommandMetadata {
         principal: "ada",
         occurred_at_us,
     };
@@ -200,6 +200,6 @@ async fn a_record_without_either_is_stored_as_ever() {
     accepted(world.ask("a", add(1)).await);
     let log = world.journal.log();
     let view = RecordView::open(&log[0].bytes).unwrap();
-    assert_eq!(view.head.flags & FLAG_CIRCUMSTANCES, 0);
-    assert!(view.circumstances().unwrap().is_empty());
+    assert_eq!(view.head.flags & FLAG_METADATA, 0);
+    assert!(view.metadata().unwrap().is_empty());
 }

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 
 use phalanx_actors::format::group::test_header;
 use phalanx_actors::format::phase::{Origin, Phase, PhaseChange, Promotion, change_record};
+use phalanx_actors::format::record::{Draft, Record, RecordView};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::ports::Proposed;
-use phalanx_actors::record::{Draft, Record, RecordView};
+use phalanx_actors::replay::ports::Proposed;
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::runtime::leadership::{Leadership, PhaseLog};
 use phalanx_actors::runtime::types::TypeRegistry;

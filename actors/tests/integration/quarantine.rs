@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use crate::support::*;
-use phalanx_actors::model::At;
 use phalanx_actors::request::{Answer, FailureKind};
+use phalanx_actors::runtime::model::At;
 
 /// Options under which aggregates become idle as soon as the clock advances.
 fn forgetful() -> Options {

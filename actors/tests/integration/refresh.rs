@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use crate::support::tally::{Command, Event, Rejection};
 use crate::support::*;
-use phalanx_actors::history::Comparison;
-use phalanx_actors::model::{At, TypeRegistry};
-use phalanx_actors::ports::Journal as _;
+use phalanx_actors::replay::history::Comparison;
+use phalanx_actors::replay::ports::Journal as _;
 use phalanx_actors::replay::refresh::RefreshError;
 use phalanx_actors::request::StateView;
+use phalanx_actors::runtime::model::{At, TypeRegistry};
 use phalanx_actors::{Aggregate, Context};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

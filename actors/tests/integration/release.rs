@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 
 use crate::support::*;
-use phalanx_actors::history::At;
-use phalanx_actors::ports::Proposed;
+use phalanx_actors::replay::history::At;
+use phalanx_actors::replay::ports::Proposed;
 use phalanx_actors::request::{Answer, FailureKind};
 
 #[tokio::test]

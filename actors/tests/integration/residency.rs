@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use crate::support::*;
-use phalanx_actors::passivation;
-use phalanx_actors::ports::Proposed;
+use phalanx_actors::replay::ports::Proposed;
 use phalanx_actors::request::{Answer, FailureKind};
+use phalanx_actors::runtime::passivation;
 
 fn bounded(max_resident: usize) -> Options {
     let mut options = Options::default();

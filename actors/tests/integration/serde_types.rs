@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use crate::support::*;
 use phalanx_actors::evolution::{Upcast, Upcasters, first, schema_of};
-use phalanx_actors::fold::Folded;
-use phalanx_actors::history::Comparison;
-use phalanx_actors::record::{RecordView, StoredEvent};
+use phalanx_actors::format::record::{RecordView, StoredEvent};
+use phalanx_actors::replay::fold::Folded;
+use phalanx_actors::replay::history::Comparison;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
 use phalanx_actors::{Aggregate, Context, testkit};
 use rust_decimal::Decimal;

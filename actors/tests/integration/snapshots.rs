@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use crate::support::*;
-use phalanx_actors::codec::{self, ValueType};
-use phalanx_actors::fold::Folded;
-use phalanx_actors::model::At;
-use phalanx_actors::ports::Proposed;
+use phalanx_actors::format::codec::{self, ValueType};
+use phalanx_actors::replay::fold::Folded;
+use phalanx_actors::replay::ports::Proposed;
+use phalanx_actors::runtime::model::At;
 
 fn every(events: u64) -> Options {
     let mut options = Options::default();

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 
-use phalanx_actors::fold::Folded;
 use phalanx_actors::format::{effects, group};
-use phalanx_actors::history::At;
-use phalanx_actors::ports::Proposed;
+use phalanx_actors::replay::fold::Folded;
+use phalanx_actors::replay::history::At;
+use phalanx_actors::replay::ports::Proposed;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Origin};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use serde_json::{Value, json};

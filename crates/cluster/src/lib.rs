@@ -12,7 +12,6 @@
 
 #[doc(hidden)]
 pub mod clock;
-mod compat;
 #[doc(hidden)]
 pub mod dispatch;
 pub mod effects;

@@ -11,7 +11,6 @@
     reason = "items are public only for use by other Phalanx crates"
 )]
 
-mod compat;
 mod election;
 pub mod group;
 pub mod network;

@@ -8,9 +8,9 @@ use harness::authority::{Authority, Files};
 use harness::cluster::tls::{files_of, members, wait_connected};
 use harness::cluster::{Cluster, SOON};
 use harness::{temp_dir, wait};
-use phalanx::cluster::roster::{Contact, Contacts};
-use phalanx::cluster::tls::{Security, Tls, TlsFiles};
-use phalanx::cluster::transport::{PeerState, Transport, TransportIdentity, TransportOptions};
+use phalanx_net::handshake::peer_addresses::{PeerAddress, PeerAddresses};
+use phalanx_net::rpc::transport::{PeerState, Transport, TransportIdentity, TransportOptions};
+use phalanx_net::tls::{Security, Tls, TlsFiles};
 
 #[test]
 fn a_member_that_says_hello_as_another_one_is_refused_and_not_remembered() {
@@ -49,7 +49,7 @@ fn liar(cluster: &Cluster, files: &Files, directory: &Path) -> Transport {
         ca: files.ca.clone(),
     };
     let tls = Tls::load(3, "phalanx", files).expect("the files can be used");
-    let known = Contact {
+    let known = PeerAddress {
         address: cluster.setups[0].cluster_address.to_string(),
         incarnation: None,
     };
@@ -60,9 +60,9 @@ fn liar(cluster: &Cluster, files: &Files, directory: &Path) -> Transport {
         incarnation: uuid::Uuid::from_u128(666),
         process: 666,
         data_dir: directory.to_owned(),
-        contacts: Contacts {
+        contacts: PeerAddresses {
             peers: BTreeMap::from([(1, known)]),
-            ..Contacts::default()
+            ..PeerAddresses::default()
         },
         lease: Duration::from_millis(600),
         copies: 3,

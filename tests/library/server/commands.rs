@@ -2,7 +2,7 @@
 
 use super::probe::{Listener, connect, fresh_id};
 use super::raw::RawClient;
-use phalanx::http::HttpLimits;
+use phalanx_http::HttpLimits;
 use serde_json::json;
 
 fn path(id: &str, command: &str) -> String {

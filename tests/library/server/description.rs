@@ -172,7 +172,7 @@ fn metrics_name_routes_and_statuses() {
     let build = format!(
         "phalanx_build_info{{version=\"{}\",protocol=\"{}\"}} 1",
         env!("CARGO_PKG_VERSION"),
-        phalanx::net::handshake::PROTOCOL_MAX
+        phalanx_net::handshake::PROTOCOL_MAX
     );
     assert!(metrics.lines().any(|line| line == build), "{metrics}");
     for series in [

@@ -2,7 +2,7 @@
 
 use super::probe::{Listener, connect, eventually, fresh_id};
 use super::raw::{RawClient, request};
-use phalanx::http::HttpLimits;
+use phalanx_http::HttpLimits;
 
 /// Sends bytes; the reply must be a problem that closes the connection.
 fn refused(bytes: &str, status: u16, code: &str) {

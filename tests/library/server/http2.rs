@@ -7,7 +7,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use super::probe::{BODY_MS, HEADER_MS, IDLE_MS, Listener, eventually, fresh_id, impatient};
-use phalanx::http::HttpLimits;
+use phalanx_http::HttpLimits;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;

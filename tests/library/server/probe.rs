@@ -7,10 +7,10 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use harness::{ports, wait};
-use phalanx::http::{HttpApp, HttpLimits};
 use phalanx::node::Node;
 use phalanx::settings::Settings;
 use phalanx_actors::{Aggregate, Context, Justification};
+use phalanx_http::{HttpApp, HttpLimits};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -210,7 +210,7 @@ impl Listener {
         let running = running();
         let metrics = phalanx::telemetry::metrics::install().unwrap();
         let node = &running.node;
-        let mut app = HttpApp::new(node.router().clone(), node.steward().clone(), metrics);
+        let mut app = HttpApp::new(node.router().clone(), node.manager().clone(), metrics);
         app.feed = events.then(|| node.feed());
         // No other test gets this port, even after the listener has stopped.
         let address = ports::free_address();
@@ -219,7 +219,7 @@ impl Listener {
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let ended = running
             .runtime
-            .spawn(phalanx::http::serve(listener, app, limits, async {
+            .spawn(phalanx_http::serve(listener, app, limits, async {
                 stopped.await.ok();
             }));
         Self {

@@ -7,7 +7,7 @@ use super::probe::{
     wait_until_it_thinks,
 };
 use super::raw::{RawClient, request};
-use phalanx::http::HttpLimits;
+use phalanx_http::HttpLimits;
 
 fn strict() -> Listener {
     Listener::start(impatient())

@@ -8,15 +8,15 @@ use phalanx::domain::{
     Account, AccountEvent, Customer, CustomerEvent, CustomerState, StandingOrder,
     StandingOrderEvent, Transfer, TransferEvent,
 };
-use phalanx::journal::LogEntry;
 use phalanx_actors::Aggregate;
 use phalanx_actors::effects::claims::{Claim, ClaimEvent};
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
 use phalanx_actors::format::group;
+use phalanx_actors::format::record::{Record, RecordView, hash_key};
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::record::{Record, RecordView, hash_key};
+use phalanx_journal::LogEntry;
 
 use super::alarm::{Alarm, Step};
 use super::{DAY_S, owns};

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use phalanx::journal::LogEntry;
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::effects::{self, Change};
 use phalanx_actors::format::erasure::{is_stub, is_tombstone, lost_effects, original_checksum};
 use phalanx_actors::format::group;
+use phalanx_actors::format::record::{Record, RecordView, hash_key};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::record::{Record, RecordView, hash_key};
+use phalanx_journal::LogEntry;
 
 use super::person::{Person, Step};
 use super::{Register, State, Stored, WITNESS, person_named, schedule_of};

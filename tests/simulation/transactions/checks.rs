@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use phalanx::domain::{Account, AccountEvent};
-use phalanx::journal::{LogEntry, LogPayload};
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::group;
+use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_actors::names::ShardId;
-use phalanx_actors::record::{Record, RecordView};
+use phalanx_journal::{LogEntry, LogPayload};
 
 use super::request::{AccountAt, Form, Leg, MISMATCH, OUTSIDE, Outcome, Rejection, Step};
 use super::{ACCOUNTS, Operation, PARTITIONS, TransactionLog, owns};

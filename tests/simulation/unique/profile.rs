@@ -1,7 +1,7 @@
 //! An aggregate whose state is a list of unique names.
 
 use phalanx_actors::prelude::*;
-use phalanx_actors::types::TypeRegistry;
+use phalanx_actors::runtime::types::TypeRegistry;
 
 use super::PRIVATE_NAMES;
 use crate::effects::alarm::Rejection;

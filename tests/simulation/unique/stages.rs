@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use harness::unique::history::{Operation, Outcome};
-use phalanx::journal::LogEntry;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::ports::Journal as _;
+use phalanx_actors::replay::ports::Journal as _;
 use phalanx_cluster::unique::status;
+use phalanx_journal::LogEntry;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use phalanx_actors::format::record::{FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record};
 use phalanx_actors::format::{effects, erasure, phase};
 use phalanx_actors::names::{ShardId, StreamName};
-use phalanx_actors::ports::{
+use phalanx_actors::replay::builds::Builds;
+use phalanx_actors::replay::ports::{
     Batch, BoxFuture, Clock, Journal, JournalError, Proposed, ProposedCallback, Replicator,
 };
-use phalanx_actors::record::{FLAG_GENERATED_KEY, FLAG_LASTING_KEY, Record};
-use phalanx_actors::replay::builds::Builds;
 use tokio::sync::watch;
 
 /// The retention of idempotency keys.

@@ -17,14 +17,14 @@ pub mod tally;
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_actors::admission::{Admission, AdmissionLimits};
-use phalanx_actors::incarnation::{ResidencyLimits, Services};
-use phalanx_actors::model::TypeRegistry;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::passivation;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
-use phalanx_actors::sequencer::SequencerLimits;
-use phalanx_actors::shard::ShardHandle;
+use phalanx_actors::runtime::admission::{Admission, AdmissionLimits};
+use phalanx_actors::runtime::model::TypeRegistry;
+use phalanx_actors::runtime::passivation;
+use phalanx_actors::runtime::sequencer::SequencerLimits;
+use phalanx_actors::runtime::shard::ShardHandle;
+use phalanx_actors::runtime::shard_term::{ResidencyLimits, Services};
 use phalanx_actors::{Aggregate, CommandModel};
 use tokio::task::JoinHandle;
 

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use phalanx::journal::{
+use phalanx_actors::format::record::{Draft, Record, RecordHead};
+use phalanx_actors::names::StreamName;
+use phalanx_actors::replay::ports::{Journal as _, SystemClock};
+use phalanx_journal::{
     Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, Storage,
 };
-use phalanx_actors::names::StreamName;
-use phalanx_actors::ports::{Journal as _, SystemClock};
-use phalanx_actors::record::{Draft, Record, RecordHead};
 use serde::Serialize;
 
 /// The events of an account as the first release stored them.

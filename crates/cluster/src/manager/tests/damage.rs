@@ -15,7 +15,8 @@ async fn a_conductor_looks_when_somebody_says_that_a_copy_is_damaged() {
         .members
         .apply_membership(with_fourth(8, MembershipStatus::Member));
     let manager = Arc::new(house.manager);
-    let following = tokio::spawn(Arc::clone(&manager).follow(router, Duration::from_secs(1)));
+    let following =
+        tokio::spawn(Arc::clone(&manager).sync_membership(router, Duration::from_secs(1)));
     let asked_within = |seconds| {
         let there = Arc::clone(&house.there);
         async move {

@@ -129,7 +129,7 @@ async fn the_election_in_a_shard_whose_quorum_returns_makes_no_node_unready() {
     let world = &cell.worlds[1];
     // This node leads neither shard, so one handle stands for both.
     let shards = vec![world.shard.clone(); 2];
-    let types = phalanx_actors::model::TypeRegistry::default();
+    let types = phalanx_actors::runtime::model::TypeRegistry::default();
     let model = CommandModel::new(2, types, shards, Arc::clone(&world.services), 2);
     let leaders = Arc::new(LeaderCache::new(2, vec![vec![1, 2, 3], vec![2, 3]]));
     let router = Router::new(
