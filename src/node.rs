@@ -43,7 +43,6 @@ pub use self::builder::application::IntoRoutes;
 use self::builder::application::RunningApplication;
 pub use self::builder::task::Stop;
 pub use self::error::NodeError;
-pub(crate) use self::error::NodeFailure;
 pub(crate) use self::process::reload::SettingsFile;
 use phalanx_backup::Backup;
 use phalanx_cluster::manager::ClusterManager;
@@ -89,7 +88,7 @@ pub struct Node {
     /// Never read. While it is alive, the translations of events that were stored in older shapes stay installed.
     _shapes: Arc<ShapeCheck>,
     /// Receives failures from the startup checks that keep running in the background. A failure stops the node.
-    refusals: mpsc::UnboundedReceiver<NodeFailure>,
+    refusals: mpsc::UnboundedReceiver<NodeError>,
 }
 
 impl Node {
@@ -164,13 +163,9 @@ impl Node {
     /// shortly before the grace period ends. The outcome of such a command is unknown, as after a crash.
     ///
     /// # Errors
-    /// [`NodeError::Unfinished`] when requests were still in flight after the grace period. [`NodeError::Runtime`]
-    /// wrapping a [`TaskPanic`] when a background task has panicked.
+    /// [`NodeError::Unfinished`] when requests were still in flight after the grace period. [`NodeError::Panic`]
+    /// when a background task has panicked.
     pub async fn shutdown(self) -> Result<(), NodeError> {
-        Ok(self.stop().await?)
-    }
-
-    pub(crate) async fn stop(self) -> Result<(), NodeFailure> {
         let end = Instant::now() + self.grace;
         let deadline = end - CLOSE_TIMEOUT.min(self.grace / 4);
         tracing::info!(in_flight = self.model.in_flight(), "shutting down");
@@ -259,7 +254,7 @@ impl Node {
         match self.tasks.first_panic() {
             Some(panic) => Err(panic.into()),
             None if finished => Ok(()),
-            None => Err(NodeError::Unfinished { count: unfinished }.into()),
+            None => Err(NodeError::Unfinished { count: unfinished }),
         }
     }
 }

@@ -28,7 +28,7 @@ pub use self::request::{TestRequest, TestResponse};
 use phalanx_base::settings::Settings;
 
 use crate::client::Client;
-use crate::node::{Node, NodeBuilder, NodeFailure};
+use crate::node::{Node, NodeBuilder, NodeError};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,7 +90,7 @@ impl TestNode {
                 .worker_threads(2)
                 .enable_all()
                 .build()
-                .map_err(crate::node::NodeError::Runtime)?;
+                .map_err(NodeError::Runtime)?;
             let node = runtime.block_on(builder.start(settings));
             node.map(|node| (runtime, node))
         });
@@ -220,9 +220,9 @@ impl TestNode {
 impl Drop for TestNode {
     fn drop(&mut self) {
         if let Some((runtime, node)) = self.running.take() {
-            let stopped = outside_runtime(move || runtime.block_on(node.stop()));
+            let stopped = outside_runtime(move || runtime.block_on(node.shutdown()));
             // Report only panics. Unfinished requests do not matter, because the data directory is removed next.
-            if let Err(NodeFailure::Panic(panic)) = stopped
+            if let Err(NodeError::Panic(panic)) = stopped
                 && !thread::panicking()
             {
                 panic!("the test node failed: {panic}");

@@ -11,7 +11,7 @@ use phalanx_http::Callers;
 use phalanx_net::tls::HttpsCertificate;
 use tokio::task::JoinHandle;
 
-use super::{NodeError, NodeFailure};
+use super::NodeError;
 
 /// The certificate and the policy, if configured.
 pub(super) struct Access {
@@ -23,16 +23,9 @@ pub(super) struct Access {
 
 impl Access {
     /// Reads the certificate and policy files. Runs before the node opens its storage or binds a port.
-    pub(super) fn load(
-        settings: &Settings,
-        deployer: Option<[u8; 32]>,
-    ) -> Result<Self, NodeFailure> {
-        let authenticator = Authenticator::load_with_deployer(&settings.auth, deployer);
-        let authenticator = authenticator.map_err(|source| {
-            let address = settings.http.listen;
-            NodeFailure::Auth { address, source }
-        })?;
-        let certificate = HttpsCertificate::load(&settings.http).map_err(NodeError::from)?;
+    pub(super) fn load(settings: &Settings, deployer: Option<[u8; 32]>) -> Result<Self, NodeError> {
+        let authenticator = Authenticator::load_with_deployer(&settings.auth, deployer)?;
+        let certificate = HttpsCertificate::load(&settings.http)?;
         warn_if_insecure(settings);
         Ok(Self {
             certificate: certificate.map(Arc::new),

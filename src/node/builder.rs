@@ -39,7 +39,7 @@ use phalanx_domain::{
 use phalanx_modules::EngineOptions;
 
 use super::process::reload::SettingsFile;
-use super::{NodeError, NodeFailure, hidden_types};
+use super::{NodeError, hidden_types};
 
 /// Collects a node's aggregate types, transactions, reactors, projections, publications and inboxes.
 #[derive(Debug, Default)]
@@ -267,7 +267,7 @@ impl NodeBuilder {
     }
 
     /// Adds the samples and validates all registrations.
-    fn checked(mut self) -> Result<Self, NodeFailure> {
+    fn checked(mut self) -> Result<Self, NodeError> {
         self = self.with_samples();
         // Earlier releases had no sample publication `erasures`, so an application may have its own with
         // that name.
@@ -276,17 +276,15 @@ impl NodeBuilder {
         }
         self.check_calls(&self.extra)?;
         if let Some(error) = self.refused {
-            return Err(NodeError::from(error).into());
+            return Err(error.into());
         }
         if let Some(error) = self.refused_transaction {
             return Err(error.into());
         }
         if let Some(error) = self.refused_projection {
-            return Err(NodeError::from(error).into());
+            return Err(error.into());
         }
-        self.projections
-            .check(&self.types)
-            .map_err(NodeError::from)?;
+        self.projections.check(&self.types)?;
         if let Some(error) = self.refused_publication {
             return Err(error.into());
         }
@@ -301,7 +299,7 @@ impl NodeBuilder {
         // A node with `modules.samples = false` may have no compiled-in types, because it can get all its
         // types from modules.
         if self.types.iter().next().is_none() && self.extra.modules.samples {
-            return Err(NodeError::NoTypes.into());
+            return Err(NodeError::NoTypes);
         }
         Ok(self)
     }

@@ -1,38 +1,90 @@
 //! Errors of node startup and shutdown.
 
-use std::io;
 use std::net::SocketAddr;
 
 use phalanx_actors::projection::ProjectionError;
 use phalanx_actors::runtime::inboxes::InboxError;
 use phalanx_actors::runtime::publications::PublicationError;
 use phalanx_actors::runtime::tasks::TaskPanic;
-use phalanx_actors::runtime::types::{RegistrationError, SchemaError, TransactionSetupError};
+use phalanx_actors::runtime::types::{
+    CallSetupError, RegistrationError, SchemaError, TransactionSetupError,
+};
 use phalanx_auth::AuthError;
 use phalanx_backup::BackupError;
 use phalanx_backup::switch::StandbyError;
 use phalanx_base::settings::SettingsError;
 use phalanx_http::InboxSetupError;
 use phalanx_journal::OpenError;
+use phalanx_modules::LoadError;
 use phalanx_net::NodeId;
 use phalanx_net::otlp::OtlpError;
 use phalanx_net::tls::TlsError;
 use phalanx_outbox::SinkError;
+use phalanx_outbox::endpoints::EndpointError;
 use phalanx_projection::StartError;
 
 use super::builder::application::ApplicationError;
 use super::members::other_clusters::OtherCluster;
 use super::shapes::ShapeFailure;
 
-/// The reason why a node failed to start or to shut down cleanly.
+/// Why a node failed to start, to keep running or to shut down cleanly.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum NodeError {
+    /// The settings break a rule.
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
     /// An aggregate type cannot be served.
     #[error(transparent)]
     Registration(#[from] RegistrationError),
     /// A projection cannot be run.
     #[error(transparent)]
     Projection(#[from] ProjectionError),
+    /// A transaction cannot be served.
+    #[error(transparent)]
+    Transaction(#[from] TransactionSetupError),
+    /// A call's handler or its `[calls.NAME]` section cannot be used.
+    #[error(transparent)]
+    Call(#[from] CallSetupError),
+    /// A publication cannot be served.
+    #[error(transparent)]
+    Publication(#[from] PublicationError),
+    /// An inbox cannot be served.
+    #[error(transparent)]
+    Inbox(#[from] InboxError),
+    /// An `[inboxes.NAME]` section cannot be used.
+    #[error(transparent)]
+    InboxSetup(#[from] InboxSetupError),
+    /// A command's JSON Schema cannot be used for validation.
+    #[error(transparent)]
+    Schema(#[from] SchemaError),
+    /// The application's routes, tasks or `[app]` settings cannot be used.
+    #[error(transparent)]
+    Application(#[from] ApplicationError),
+    /// This build must not read the stored events.
+    #[error(transparent)]
+    Shapes(#[from] ShapeFailure),
+    /// The stored modules cannot be loaded.
+    #[error(transparent)]
+    Modules(#[from] LoadError),
+    /// A `[sinks.NAME]` or `[sources.NAME]` section cannot be used.
+    #[error(transparent)]
+    Sink(#[from] SinkError),
+    /// An `[endpoints.NAME]` section cannot be used.
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    /// The export of traces cannot be set up.
+    #[error(transparent)]
+    Tracing(#[from] OtlpError),
+    /// The backup store cannot be used.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The node cannot start as a standby.
+    #[error(transparent)]
+    Standby(#[from] StandbyError),
+    /// Authentication cannot be set up.
+    #[error(transparent)]
+    Auth(#[from] AuthError),
     /// The read side could not be started.
     #[error(transparent)]
     ReadSide(#[from] StartError),
@@ -66,7 +118,10 @@ pub enum NodeError {
          to an empty directory; to keep this data and have the peers join this node, set cluster.bootstrap = true"
     )]
     FoundedAlone,
-    /// The TLS certificates for connections between members cannot be used.
+    /// A peer belongs to another cluster.
+    #[error(transparent)]
+    OtherCluster(#[from] OtherCluster),
+    /// A TLS certificate or its key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The data directory cannot be used.
@@ -81,7 +136,7 @@ pub enum NodeError {
         #[source]
         source: std::io::Error,
     },
-    /// The runtime could not be started. Also wraps failures that have no variant here.
+    /// The runtime could not be started.
     #[error("failed to start the runtime: {0}")]
     Runtime(#[source] std::io::Error),
     /// The metrics could not be set up.
@@ -114,88 +169,13 @@ pub enum NodeError {
         /// The evidence that it holds replicas.
         what: String,
     },
+    /// A background task has panicked.
+    #[error(transparent)]
+    Panic(#[from] TaskPanic),
     /// Requests were still in flight when the shutdown's grace period ended.
     #[error("{count} requests were still in flight after node.shutdown_grace_ms")]
     Unfinished {
         /// The number of unfinished requests.
         count: usize,
     },
-}
-
-/// Why a node failed to start or to keep running. New reasons go here, because adding a variant to the public
-/// [`NodeError`] would be a breaking change.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum NodeFailure {
-    #[error(transparent)]
-    Released(#[from] NodeError),
-    #[error(transparent)]
-    Settings(#[from] SettingsError),
-    #[error(transparent)]
-    Publication(#[from] PublicationError),
-    #[error(transparent)]
-    Inbox(#[from] InboxError),
-    #[error(transparent)]
-    Call(#[from] phalanx_actors::runtime::types::CallSetupError),
-    #[error(transparent)]
-    Transaction(#[from] TransactionSetupError),
-    #[error(transparent)]
-    InboxSetup(#[from] InboxSetupError),
-    #[error(transparent)]
-    Application(#[from] ApplicationError),
-    #[error(transparent)]
-    Schema(#[from] SchemaError),
-    #[error(transparent)]
-    Sink(#[from] SinkError),
-    #[error(transparent)]
-    Endpoint(#[from] phalanx_outbox::endpoints::EndpointError),
-    #[error(transparent)]
-    Tracing(#[from] OtlpError),
-    #[error(transparent)]
-    Backup(#[from] BackupError),
-    #[error(transparent)]
-    Standby(#[from] StandbyError),
-    /// Authentication could not be set up for the listener at `address`.
-    #[error("{source}")]
-    Auth {
-        address: SocketAddr,
-        source: AuthError,
-    },
-    #[error(transparent)]
-    Shapes(#[from] ShapeFailure),
-    #[error(transparent)]
-    Modules(#[from] phalanx_modules::LoadError),
-    #[error(transparent)]
-    OtherCluster(#[from] OtherCluster),
-    #[error(transparent)]
-    Panic(#[from] TaskPanic),
-}
-
-impl From<NodeFailure> for NodeError {
-    fn from(failure: NodeFailure) -> Self {
-        use io::ErrorKind::InvalidInput;
-        Self::Runtime(match failure {
-            NodeFailure::Released(error) => return error,
-            NodeFailure::Auth { address, source } => {
-                let source = io::Error::other(source);
-                return Self::Listen { address, source };
-            }
-            NodeFailure::Settings(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Publication(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Inbox(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Call(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Transaction(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::InboxSetup(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Application(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Schema(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Sink(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Endpoint(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Tracing(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Backup(error) => io::Error::other(error),
-            NodeFailure::Standby(error) => io::Error::other(error),
-            NodeFailure::Shapes(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Modules(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::OtherCluster(error) => io::Error::new(InvalidInput, error),
-            NodeFailure::Panic(panic) => io::Error::other(panic),
-        })
-    }
 }

@@ -40,7 +40,7 @@ const WAITING: &str = "waiting to check this binary's event shapes (fields and t
 
 /// Why this binary must not read the stored events.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ShapeFailure {
+pub enum ShapeFailure {
     #[error(transparent)]
     Refused(#[from] ShapeError),
     #[error("failed to read the recorded event shapes: {0}")]

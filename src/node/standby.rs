@@ -19,7 +19,7 @@ use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_5;
 use phalanx_net::rpc::peers::Peers;
 use phalanx_projection::{Activity, Coverage, StoreRole, ViewsHandle};
 
-use super::{NodeFailure, members};
+use super::{NodeError, members};
 
 /// A view that lags by more events than this blocks a planned switch.
 const MAX_VIEW_LAG_EVENTS: u64 = 10_000;
@@ -43,7 +43,7 @@ pub(super) async fn prepare(
     standby: &StandbySettings,
     journal: &Journal,
     backup_store: Option<&Store>,
-) -> Result<Prepared, NodeFailure> {
+) -> Result<Prepared, NodeError> {
     let data_dir = &settings.node.data_dir;
     let source_store = Store::configured(&standby.store()).map_err(StandbyError::Store)?;
     let is_blank = journal.blank_check(settings.cluster.shards)();

@@ -152,7 +152,7 @@ impl NodeBuilder {
 
 /// Why an application's routes or tasks cannot be started.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ApplicationError {
+pub enum ApplicationError {
     #[error(
         "{0:?} is not a valid route prefix: use a path such as \"/shop\", whose segments contain only A-Z a-z \
          0-9 . _ ~ -"

@@ -51,7 +51,7 @@ use crate::node::read_side::config::StoreConfig;
 use crate::node::read_side::runner::ReadSide;
 use crate::node::shapes::ShapeCheck;
 use crate::node::standby::{self, NodeHost, Prepared};
-use crate::node::{Node, NodeError, NodeFailure, members, open_files, outbox, read_side};
+use crate::node::{Node, NodeError, members, open_files, outbox, read_side};
 
 impl NodeBuilder {
     /// Starts the node and returns once it listens. Shards elect their leaders soon after; `/readyz` reports
@@ -60,11 +60,11 @@ impl NodeBuilder {
     /// # Errors
     /// See [`NodeError`].
     pub async fn start(self, settings: Settings) -> Result<Node, NodeError> {
-        Ok(Tasks::default().scope(self.launch(settings)).await?)
+        Tasks::default().scope(self.launch(settings)).await
     }
 
     /// Starts the node. Its background tasks are supervised by `Tasks::current()`.
-    pub(super) async fn launch(self, settings: Settings) -> Result<Node, NodeFailure> {
+    pub(super) async fn launch(self, settings: Settings) -> Result<Node, NodeError> {
         let tasks = Tasks::current();
         let Self {
             types,
@@ -202,7 +202,7 @@ impl NodeBuilder {
         };
         // The application failed to start. The node is already running, because building the application's
         // routes needs it, so shut it down gracefully.
-        let _secondary = Box::pin(node.stop()).await;
+        let _secondary = Box::pin(node.shutdown()).await;
         Err(failure.into())
     }
 }
@@ -230,7 +230,7 @@ impl<'a> Launch<'a> {
         journal: Journal,
         clock: Arc<ClusterClock>,
         backup_store: Option<&Store>,
-    ) -> Result<(Members, NonMemberProbe, Self), NodeFailure> {
+    ) -> Result<(Members, NonMemberProbe, Self), NodeError> {
         let member_cache = Arc::new(members::member_cache(settings, &journal)?);
         let is_alone = members::is_alone(settings, &member_cache);
         let Prepared {
@@ -255,8 +255,7 @@ impl<'a> Launch<'a> {
         read_side::check_copy(settings, &journal).await?;
         // Skip the check for an existing backup on a standby: its `backup.url` may hold its source's history.
         let backup_store = backup_store.filter(|_| !may_be_standby);
-        let guard = founding::guard(settings, &journal, &member_cache, backup_store);
-        let guard = guard.map_err(NodeError::Journal)?;
+        let guard = founding::guard(settings, &journal, &member_cache, backup_store)?;
         let deps = CoreDeps {
             types,
             journal: journal.clone(),
@@ -296,7 +295,7 @@ impl<'a> Launch<'a> {
         engines: EngineOptions,
         projections: &ProjectionRegistry,
         publications: &PublicationRegistry,
-    ) -> Result<Arc<Modules>, NodeFailure> {
+    ) -> Result<Arc<Modules>, NodeError> {
         let deps = ModulesDeps {
             router: self.core.router.clone(),
             model: self.core.model.clone(),
@@ -427,7 +426,7 @@ impl<'a> Launch<'a> {
     }
 
     /// Starts the checks that can fail after startup, and returns a receiver for their failures.
-    fn start_checks(&mut self, probe: NonMemberProbe) -> mpsc::UnboundedReceiver<NodeFailure> {
+    fn start_checks(&mut self, probe: NonMemberProbe) -> mpsc::UnboundedReceiver<NodeError> {
         let (refused, refusals) = mpsc::unbounded_channel();
         if self.core.router.has_peers() {
             let (refused, model) = (refused.clone(), self.core.model.clone());

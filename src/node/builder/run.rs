@@ -9,11 +9,11 @@ use phalanx_base::settings::Settings;
 use tokio::sync::mpsc;
 
 use super::NodeBuilder;
+use crate::node::NodeError;
 use crate::node::care::restart;
 use crate::node::process::notify::{Newcomer, Notifier};
 use crate::node::process::prerequisites;
 use crate::node::process::signals::Signals;
-use crate::node::{NodeError, NodeFailure};
 
 /// The exit code after a background task panics, matching Rust's for a main-thread panic.
 const EXIT_PANICKED: u8 = 101;
@@ -47,7 +47,7 @@ impl NodeBuilder {
             .enable_all()
             .on_thread_start(phalanx_journal::mark_runtime_thread)
             .build()
-            .map_err(|error| NodeError::Runtime(error).into())
+            .map_err(NodeError::Runtime)
             .and_then(|runtime| {
                 let stopped = runtime.block_on(self.run_supervised(settings));
                 // Shut the runtime down explicitly. Dropping it would wait for blocking tasks, such as a slow
@@ -58,9 +58,7 @@ impl NodeBuilder {
                     runtime.shutdown_timeout(Duration::from_secs(1));
                 }
                 match stopped {
-                    Ok(Stopped::ToRestart) => {
-                        Err(NodeError::Runtime(restart::replace_process()).into())
-                    }
+                    Ok(Stopped::ToRestart) => Err(NodeError::Runtime(restart::replace_process())),
                     stopped => stopped,
                 }
             });
@@ -78,7 +76,7 @@ impl NodeBuilder {
                     .ok();
                 }
                 match error {
-                    NodeFailure::Panic(_) => ExitCode::from(EXIT_PANICKED),
+                    NodeError::Panic(_) => ExitCode::from(EXIT_PANICKED),
                     _ => ExitCode::FAILURE,
                 }
             }
@@ -87,7 +85,7 @@ impl NodeBuilder {
 
     /// Runs the node. If a task panics, even during startup or shutdown, the node gets a limited time to stop. The
     /// panic is then returned as the error.
-    async fn run_supervised(self, settings: Settings) -> Result<Stopped, NodeFailure> {
+    async fn run_supervised(self, settings: Settings) -> Result<Stopped, NodeError> {
         let tasks = Tasks::default();
         let limit = Duration::from_millis(settings.node.shutdown_grace_ms) + PANIC_STOP_MARGIN;
         let overdue = async {
@@ -103,7 +101,7 @@ impl NodeBuilder {
             .map_or(stopped, |panic| Err(panic.into()))
     }
 
-    async fn run_until_stopped(mut self, settings: Settings) -> Result<Stopped, NodeFailure> {
+    async fn run_until_stopped(mut self, settings: Settings) -> Result<Stopped, NodeError> {
         // Install the signal handlers first, because a partly started node may already be serving and must stop
         // gracefully.
         let mut signals = Signals::listen(self.settings_file.take()).map_err(NodeError::Runtime)?;
@@ -137,7 +135,7 @@ impl NodeBuilder {
                     notifier.stopping(stop_limit);
                 }
                 never = notifier.follow(node, newcomer) => match never {},
-                displaced = node.displaced() => return Err(displaced.into()),
+                displaced = node.displaced() => return Err(displaced),
                 _ = node.panicked() => {}
                 () = restart::needed(&data_dir) => restarts = true,
             }
@@ -147,7 +145,7 @@ impl NodeBuilder {
                 Some(node) => node,
                 None => starting.await?,
             };
-            let stopped = node.stop().await;
+            let stopped = node.shutdown().await;
             refused.map_or(stopped, Err)
         };
         tokio::select! {

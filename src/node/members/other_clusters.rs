@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
      cluster.bootstrap = false (phalanx cluster join). To keep the data of node {me}, do the same with node \
      {peer}. To run both, correct [[cluster.peers]]"
 )]
-pub(crate) struct OtherCluster {
+pub struct OtherCluster {
     me: NodeId,
     peer: NodeId,
     address: String,

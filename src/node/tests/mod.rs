@@ -31,10 +31,10 @@ fn a_panic_fails_its_own_node_and_no_other_of_the_process() {
         assert_eq!(healthy.get(path).send().status, 200, "{path}");
     }
     let (runtime, node) = broken.running.take().unwrap();
-    let Err(NodeError::Runtime(error)) = runtime.block_on(node.shutdown()) else {
+    let Err(NodeError::Panic(panic)) = runtime.block_on(node.shutdown()) else {
         panic!("the shutdown hides the panic");
     };
-    assert_eq!(error.downcast::<TaskPanic>().unwrap().task, "probe");
+    assert_eq!(panic.task, "probe");
 }
 
 #[test]
