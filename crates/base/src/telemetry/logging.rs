@@ -100,20 +100,6 @@ const QUIET: &str = "openraft=error,ractor=warn,rskafka=off,async_nats=off";
 /// The fallback when `log.level` has only module directives, so fatal errors still appear.
 const BASE_LEVEL: &str = "error";
 
-/// Renamed log targets, as (old, new). A `log.level` directive for the old target also applies to the new.
-const MOVED_TARGETS: [(&str, &str); 7] = [
-    ("phalanx::cluster", "phalanx::net"),
-    ("phalanx::failpoints", "phalanx::util::failpoints"),
-    ("phalanx::files", "phalanx::util::files"),
-    ("phalanx_actors::actor", "phalanx_actors::runtime::actor"),
-    ("phalanx_actors::fold", "phalanx_actors::replay::fold"),
-    (
-        "phalanx_actors::sequencer",
-        "phalanx_actors::runtime::sequencer",
-    ),
-    ("phalanx_actors::shard", "phalanx_actors::runtime::shard"),
-];
-
 #[derive(Debug, Clone, Copy)]
 struct Style {
     json: bool,
@@ -122,8 +108,7 @@ struct Style {
 
 fn filter(level: &str) -> Result<EnvFilter, LoggingError> {
     // The last directive for a target wins, so the configured level goes last.
-    let moved = moved_directives(level);
-    let directives = format!("{BASE_LEVEL},{QUIET},{moved}{level}");
+    let directives = format!("{BASE_LEVEL},{QUIET},{level}");
     EnvFilter::try_new(directives).map_err(|source| LoggingError::Level {
         level: level.to_owned(),
         source,
@@ -163,21 +148,6 @@ where
 fn cap() -> FilterFn<impl Fn(&Metadata<'_>) -> bool> {
     filter_fn(|metadata| *metadata.level() <= Level::INFO || !sees_requests(metadata.target()))
         .with_max_level_hint(LevelFilter::TRACE)
-}
-
-/// Returns the directives in `level` that name an old target of `MOVED_TARGETS`, rewritten to name the new
-/// target. Each is followed by a comma.
-fn moved_directives(level: &str) -> String {
-    let mut moved = String::new();
-    for directive in level.split(',') {
-        for (released, current) in MOVED_TARGETS {
-            let rest = directive.strip_prefix(released);
-            if let Some(rest) = rest.filter(|r| r.is_empty() || r.starts_with(['=', '[', ':'])) {
-                moved.extend([current, rest, ","]);
-            }
-        }
-    }
-    moved
 }
 
 fn sees_requests(target: &str) -> bool {

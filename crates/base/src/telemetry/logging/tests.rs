@@ -103,21 +103,6 @@ fn the_target_of_a_line_leaves_this_crate_out() {
 }
 
 #[test]
-fn a_directive_for_a_released_module_selects_its_moved_lines() {
-    let act = || tracing::debug!(target: "phalanx::net::rpc::lanes", "kept");
-
-    assert!(logged("warn,phalanx::cluster=debug", HUMAN, act).contains("kept"));
-    assert_eq!(
-        logged("warn,phalanx::cluster::manager=debug", HUMAN, act),
-        ""
-    );
-    assert_eq!(
-        logged("phalanx::net=info,phalanx::cluster=debug", HUMAN, act),
-        ""
-    );
-}
-
-#[test]
 fn errors_are_told_where_one_module_alone_has_a_level() {
     let act = || {
         tracing::error!("why the node stops");
