@@ -245,8 +245,8 @@ mod tests {
         let code = run_with(
             ["phalanx", "serve", "--config", file.to_str().unwrap()],
             NodeBuilder::default,
-            |node, settings| {
-                seen = Some((settings.node.id, node.extra.modules.engines));
+            |_, settings| {
+                seen = Some((settings.node.id, settings.modules.engines));
                 ExitCode::from(9)
             },
         );

@@ -21,13 +21,12 @@ pub mod settings {
     #[doc(inline)]
     pub use phalanx_base::settings::{
         ActorSettings, AppSettings, AppSettingsError, AuthSettings, BackupSettings, CallSettings,
-        ClusterSettings, EffectSettings, EndpointSettings, Entry, ErasureSettings,
-        ExtraClusterSettings, ExtraHttpSettings, ExtraProjectionSettings, ExtraSettings,
-        HttpSettings, HttpTlsSettings, InboxSettings, IssuerSettings, JournalSettings,
-        LoadedSettings, LogFormat, LogSettings, ModuleSettings, NodeSettings, Origin, Peer,
-        Problem, ProblemKind, ProjectionSettings, PublicUrl, RaftSettings, ReadMode, SaslMechanism,
-        Settings, SettingsError, SignatureScheme, SinkKind, SinkSettings, SourceKind,
-        SourceSettings, SourceStart, StandbySettings, StoreText, TlsSettings, TracingSettings,
+        ClusterSettings, EffectSettings, EndpointSettings, Entry, ErasureSettings, HttpSettings,
+        HttpTlsSettings, InboxSettings, IssuerSettings, JournalSettings, LoadedSettings, LogFormat,
+        LogSettings, ModuleSettings, NodeSettings, Origin, Peer, Problem, ProblemKind,
+        ProjectionSettings, PublicUrl, RaftSettings, ReadMode, SaslMechanism, Settings,
+        SettingsError, SignatureScheme, SinkKind, SinkSettings, SourceKind, SourceSettings,
+        SourceStart, StandbySettings, StoreSettings, StoreText, TlsSettings, TracingSettings,
         TransportSettings, values,
     };
 }

@@ -83,7 +83,6 @@ impl TestNode {
         settings.cluster.shards = 1;
         settings.journal.reserve_free_bytes = 0;
         configure(&mut settings);
-        or_panic(settings.validate(), "invalid settings for the test node");
 
         let started = outside_runtime(|| {
             let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -63,7 +63,7 @@ impl Arguments {
 /// Warnings about settings that are valid but suspicious.
 pub(super) fn warnings(loaded: &LoadedSettings) -> Vec<String> {
     let mut warnings = loaded.warnings().to_vec();
-    for (key, url) in loaded.extra.store_urls(&loaded.settings) {
+    for (key, url) in loaded.settings.store_urls() {
         warnings.extend(
             StoreAddress::warnings(url)
                 .iter()
@@ -77,7 +77,7 @@ pub(super) fn warnings(loaded: &LoadedSettings) -> Vec<String> {
 /// Loads the settings as `serve` does, and also checks that peers would accept them.
 fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, SettingsError> {
     let loaded = settings::load(file)?;
-    let node = node.extra_settings(loaded.extra.clone()).with_samples();
+    let node = node.with_samples(loaded.settings.modules.samples);
     for warning in warnings(&loaded) {
         settings::warn(&warning);
     }
@@ -92,12 +92,12 @@ fn load(file: Option<&Path>, node: NodeBuilder) -> Result<LoadedSettings, Settin
             writeln!(io::stderr().lock(), "phalanx: {note}").ok();
         }
     }
-    let of_calls = node.check_calls(&loaded.extra).err();
-    loaded.refuse_for_key(of_calls.map(|error| ("calls".to_owned(), error.to_string())))?;
+    let of_calls = node.check_calls(&loaded.settings).err();
+    loaded.refuse_for(of_calls.map(|error| ("calls", error.to_string())))?;
     let exposed = node.application.check_exposure(&loaded.settings).err();
     loaded.refuse_for(exposed.map(|error| ("http.listen", error.to_string())))?;
-    let of_inboxes = Inboxes::new(node.types.inboxes(), &loaded.extra.inboxes).err();
-    loaded.refuse_for_key(of_inboxes.map(|error| (error.key(), error.to_string())))?;
+    let of_inboxes = Inboxes::new(node.types.inboxes(), &loaded.settings.inboxes).err();
+    loaded.refuse_for(of_inboxes.map(|error| (error.key(), error.to_string())))?;
     let Settings {
         node,
         cluster,

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use phalanx_auth::Authenticator;
 use phalanx_backup::Store;
-use phalanx_base::settings::{LoadedSettings, SettingsError, StandbySettings};
+use phalanx_base::settings::{LoadedSettings, Settings, SettingsError, StandbySettings};
 use phalanx_http::Inboxes;
 use phalanx_net::otlp;
 use phalanx_net::tls::{HttpsCertificate, TlsFiles};
@@ -17,7 +17,7 @@ use phalanx_outbox::{Sinks, SourceReaders, endpoints};
 
 /// Loads the settings and checks the certificates, the policy and the key files.
 pub(crate) fn load(file: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
-    check_files(LoadedSettings::load(file)?)
+    check_files(Settings::load(file)?)
 }
 
 pub(crate) fn check_files(loaded: LoadedSettings) -> Result<LoadedSettings, SettingsError> {
@@ -27,19 +27,19 @@ pub(crate) fn check_files(loaded: LoadedSettings) -> Result<LoadedSettings, Sett
     let of_tls = found.iter().map(|error| (error.key(), error.to_string()));
     let of_auth = Authenticator::load(&loaded.settings.auth).err();
     loaded.refuse_for(of_tls.chain(of_auth.map(|error| (error.key(), error.to_string()))))?;
-    let of_endpoints = endpoints::open(&loaded.extra.endpoints).err();
-    loaded.refuse_for_key(of_endpoints.map(|error| (error.key(), error.to_string())))?;
+    let of_endpoints = endpoints::open(&loaded.settings.endpoints).err();
+    loaded.refuse_for(of_endpoints.map(|error| (error.key(), error.to_string())))?;
     let of_sinks = Sinks::new(&loaded.settings.sinks).err();
-    loaded.refuse_for_key(of_sinks.map(|error| (error.key(), error.to_string())))?;
-    let of_readers = SourceReaders::new(&loaded.extra.sources).err();
-    loaded.refuse_for_key(of_readers.map(|error| (error.key(), error.to_string())))?;
-    for (name, section) in &loaded.extra.inboxes {
+    loaded.refuse_for(of_sinks.map(|error| (error.key(), error.to_string())))?;
+    let of_readers = SourceReaders::new(&loaded.settings.sources).err();
+    loaded.refuse_for(of_readers.map(|error| (error.key(), error.to_string())))?;
+    for (name, section) in &loaded.settings.inboxes {
         let of_inbox = Inboxes::read_secrets(name, section).err();
-        loaded.refuse_for_key(of_inbox.map(|error| (error.key(), error.to_string())))?;
+        loaded.refuse_for(of_inbox.map(|error| (error.key(), error.to_string())))?;
     }
     let of_backup = Store::configured(&loaded.settings.backup).err();
     loaded.refuse_for(of_backup.map(|error| ("backup.url", error.to_string())))?;
-    let of_source = Store::configured(&loaded.extra.standby.store()).err();
+    let of_source = Store::configured(&loaded.settings.standby.store()).err();
     loaded.refuse_for(of_source.map(|it| ("standby.from", StandbySettings::rename_keys(&it))))?;
     let of_tracing = otlp::check(&loaded.settings.tracing).err();
     loaded.refuse_for(of_tracing.map(|error| (error.key(), error.to_string())))?;

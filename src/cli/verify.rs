@@ -52,11 +52,13 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn run(self, mut node: NodeBuilder) -> ExitCode {
-        if let Err(code) = code::apply_limits_from(&mut node, self.config.as_deref()) {
-            return code;
-        }
-        let types = match code::load(node, code::stored_in(&self.data_dir), &self.modules) {
+    pub(super) fn run(self, node: NodeBuilder) -> ExitCode {
+        let limits = match code::limits_in(self.config.as_deref()) {
+            Ok(limits) => limits,
+            Err(code) => return code,
+        };
+        let stored = code::stored_in(&self.data_dir);
+        let types = match code::load(node, &limits, stored, &self.modules) {
             Ok((types, _)) => types,
             Err(code) => return code,
         };

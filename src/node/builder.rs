@@ -23,7 +23,7 @@ use self::application::Application;
 pub(crate) use self::journal::journal_options;
 pub(crate) use self::listener::listen;
 use phalanx_auth::Catalog;
-use phalanx_base::settings::ExtraSettings;
+use phalanx_base::settings::Settings;
 use phalanx_base::telemetry::metrics;
 use phalanx_cluster::effects::calls;
 use phalanx_domain::inboxes::PaymentInbox;
@@ -57,11 +57,8 @@ pub struct NodeBuilder {
     /// Whether `samples` was called. The samples are registered only later, once it is known whether the settings
     /// disable them.
     wants_samples: bool,
-    has_samples: bool,
     pub(crate) engines: EngineOptions,
     pub(crate) application: Application,
-    /// Boxed to keep the future of [`Self::start`] small.
-    pub(crate) extra: Box<ExtraSettings>,
     settings_file: Option<Box<SettingsFile>>,
     /// The `check-config` warnings, reported by `phalanx doctor`.
     pub(crate) settings_warnings: Vec<String>,
@@ -122,10 +119,10 @@ impl NodeBuilder {
     }
 
     /// Checks that call handlers registered successfully, and that each `[calls.NAME]` section has a handler.
-    pub(crate) fn check_calls(&self, extra: &ExtraSettings) -> Result<(), CallSetupError> {
+    pub(crate) fn check_calls(&self, settings: &Settings) -> Result<(), CallSetupError> {
         match &self.refused_call {
             Some(error) => Err(error.clone()),
-            None => calls::check_settings(&self.types, extra),
+            None => calls::check_settings(&self.types, settings),
         }
     }
 
@@ -176,17 +173,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Supplies the settings that [`Settings`](crate::settings::Settings) has no field for. They are validated
-    /// at startup. [`cli::run`](crate::cli::run) overwrites them from the settings file and the environment.
-    #[must_use]
-    pub fn extra_settings(mut self, extra: ExtraSettings) -> Self {
-        *self.extra = extra;
-        self
-    }
-
-    /// Uses the file's extra settings, and remembers the file for [`Self::run`] to reload on SIGHUP.
+    /// Remembers the file for [`Self::run`] to reload on SIGHUP.
     pub(crate) fn settings_file(mut self, file: SettingsFile) -> Self {
-        *self.extra = file.loaded.extra.clone();
         self.settings_file = Some(Box::new(file));
         self
     }
@@ -200,10 +188,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Configures the node for `phalanx dev`: it has no samples, and `token` may deploy modules.
+    /// Configures the node for `phalanx dev`, where `token` may deploy modules.
     pub(crate) fn for_development(mut self, token: &str) -> Self {
         self.deployer = Some(phalanx_auth::policy::digest(token.as_bytes()));
-        self.extra.modules.samples = false;
         self.engines.is_development = true;
         self
     }
@@ -213,17 +200,19 @@ impl NodeBuilder {
         mut self,
         mut types: impl Iterator<Item = &'a str>,
     ) -> Self {
-        let samples = Self::default().samples().with_samples();
-        self.extra.modules.samples &= !types.any(|name| samples.types.get(name).is_some());
+        let samples = Self::default().samples().with_samples(true);
+        self.wants_samples &= !types.any(|name| samples.types.get(name).is_some());
         self
     }
 
-    /// Adds the samples, if they were asked for and the settings allow them.
-    pub(crate) fn with_samples(mut self) -> Self {
-        if !self.wants_samples || !self.extra.modules.samples || self.has_samples {
+    /// Adds the samples, if they were asked for and `are_allowed`, which is the setting `modules.samples`.
+    pub(crate) fn with_samples(mut self, are_allowed: bool) -> Self {
+        if !self.wants_samples || !are_allowed {
             return self;
         }
-        self.has_samples = true;
+        if self.publications.get(Erasures::NAME).is_none() {
+            self = self.publication::<Erasures>();
+        }
         self.aggregate::<Account>()
             .aggregate::<Order>()
             .aggregate::<Prescription>()
@@ -252,7 +241,7 @@ impl NodeBuilder {
     pub fn types_for_reading(self) -> Result<TypeRegistry, NodeError> {
         let Self {
             refused, mut types, ..
-        } = self.with_samples();
+        } = self.with_samples(true);
         if let Some(error) = refused {
             return Err(error.into());
         }
@@ -267,14 +256,9 @@ impl NodeBuilder {
     }
 
     /// Adds the samples and validates all registrations.
-    fn checked(mut self) -> Result<Self, NodeError> {
-        self = self.with_samples();
-        // Earlier releases had no sample publication `erasures`, so an application may have its own with
-        // that name.
-        if self.has_samples && self.publications.get(Erasures::NAME).is_none() {
-            self = self.publication::<Erasures>();
-        }
-        self.check_calls(&self.extra)?;
+    fn checked(mut self, settings: &Settings) -> Result<Self, NodeError> {
+        self = self.with_samples(settings.modules.samples);
+        self.check_calls(settings)?;
         if let Some(error) = self.refused {
             return Err(error.into());
         }
@@ -298,7 +282,7 @@ impl NodeBuilder {
         }
         // A node with `modules.samples = false` may have no compiled-in types, because it can get all its
         // types from modules.
-        if self.types.iter().next().is_none() && self.extra.modules.samples {
+        if self.types.iter().next().is_none() && settings.modules.samples {
             return Err(NodeError::NoTypes);
         }
         Ok(self)

@@ -38,7 +38,7 @@ use super::routing::Routing;
 use super::starter::GroupStarter;
 use super::{NodeError, format_gate, hidden_types, members};
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::settings::{ExtraSettings, MESSAGE_OVERHEAD_BYTES, Settings};
+use phalanx_base::settings::{MESSAGE_OVERHEAD_BYTES, Settings};
 use phalanx_base::timeline::Timeline;
 use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
 use phalanx_erasure::ErasureDeps;
@@ -97,17 +97,14 @@ impl Core {
     /// # Errors
     /// When a shard's actor cannot be started.
     pub async fn start(settings: &Settings, deps: CoreDeps) -> Result<Self, NodeError> {
-        let extra = ExtraSettings::default();
         let (journal, clock) = (
             deps.journal.clone(),
             ClusterClock::new(Arc::clone(&deps.clock)),
         );
         let timeline = Timeline::default();
-        let mut core = Box::pin(Self::start_guarded(
-            settings, &extra, deps, &clock, &timeline, None,
-        ))
-        .await?;
-        core.start_replica_purge(&extra, journal.clone(), ViewsHandle::default());
+        let mut core =
+            Box::pin(Self::start_guarded(settings, deps, &clock, &timeline, None)).await?;
+        core.start_replica_purge(settings, journal.clone(), ViewsHandle::default());
         let unique =
             phalanx_cluster::unique::start(&core.router, &core.model, journal.clone(), timeline);
         core.background.extend(unique);
@@ -121,7 +118,7 @@ impl Core {
             purge_memory: None,
         };
         core.background
-            .extend(phalanx_erasure::start(&extra.erasure, deps));
+            .extend(phalanx_erasure::start(&settings.erasure, deps));
         Ok(core)
     }
 
@@ -129,7 +126,6 @@ impl Core {
     /// `guard` can veto bootstrapping a cluster.
     pub(super) async fn start_guarded(
         settings: &Settings,
-        extra: &ExtraSettings,
         mut deps: CoreDeps,
         clock: &Arc<ClusterClock>,
         timeline: &Timeline,
@@ -227,7 +223,7 @@ impl Core {
                 router: routing.router.clone(),
                 journal: deps.journal.clone(),
                 clock: Arc::clone(clock) as _,
-                calls: extra.calls.clone(),
+                calls: settings.calls.clone(),
                 has_policy: settings.auth.is_on(),
             },
         ));
@@ -237,7 +233,7 @@ impl Core {
         }
         if routing.router.has_peers() {
             background.push(tasks.spawn("format-gate", format_gate));
-            background.extend(spawn_cluster_tasks(settings, extra, &routing));
+            background.extend(spawn_cluster_tasks(settings, &routing));
             let repair = Repair::new(
                 deps.journal.clone(),
                 starter,
@@ -301,11 +297,11 @@ impl Core {
     /// `views` are being read.
     pub(super) fn start_replica_purge(
         &mut self,
-        extra: &ExtraSettings,
+        settings: &Settings,
         journal: Journal,
         views: ViewsHandle,
     ) {
-        let rate = extra.erasure.bytes_per_second;
+        let rate = settings.erasure.bytes_per_second;
         let purging = purge::run(journal, self.model.clone(), views, rate);
         let task = Tasks::current().spawn("replica-purge", purging);
         self.background.push(task);
@@ -328,11 +324,7 @@ impl Core {
 }
 
 /// Spawns the tasks that only a node with peers needs.
-fn spawn_cluster_tasks(
-    settings: &Settings,
-    extra: &ExtraSettings,
-    routing: &Routing,
-) -> Vec<JoinHandle<()>> {
+fn spawn_cluster_tasks(settings: &Settings, routing: &Routing) -> Vec<JoinHandle<()>> {
     let manager = || Arc::clone(&routing.manager);
     let follow = manager().sync_membership(routing.router.clone(), MEMBERSHIP_SYNC_INTERVAL);
     let lease = Duration::from_millis(settings.raft.election_timeout_max_ms);
@@ -343,7 +335,7 @@ fn spawn_cluster_tasks(
     let balance = manager().balance_in_zones(
         Duration::from_millis(settings.cluster.balance_interval_ms),
         routing.router.clone(),
-        extra.cluster.leader_zones.clone(),
+        settings.cluster.leader_zones.clone(),
     );
     vec![
         // Run the pings and the membership sync in one task. Each writes the membership to disk, so as separate

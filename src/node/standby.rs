@@ -9,7 +9,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_auth::Authenticator;
 use phalanx_backup::Store;
 use phalanx_backup::switch::{self, Facts, Host, StandbyError};
-use phalanx_base::settings::{ExtraSettings, Settings, StandbySettings};
+use phalanx_base::settings::Settings;
 use phalanx_base::timeline::{self, STANDBY_GAP, Timeline};
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
@@ -40,11 +40,10 @@ pub(super) struct Prepared {
 /// registers that standby in the source cluster's backup. A node with data looks for its cluster's successor.
 pub(super) async fn prepare(
     settings: &Settings,
-    standby: &StandbySettings,
     journal: &Journal,
     backup_store: Option<&Store>,
 ) -> Result<Prepared, NodeError> {
-    let data_dir = &settings.node.data_dir;
+    let (data_dir, standby) = (&settings.node.data_dir, &settings.standby);
     let source_store = Store::configured(&standby.store()).map_err(StandbyError::Store)?;
     let is_blank = journal.blank_check(settings.cluster.shards)();
     let mut timeline = members::timeline(settings, journal)?;
@@ -78,10 +77,10 @@ pub(super) async fn prepare(
 }
 
 /// The settings that a standby compares with its source's, without the policy.
-pub(super) fn facts(settings: &Settings, extra: &ExtraSettings) -> Facts {
+pub(super) fn facts(settings: &Settings) -> Facts {
     let limits = [
-        ("modules.heap_bytes", extra.modules.heap_bytes as u64),
-        ("modules.cpu_limit_ms", extra.modules.cpu_limit_ms),
+        ("modules.heap_bytes", settings.modules.heap_bytes as u64),
+        ("modules.cpu_limit_ms", settings.modules.cpu_limit_ms),
         (
             "journal.idempotency_retention_s",
             settings.journal.idempotency_retention_s,
@@ -90,8 +89,8 @@ pub(super) fn facts(settings: &Settings, extra: &ExtraSettings) -> Facts {
     Facts {
         auth: settings.auth.is_on(),
         sinks: settings.sinks.keys().cloned().collect(),
-        endpoints: extra.endpoints.keys().cloned().collect(),
-        sources: extra.sources.keys().cloned().collect(),
+        endpoints: settings.endpoints.keys().cloned().collect(),
+        sources: settings.sources.keys().cloned().collect(),
         limits: limits.map(|(key, value)| (key.to_owned(), value)).into(),
         ..Facts::default()
     }

@@ -18,7 +18,6 @@ use phalanx::axum::{Json, Router};
 use phalanx::client::{Error, IdempotencyKey};
 use phalanx::domain::{Account, AccountCommand};
 use phalanx::prelude::*;
-use phalanx::settings::ExtraSettings;
 use phalanx::testkit::TestResponse;
 use serde_json::{Value, json};
 
@@ -31,12 +30,6 @@ struct Payment {
 
 fn program() -> NodeBuilder {
     Node::builder().aggregate::<Account>()
-}
-
-fn with_extra(builder: NodeBuilder, change: impl FnOnce(&mut ExtraSettings)) -> NodeBuilder {
-    let mut extra = ExtraSettings::default();
-    change(&mut extra);
-    builder.extra_settings(extra)
 }
 
 fn open_account() -> AccountCommand {

@@ -10,7 +10,6 @@ mod app;
 mod check;
 mod environment;
 mod error;
-mod extra;
 mod file;
 mod load;
 mod memory;
@@ -29,7 +28,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::app::{AppSettings, AppSettingsError};
 pub use self::error::{Problem, ProblemKind, SettingsError};
-pub use self::extra::ExtraSettings;
 pub use self::load::{Entry, LoadedSettings};
 pub use self::origin::Origin;
 pub use self::rules::{LoopbackMember, MESSAGE_OVERHEAD_BYTES, is_host_port, is_protected_url};
@@ -38,19 +36,17 @@ pub use self::sections::actors::ActorSettings;
 pub use self::sections::auth::{AuthSettings, IssuerSettings};
 pub use self::sections::backup::BackupSettings;
 pub use self::sections::calls::{CallSettings, EndpointSettings};
-pub use self::sections::cluster::{
-    ClusterSettings, ExtraClusterSettings, Peer, ReadMode, max_waiting_pulls,
-};
+pub use self::sections::cluster::{ClusterSettings, Peer, ReadMode, max_waiting_pulls};
 pub use self::sections::effects::EffectSettings;
 pub use self::sections::erasure::ErasureSettings;
-pub use self::sections::http::{ExtraHttpSettings, HttpSettings, HttpTlsSettings};
+pub use self::sections::http::{HttpSettings, HttpTlsSettings};
 pub use self::sections::inboxes::sources::{SourceKind, SourceSettings, SourceStart};
 pub use self::sections::inboxes::{InboxSettings, SignatureScheme};
 pub use self::sections::journal::JournalSettings;
 pub use self::sections::log::{LogFormat, LogSettings};
 pub use self::sections::modules::ModuleSettings;
 pub use self::sections::node::NodeSettings;
-pub use self::sections::projections::{ExtraProjectionSettings, ProjectionSettings, StoreText};
+pub use self::sections::projections::{ProjectionSettings, StoreText};
 pub use self::sections::raft::RaftSettings;
 pub use self::sections::sinks::{SaslMechanism, SinkKind, SinkSettings};
 pub use self::sections::standby::StandbySettings;
@@ -62,10 +58,10 @@ pub use self::values::public_url::PublicUrl;
 /// All settings of one node, with one field per section of the file.
 ///
 /// `Settings::default()` holds the built-in defaults; `config/node.toml` lists and explains them.
-///
-/// This struct gains no more fields; further keys are in [`ExtraSettings`].
+/// Get the settings from [`Settings::load`], or change the fields of the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Settings {
     /// `[node]`: this node's identity, roles and data directory.
     pub node: NodeSettings,
@@ -87,14 +83,46 @@ pub struct Settings {
     pub effects: EffectSettings,
     /// `[projections]`: the read models of this node.
     pub projections: ProjectionSettings,
+    /// `[stores.NAME]`: the stores of views, by name.
+    pub stores: BTreeMap<String, StoreSettings>,
     /// `[sinks.NAME]`: the webhooks and brokers that subscriptions deliver to, by name.
     pub sinks: BTreeMap<String, SinkSettings>,
+    /// `[inboxes.NAME]`: the secrets of inboxes, by name.
+    pub inboxes: BTreeMap<String, InboxSettings>,
+    /// `[sources.NAME]`: the topics and streams that feed inboxes, by name.
+    pub sources: BTreeMap<String, SourceSettings>,
+    /// `[calls.NAME]`: the limits of calls, by name.
+    pub calls: BTreeMap<String, CallSettings>,
+    /// `[endpoints.NAME]`: the services that modules may call, by name.
+    pub endpoints: BTreeMap<String, EndpointSettings>,
+    /// `[erasure]`: the purge of erased aggregates.
+    pub erasure: ErasureSettings,
+    /// `[modules]`: JavaScript modules.
+    pub modules: ModuleSettings,
     /// `[backup]`: the continuous backup.
     pub backup: BackupSettings,
+    /// `[standby]`: the cluster that this one follows.
+    pub standby: StandbySettings,
     /// `[log]`: log level and format.
     pub log: LogSettings,
     /// `[tracing]`: the export of traces.
     pub tracing: TracingSettings,
+    /// `[app]`: the application's own settings. They are not serialized, since any may be a secret.
+    #[serde(skip)]
+    pub app: AppSettings,
+}
+
+impl Settings {
+    /// Each store's setting key and URL, which may hold a password.
+    #[doc(hidden)]
+    pub fn store_urls(&self) -> Vec<(String, &str)> {
+        let default = ("projections.store".to_owned(), &*self.projections.store.0);
+        let named = self
+            .stores
+            .iter()
+            .map(|(name, it)| (format!("stores.{name}.url"), &*it.url.0));
+        std::iter::once(default).chain(named).collect()
+    }
 }
 
 #[cfg(test)]

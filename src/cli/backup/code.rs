@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use phalanx_base::settings::{LoadedSettings, ModuleSettings};
+use phalanx_base::settings::{ModuleSettings, Settings};
 use phalanx_journal::Journal;
 use phalanx_modules::offline::{OfflineModules, OfflineTypes, Stored};
 use phalanx_modules::{LoadError, check_name};
@@ -21,46 +21,39 @@ pub(in crate::cli) fn stored_in(data_dir: &Path) -> Option<Stored> {
     Stored::in_directory(data_dir, &journal, identity.shards)
 }
 
-/// Makes `node` run modules under the limits in `settings`. The `samples` setting is not copied, because [`load`]
-/// decides which sample aggregates to keep.
-pub(super) fn apply_limits(node: &mut NodeBuilder, mut settings: ModuleSettings) {
-    settings.samples = node.extra.modules.samples;
-    node.extra.modules = settings;
-}
-
-/// Applies the module limits from the settings file `config`, if given. Certificates and keys named in that file need
+/// The module limits in the settings file `config`, or the defaults. Certificates and keys named in that file need
 /// not exist, because a data directory may be read on another machine.
-pub(in crate::cli) fn apply_limits_from(
-    node: &mut NodeBuilder,
-    config: Option<&Path>,
-) -> Result<(), ExitCode> {
-    if config.is_some() {
-        let loaded = LoadedSettings::load(config).map_err(|error| output::unusable(&error))?;
-        apply_limits(node, loaded.extra.modules);
+pub(in crate::cli) fn limits_in(config: Option<&Path>) -> Result<ModuleSettings, ExitCode> {
+    if config.is_none() {
+        return Ok(ModuleSettings::default());
     }
-    Ok(())
+    let loaded = Settings::load(config).map_err(|error| output::unusable(&error))?;
+    Ok(loaded.settings.modules)
 }
 
 /// Loads the `stored` modules and those in `files`. A module from a file replaces a stored one of the same name.
+/// `limits.samples` is ignored: the samples stay unless a module has a type of the same name.
 pub(in crate::cli) fn load(
     node: NodeBuilder,
+    limits: &ModuleSettings,
     stored: Option<Stored>,
     files: &[PathBuf],
 ) -> Result<(OfflineTypes, OfflineModules), ExitCode> {
     let files: Vec<_> = files.iter().map(|file| named(file)).collect();
-    load_named(node, stored, &files)
+    load_named(node, limits, stored, &files)
 }
 
 /// Like [`load`], but each file comes with its module's name, unless that is the default.
 pub(in crate::cli) fn load_named(
     node: NodeBuilder,
+    limits: &ModuleSettings,
     stored: Option<Stored>,
     files: &[(Option<&str>, &Path)],
 ) -> Result<(OfflineTypes, OfflineModules), ExitCode> {
     let unusable = |error: LoadError| {
         output::unusable(&printable_lines(&error.to_string()).replace('\n', "\n  "))
     };
-    let modules = OfflineModules::new(&node.extra.modules, node.engines.clone(), stored);
+    let modules = OfflineModules::new(limits, node.engines.clone(), stored);
     let mut modules = modules.map_err(unusable)?;
     for &(name, file) in files {
         let source = source_of(file, name).map_err(|error| output::unusable(&error))?;

@@ -195,7 +195,7 @@ impl Arguments {
 
     fn read_offline(
         &self,
-        mut node: NodeBuilder,
+        node: NodeBuilder,
         wanted: &str,
         out: &mut Output,
     ) -> Result<Result<Missing, Stopped<Failed>>, ExitCode> {
@@ -206,13 +206,11 @@ impl Arguments {
                 Err(stopped) => return Ok(Err(stopped)),
             },
         };
-        if self.from.is_some() {
-            let loaded = offline::load_all_settings(self.config.as_deref())?;
-            code::apply_limits(&mut node, loaded.extra.modules);
-        } else {
-            code::apply_limits_from(&mut node, self.config.as_deref())?;
-        }
-        let (types, _) = code::load(node, stored, &[])?;
+        let limits = match self.from {
+            Some(_) => offline::load_settings(self.config.as_deref())?.modules,
+            None => code::limits_in(self.config.as_deref())?,
+        };
+        let (types, _) = code::load(node, &limits, stored, &[])?;
         let (url, shapes) = (PublicUrl::default(), types.get().shapes());
         let exporter = Exporter::new(types.get(), wanted, url.as_str());
         let exporter = exporter.map_err(|error| output::unusable(&error))?;

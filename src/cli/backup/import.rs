@@ -40,13 +40,11 @@ impl Arguments {
         self.import(node).unwrap_or_else(|code| code)
     }
 
-    fn import(self, mut node: NodeBuilder) -> Result<ExitCode, ExitCode> {
-        let loaded = offline::load_all_settings(self.config.as_deref())?;
-        super::code::apply_limits(&mut node, loaded.extra.modules);
-        let (types, modules) = super::code::load(node, None, &self.modules)?;
-        let mut settings = loaded.settings;
+    fn import(self, node: NodeBuilder) -> Result<ExitCode, ExitCode> {
+        let mut settings = offline::load_settings(self.config.as_deref())?;
+        let (types, modules) = super::code::load(node, &settings.modules, None, &self.modules)?;
         let layout =
-            Layout::with_boundaries(settings.cluster.shards, loaded.extra.cluster.boundaries);
+            Layout::with_boundaries(settings.cluster.shards, settings.cluster.boundaries.clone());
         if let Some(data_dir) = self.data_dir {
             settings.node.data_dir = data_dir;
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 use phalanx_backup::{LeftOut, Progress, Store, Target};
-use phalanx_base::settings::{LoadedSettings, Settings};
+use phalanx_base::settings::Settings;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -53,15 +53,11 @@ fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
 
 /// Loads the settings, and reports what is wrong with them.
 pub(super) fn load_settings(file: Option<&Path>) -> Result<Settings, ExitCode> {
-    Ok(load_all_settings(file)?.settings)
-}
-
-pub(super) fn load_all_settings(file: Option<&Path>) -> Result<LoadedSettings, ExitCode> {
     let loaded = settings::load(file).map_err(|error| output::unusable(&error))?;
     for warning in loaded.warnings() {
         settings::warn(warning);
     }
-    Ok(loaded)
+    Ok(loaded.settings)
 }
 
 /// Opens the store at `from`, or else at `backup.url`, using the `[backup]` settings.

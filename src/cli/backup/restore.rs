@@ -8,8 +8,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 use phalanx_backup::{ErasureReport, Remains, RestoreOptions, Restored, TakenValue};
+use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::store_address::StoreAddress;
-use phalanx_base::settings::{ExtraSettings, LoadedSettings, Settings};
 
 use super::offline::{self, TargetArguments};
 use crate::cli::{self, output, table};
@@ -55,15 +55,13 @@ impl Arguments {
     }
 
     fn restore(self) -> Result<ExitCode, ExitCode> {
-        let LoadedSettings {
-            settings, extra, ..
-        } = offline::load_all_settings(self.config.as_deref())?;
+        let settings = offline::load_settings(self.config.as_deref())?;
         let store = offline::open_store(&settings, self.from.as_deref())?;
         let options = RestoreOptions {
             target: self.target.target(),
             timeline: self.target.timeline,
             shards: self.shards,
-            boundaries: extra.cluster.boundaries.clone(),
+            boundaries: settings.cluster.boundaries.clone(),
             allow_loss: self.allow_loss,
             undo_erasures: self.undo_erasures,
             drill: self.drill,
@@ -77,7 +75,7 @@ impl Arguments {
         let restored =
             restored.map_err(|e| output::failed(&format_args!("nothing was restored: {e}")))?;
         let written = offline::print(&restored, self.json, |restored| {
-            describe(restored, &settings, &extra)
+            describe(restored, &settings)
         });
         if restored.split_transactions > 0 {
             cli::settings::warn(&format!(
@@ -239,7 +237,7 @@ fn list(names: &[String]) -> String {
     list
 }
 
-fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> String {
+fn describe(restored: &Restored, settings: &Settings) -> String {
     let mut text = format!(
         "restored {} events of timeline {} into {}, up to these positions:\n\n",
         restored.events,
@@ -292,13 +290,13 @@ fn describe(restored: &Restored, settings: &Settings, extra: &ExtraSettings) -> 
         text += "- every event's position has changed, so consumers of /v1/events cannot resume where they stopped. \
             They must discard their saved event ids, and divide the new shards among themselves\n";
     }
-    for (key, url) in extra.store_urls(settings) {
+    for (key, url) in settings.store_urls() {
         if matches!(StoreAddress::parse(url), Ok(StoreAddress::Postgres(_))) {
             let advice = "give the node a PostgreSQL database without the original cluster's `phalanx` schema";
             writeln!(text, "- {advice} ({key})").ok();
         }
     }
-    for (name, store) in &extra.stores {
+    for (name, store) in &settings.stores {
         let (id, nodes) = (settings.node.id, &store.nodes);
         if !nodes.is_empty() && !nodes.contains(&id) {
             writeln!(

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use phalanx_base::settings::{LoadedSettings, SettingsError};
+use phalanx_base::settings::{Settings, SettingsError};
 use serde_json::{Value, json};
 
 use super::REQUEST_TIMEOUT;
@@ -111,7 +111,7 @@ fn start(
     backup: &str,
 ) -> Result<(), TourError> {
     let file = config.join(format!("node-{number}.toml"));
-    let settings = LoadedSettings::load(Some(&file))?.settings;
+    let settings = Settings::load(Some(&file))?.settings;
     let url = format!("http://{}", settings.http.listen);
     let mut serve = cluster.command(number, &file)?;
     serve.env("PHALANX__BACKUP__URL", backup);
@@ -134,7 +134,7 @@ impl From<SettingsError> for TourError {
 /// real data.
 fn is_free(config: &Path, number: usize) -> Result<(), TourError> {
     let file = config.join(format!("node-{number}.toml"));
-    let settings = LoadedSettings::load(Some(&file))?.settings;
+    let settings = Settings::load(Some(&file))?.settings;
     for (setting, address) in [
         ("http.listen", settings.http.listen.to_string()),
         ("cluster.listen", settings.cluster.listen.to_string()),

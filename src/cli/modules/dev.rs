@@ -141,7 +141,7 @@ impl Arguments {
         // Connect with the generated token only. Ignore any token file or CA certificate set in the environment, since
         // those belong to another cluster.
         ClientOptions::with_token(&token).install();
-        let node = node.extra_settings(loaded.extra).for_development(&token);
+        let node = node.for_development(&token);
         if let Err(error) = printer::start(self.quiet) {
             return output::failed(&error);
         }
@@ -170,7 +170,8 @@ impl Arguments {
             let name = format!("{VARIABLE_PREFIX}AUTH__POLICY_FILE");
             variables.push((name.into(), file.into()));
         }
-        let loaded = LoadedSettings::load_with(self.config.as_deref(), variables)?;
+        let mut loaded = Settings::load_with(self.config.as_deref(), variables)?;
+        loaded.settings.modules.samples = false;
         Ok((reloader, settings::check_files(loaded)?))
     }
 
@@ -180,7 +181,7 @@ impl Arguments {
         std::net::TcpListener::bind(address)
             .map_err(|source| output::failed(&DevError::Listen { address, source }))?;
         let seed = match &self.seed {
-            Some(file) => Seed::open(file, &self.module, node, self.reset)?,
+            Some(file) => Seed::open(file, &self.module, node, &settings.modules, self.reset)?,
             None => None,
         };
         data::prepare(self.reset && seed.is_none()).map_err(|error| output::failed(&error))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_base::settings::{ExtraSettings, Settings};
+use phalanx_base::settings::Settings;
 use phalanx_journal::{Identity, Journal, JournalOptions, OpenError, Storage};
 
 use crate::node::care::{ballast, restart};
@@ -36,12 +36,11 @@ pub(crate) fn journal_options(settings: &Settings) -> JournalOptions {
 
 pub(super) async fn open_journal(
     settings: &Settings,
-    extra: &ExtraSettings,
     clock: Arc<dyn Clock>,
 ) -> Result<Journal, NodeError> {
     ballast::release_if_needed(&settings.node.data_dir);
     let options = journal_options(settings);
-    let boundaries = extra.cluster.boundaries.clone();
+    let boundaries = settings.cluster.boundaries.clone();
     let settings = settings.clone();
     let open = move || {
         let journal = Journal::open_with(

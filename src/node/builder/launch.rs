@@ -15,9 +15,9 @@ use phalanx_auth::Catalog;
 use phalanx_auth::usage::Pools;
 use phalanx_backup::switch::{Switch, SwitchDeps};
 use phalanx_backup::{Backup, Store};
+use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::public_url::PublicUrl;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::settings::{ExtraSettings, Settings};
 use phalanx_base::telemetry::metrics;
 use phalanx_base::timeline::Timeline;
 use phalanx_cluster::clock::ClusterClock;
@@ -65,39 +65,36 @@ impl NodeBuilder {
 
     /// Starts the node. Its background tasks are supervised by `Tasks::current()`.
     pub(super) async fn launch(self, settings: Settings) -> Result<Node, NodeError> {
+        settings.validate()?;
         let tasks = Tasks::current();
         let Self {
             types,
             projections,
             publications,
             application,
-            extra,
             engines,
             settings_warnings,
             deployer,
             ..
-        } = self.checked()?;
-        extra.validate()?;
+        } = self.checked(&settings)?;
         application.check_exposure(&settings)?;
-        application.configure_calls(&extra.app)?;
+        application.configure_calls(&settings.app)?;
         let mut sinks = Sinks::new(&settings.sinks)?;
-        let sources = SourceReaders::new(&extra.sources)?;
-        let endpoints = phalanx_outbox::endpoints::open(&extra.endpoints)?;
+        let sources = SourceReaders::new(&settings.sources)?;
+        let endpoints = phalanx_outbox::endpoints::open(&settings.endpoints)?;
         let prometheus = metrics::install().map_err(NodeError::Metrics)?;
         metrics::describe_process(PROTOCOL_MAX);
         phalanx_net::metrics::describe_replica_repairs();
         let tracer = otlp::tracer(&settings)?;
         let routes = application.protected_prefixes();
         let access = Access::load(&settings, deployer)?;
-        let inboxes = Inboxes::new(types.inboxes(), &extra.inboxes)?;
+        let inboxes = Inboxes::new(types.inboxes(), &settings.inboxes)?;
         let clock = start_clock(&settings, engines.is_development);
         let backup_store = Store::configured(&settings.backup)?;
-        let journal = open_journal(&settings, &extra, Arc::clone(&clock) as _).await?;
+        let journal = open_journal(&settings, Arc::clone(&clock) as _).await?;
         let (listener, http_address) = bind(settings.http.listen)?;
         let store = backup_store.as_ref();
-        let joining = Box::pin(Launch::join(
-            &settings, &extra, types, journal, clock, store,
-        ));
+        let joining = Box::pin(Launch::join(&settings, types, journal, clock, store));
         let (members, probe, mut launch) = joining.await?;
         launch
             .core
@@ -160,8 +157,8 @@ impl NodeBuilder {
         app.served();
         let app = Arc::new(app);
         phalanx_http::connect_sources(&app);
-        let client = Client::new(Arc::clone(&app), extra.app.clone());
-        let route_timeout = Duration::from_millis(extra.http.route_timeout_ms);
+        let client = Client::new(Arc::clone(&app), settings.app.clone());
+        let route_timeout = Duration::from_millis(settings.http.route_timeout_ms);
         let task_grace = Duration::from_millis(settings.node.shutdown_grace_ms) / 2;
         let started = application.start(&app, &client, &launch.timeline, route_timeout, task_grace);
         let (application, failure) = match started {
@@ -210,7 +207,6 @@ impl NodeBuilder {
 /// A partly started node: `core` is running, and the other components are being added.
 struct Launch<'a> {
     settings: &'a Settings,
-    extra: &'a ExtraSettings,
     core: Core,
     peers: Arc<dyn Peers>,
     member_cache: Arc<MembershipCache>,
@@ -225,7 +221,6 @@ impl<'a> Launch<'a> {
     /// Connects to the other members, checks that they are in the same cluster, and starts the core.
     async fn join(
         settings: &'a Settings,
-        extra: &'a ExtraSettings,
         types: TypeRegistry,
         journal: Journal,
         clock: Arc<ClusterClock>,
@@ -237,13 +232,7 @@ impl<'a> Launch<'a> {
             timeline,
             source_store,
             may_be_standby,
-        } = Box::pin(standby::prepare(
-            settings,
-            &extra.standby,
-            &journal,
-            backup_store,
-        ))
-        .await?;
+        } = Box::pin(standby::prepare(settings, &journal, backup_store)).await?;
         let has_own_shapes = is_alone && !may_be_standby;
         let shapes = ShapeCheck::begin(settings, types.shapes(), &journal, has_own_shapes)?;
         if !is_alone {
@@ -265,11 +254,10 @@ impl<'a> Launch<'a> {
             key_seed: rand::random(),
         };
         let peers = Arc::clone(&deps.peers);
-        let core = Core::start_guarded(settings, extra, deps, &clock, &timeline, guard).await?;
+        let core = Core::start_guarded(settings, deps, &clock, &timeline, guard).await?;
         let launch = Self {
             member_cache,
             settings,
-            extra,
             core,
             peers,
             timeline,
@@ -305,7 +293,7 @@ impl<'a> Launch<'a> {
             projections: projections.clone(),
             publications: publications.clone(),
         };
-        Ok(Modules::open(self.settings, &self.extra.modules, deps).await?)
+        Ok(Modules::open(self.settings, &self.settings.modules, deps).await?)
     }
 
     async fn start_views(
@@ -316,16 +304,16 @@ impl<'a> Launch<'a> {
         let read_side = ReadSide::new(ReadSideDeps {
             config: StoreConfig {
                 settings: self.settings.clone(),
-                named: self.extra.stores.clone(),
+                named: self.settings.stores.clone(),
             },
             journal: self.journal.clone(),
             node: NodeOptions {
                 timeline: self.timeline.clone(),
                 check_wait: Duration::from_millis(self.settings.projections.check_wait_ms),
-                workers: self.extra.projections.workers,
-                rebuild_buffer_bytes: self.extra.projections.fitted_rebuild_buffer_bytes(),
-                max_group_rows: self.extra.projections.max_group_rows,
-                engines: self.extra.modules.engine_count(),
+                workers: self.settings.projections.workers,
+                rebuild_buffer_bytes: self.settings.projections.fitted_rebuild_buffer_bytes(),
+                max_group_rows: self.settings.projections.max_group_rows,
+                engines: self.settings.modules.engine_count(),
                 recorder: Some(Arc::new(read_side::recorder::Recorder(
                     self.core.router.clone(),
                 ))),
@@ -362,7 +350,7 @@ impl<'a> Launch<'a> {
             self.journal.unhidden_feed(),
             self.timeline.clone(),
             self.journal.shared_format_version(),
-            self.extra.erasure.bytes_per_second,
+            self.settings.erasure.bytes_per_second,
         );
         self.add_tasks(shippers);
         backup
@@ -381,7 +369,7 @@ impl<'a> Launch<'a> {
             peers: Arc::clone(&self.peers),
             views: read_side.handle().clone(),
             modules: Arc::clone(modules),
-            facts: standby::facts(self.settings, self.extra),
+            facts: standby::facts(self.settings),
             authenticator: access.authenticator(),
         };
         let deps = SwitchDeps {
@@ -392,7 +380,7 @@ impl<'a> Launch<'a> {
             host: Arc::new(host),
             source_store: self.source_store.take(),
         };
-        let (switch, tasks) = Switch::start(self.settings, self.extra, deps);
+        let (switch, tasks) = Switch::start(self.settings, deps);
         self.add_tasks(tasks);
         switch
     }
@@ -411,7 +399,7 @@ impl<'a> Launch<'a> {
         modules: Arc<Modules>,
     ) {
         let (journal, views) = (self.journal.clone(), read_side.handle().clone());
-        self.core.start_replica_purge(self.extra, journal, views);
+        self.core.start_replica_purge(self.settings, journal, views);
         let purge_logs = move |shard, position| modules.purge_logs(shard, position);
         let deps = ErasureDeps {
             purge_memory: Some(phalanx_erasure::PurgeMemory(Box::new(purge_logs))),
@@ -422,7 +410,7 @@ impl<'a> Launch<'a> {
             backup: Some(Arc::clone(backup)),
             views: Some(Arc::clone(read_side) as _),
         };
-        self.add_tasks(phalanx_erasure::start(&self.extra.erasure, deps));
+        self.add_tasks(phalanx_erasure::start(&self.settings.erasure, deps));
     }
 
     /// Starts the checks that can fail after startup, and returns a receiver for their failures.
@@ -477,7 +465,7 @@ impl<'a> Launch<'a> {
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
     ) -> Doctor {
         let (journal, clock) = (self.journal.clone(), Arc::clone(&self.clock));
-        Doctor::new(self.settings, self.extra, warnings, catalog, journal, clock)
+        Doctor::new(self.settings, warnings, catalog, journal, clock)
     }
 
     fn http_app(

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use phalanx_base::settings::LoadedSettings;
+use phalanx_base::settings::{LoadedSettings, Settings};
 use phalanx_base::telemetry;
 
 const LOG_LEVEL: &str = "log.level";
@@ -23,7 +23,7 @@ impl SettingsFile {
     /// Rereads the settings, applies `log.level`, and logs the other changed keys, which need a restart. If the
     /// settings are invalid, nothing changes.
     pub(crate) fn reload(&self) {
-        let new = match LoadedSettings::load(self.path.as_deref()) {
+        let new = match Settings::load(self.path.as_deref()) {
             Ok(new) => new,
             Err(error) => {
                 tracing::error!(%error, "failed to reload the settings; the previous ones stay in use");
@@ -49,9 +49,9 @@ impl SettingsFile {
         let mut keys: BTreeSet<String> = changed.map(|(key, _)| key).collect();
         // `entries` redacts passwords, so compare store URLs separately.
         let [before, after] =
-            [&self.loaded, new].map(|it| BTreeSet::from_iter(it.extra.store_urls(&it.settings)));
+            [&self.loaded, new].map(|it| BTreeSet::from_iter(it.settings.store_urls()));
         keys.extend((&before ^ &after).into_iter().map(|(key, _)| key));
-        if self.loaded.extra.app != new.extra.app {
+        if self.loaded.settings.app != new.settings.app {
             keys.insert("app".to_owned());
         }
         keys.remove(LOG_LEVEL);

@@ -7,7 +7,6 @@ use harness::wait;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
-use phalanx_base::settings::ExtraSettings;
 use phalanx_cluster::effects::schedule::{ScheduledCommand, When};
 use phalanx_cluster::routing::Router;
 use phalanx_domain::{Account, Customer, Transfer};
@@ -25,13 +24,12 @@ const WEEK_S: u64 = 604_800;
 
 /// A node without views, which can be started again on the same directory.
 fn start(directory: &Path, purge_interval_s: u64) -> TestNode {
-    let mut extra = ExtraSettings::default();
-    extra.erasure.purge_interval_s = purge_interval_s;
     let builder = Node::builder()
         .aggregate::<Account>()
         .aggregate::<Customer>()
         .aggregate::<Transfer>();
-    TestNode::start_with(builder.extra_settings(extra), |settings| {
+    TestNode::start_with(builder, |settings| {
+        settings.erasure.purge_interval_s = purge_interval_s;
         settings.node.data_dir = directory.join("node");
         settings.cluster.shards = SHARDS;
     })

@@ -4,7 +4,7 @@ mod erasure;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use phalanx_base::settings::{ExtraSettings, Settings};
+use phalanx_base::settings::Settings;
 use phalanx_domain::Account;
 
 use super::*;
@@ -45,16 +45,15 @@ fn a_panic_fails_the_test_that_owns_the_node() {
 }
 
 #[tokio::test]
-async fn a_node_refuses_invalid_extra_settings_from_code() {
+async fn a_node_refuses_invalid_settings_from_code() {
     let directory = tempfile::tempdir().unwrap();
     let mut settings = Settings::default();
     settings.node.data_dir = directory.path().join("node");
     settings.http.listen.set_port(0);
     settings.cluster.listen.set_port(0);
-    let mut extra = ExtraSettings::default();
-    extra.modules.engines = 129;
+    settings.modules.engines = 129;
 
-    let builder = NodeBuilder::default().samples().extra_settings(extra);
+    let builder = NodeBuilder::default().samples();
     let error = Box::pin(builder.start(settings)).await.unwrap_err();
 
     let expected = "`modules.engines` = 129 must be from 0 to 128";

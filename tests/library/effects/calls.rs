@@ -14,7 +14,7 @@ use harness::backup::Ran;
 use harness::node::binary;
 use harness::{temp_dir, wait};
 use phalanx::prelude::*;
-use phalanx::settings::{CallSettings, ExtraSettings};
+use phalanx::settings::CallSettings;
 use serde_json::{Value, json};
 
 use self::cart::{Cart, Charge, Mail, Receipt, Step};
@@ -24,10 +24,8 @@ fn receipt(id: impl ToString) -> Result<Receipt, CallError> {
     Ok(Receipt { id: id.to_string() })
 }
 
-fn with_settings(name: &str, change: impl FnOnce(&mut CallSettings)) -> NodeBuilder {
-    let mut extra = ExtraSettings::default();
-    change(extra.calls.entry(name.to_owned()).or_default());
-    Node::builder().aggregate::<Cart>().extra_settings(extra)
+fn of_charge(settings: &mut Settings) -> &mut CallSettings {
+    settings.calls.entry("charge".to_owned()).or_default()
 }
 
 /// A provider that records the key of each attempt.
@@ -175,8 +173,8 @@ fn a_handler_that_panics_hangs_or_blocks_is_tried_again() {
     // Never sent to: it blocks its receiver until the test ends.
     let (_end, ended) = mpsc::channel::<()>();
     let ended = Arc::new(Mutex::new(ended));
-    let builder = with_settings("charge", |it| it.timeout_ms = 500);
-    let node = TestNode::start(builder.call(move |_: Charge, attempt| {
+    let builder = Node::builder().aggregate::<Cart>();
+    let builder = builder.call(move |_: Charge, attempt| {
         let ended = Arc::clone(&ended);
         async move {
             match attempt.number() {
@@ -186,7 +184,8 @@ fn a_handler_that_panics_hangs_or_blocks_is_tried_again() {
                 _ => receipt("at last"),
             }
         }
-    }));
+    });
+    let node = TestNode::start_with(builder, |settings| of_charge(settings).timeout_ms = 500);
     send(&node, "a", "Pay", &json!({"cents": 5}));
     assert_eq!(reply(&node, "a"), json!({"receipt": {"id": "at last"}}));
     assert_eq!(node.get("/livez").send().status, 200);
@@ -219,8 +218,8 @@ fn pausing_does_not_repeat_a_running_call() {
 #[test]
 fn an_old_call_is_parked_until_an_operator_retries_or_rejects_it() {
     let provider = Provider::default();
-    let builder = with_settings("charge", |it| it.give_up_after_s = 5);
-    let node = TestNode::start(provider.serve(builder));
+    let builder = provider.serve(Node::builder().aggregate::<Cart>());
+    let node = TestNode::start_with(builder, |settings| of_charge(settings).give_up_after_s = 5);
     for id in ["a", "b"] {
         send(&node, id, "Pay", &json!({"cents": 5}));
     }
@@ -258,19 +257,19 @@ fn mistakes_are_named() {
     assert!(reason.contains("more than 65536"), "{reason}");
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    for (builder, cause) in [
-        (with_settings("chrage", |_| {}), "[calls.chrage]"),
-        (with_settings("charge", |_| {}).call(huge), "two handlers"),
-        (
-            with_settings("charge", |it| it.max_in_flight = 0),
-            "from 1 to 65536",
-        ),
+    let program = || Node::builder().aggregate::<Cart>().call(huge);
+    for (builder, name, max_in_flight, cause) in [
+        (program(), "chrage", 1, "[calls.chrage]"),
+        (program().call(huge), "charge", 1, "two handlers"),
+        (program(), "charge", 0, "from 1 to 65536"),
     ] {
         let (mut settings, directory) = (Settings::default(), temp_dir());
+        let call = settings.calls.entry(name.to_owned()).or_default();
+        call.max_in_flight = max_in_flight;
         settings.node.data_dir = directory.path().to_owned();
         settings.http.listen = harness::ports::free_address();
         settings.cluster.listen = harness::ports::free_address();
-        let started = runtime.block_on(Box::pin(builder.call(huge).start(settings)));
+        let started = runtime.block_on(Box::pin(builder.start(settings)));
         let error = started.map(drop).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
@@ -286,9 +285,7 @@ fn a_handler_gets_the_applications_settings_or_the_node_does_not_start() {
         let builder = Node::builder().aggregate::<Cart>();
         builder.call_with(|_: Charge, _, bank: Bank| async move { receipt(bank.account) })
     };
-    let mut extra = ExtraSettings::default();
-    extra.app.set("account", "shop-1");
-    let node = TestNode::start(program().extra_settings(extra));
+    let node = TestNode::start_with(program(), |settings| settings.app.set("account", "shop-1"));
     send(&node, "a", "Pay", &json!({"cents": 5}));
     assert_eq!(reply(&node, "a"), json!({"receipt": {"id": "shop-1"}}));
 
@@ -311,11 +308,11 @@ fn the_settings_of_a_call_are_read_from_the_file() {
     let file = directory.path().join("node.toml");
     let load = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        phalanx::settings::LoadedSettings::load_with(Some(&file), [])
+        Settings::load_with(Some(&file), [])
     };
     let calls = load("[calls.charge]\ntimeout_ms = 50\n")
         .unwrap()
-        .extra
+        .settings
         .calls;
     assert_eq!(
         (calls["charge"].timeout_ms, calls["charge"].max_in_flight),

@@ -49,7 +49,7 @@ fn a_panic_a_hang_and_a_blocked_thread_cost_one_request_and_are_counted() {
             .route("/blocks", get(blocks))
     };
     let builder = program().routes("/faulty", routes);
-    let node = TestNode::start(with_extra(builder, |it| it.http.route_timeout_ms = 200));
+    let node = TestNode::start_with(builder, |settings| settings.http.route_timeout_ms = 200);
 
     let panicked = node.get("/faulty/panics").send();
     assert_eq!(
@@ -80,8 +80,8 @@ fn hanging_handlers_leave_room_for_others_and_do_not_hold_up_the_stop() {
             Router::new().route("/hangs", hanging(begun))
         })
         .routes("/bank", bank);
-    let builder = with_extra(builder, |it| it.http.route_timeout_ms = 3_600_000);
     let node = TestNode::start_with(builder, |settings| {
+        settings.http.route_timeout_ms = 3_600_000;
         settings.http.max_connections = 16;
         settings.node.shutdown_grace_ms = 2000;
     });

@@ -89,7 +89,7 @@ async fn a_factory_that_fails_or_panics_stops_the_start() {
 #[test]
 fn a_factory_reads_the_applications_settings() {
     let builder = program().routes("/hello", greeter);
-    let node = TestNode::start(with_extra(builder, |it| it.app.set("text", "good day")));
+    let node = TestNode::start_with(builder, |settings| settings.app.set("text", "good day"));
 
     assert_eq!(node.get("/hello").send().body, "good day");
 }

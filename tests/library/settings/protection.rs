@@ -3,7 +3,7 @@
 use std::fs;
 
 use harness::temp_dir;
-use phalanx::settings::LoadedSettings;
+use phalanx::settings::{LoadedSettings, Settings};
 
 const PROTECTED: &str = r#"
 [auth]
@@ -28,7 +28,7 @@ fn load(text: &str, variables: &[(&str, &str)]) -> Result<LoadedSettings, String
     let variables = variables
         .iter()
         .map(|(name, value)| (name.into(), value.into()));
-    LoadedSettings::load_with(Some(&file), variables).map_err(|error| error.to_string())
+    Settings::load_with(Some(&file), variables).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -37,7 +37,7 @@ use phalanx_actors::replay::ports::BoxFuture;
 use phalanx_actors::request::Failure;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::tasks::Tasks;
-use phalanx_base::settings::{ExtraSettings, Settings};
+use phalanx_base::settings::Settings;
 use phalanx_base::timeline::{Mode, STANDBY_GAP};
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_cluster::manager::ClusterManager;
@@ -133,11 +133,7 @@ pub struct Switch {
 
 impl Switch {
     /// Starts the tasks, which run until they are aborted.
-    pub fn start(
-        settings: &Settings,
-        extra: &ExtraSettings,
-        deps: SwitchDeps,
-    ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
+    pub fn start(settings: &Settings, deps: SwitchDeps) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let (router, backup, host) = (deps.router, deps.backup, deps.host);
         let timeline = backup.timeline().clone();
         let standby = deps.source_store.map(|store| {
@@ -147,7 +143,7 @@ impl Switch {
                 timeline: timeline.clone(),
                 host: Arc::clone(&host),
                 store,
-                settings: extra.standby.clone(),
+                settings: settings.standby.clone(),
                 batch_bytes: settings.raft.max_batch_bytes.min(MAX_BATCH_BYTES),
                 has_backup: backup.url().is_some(),
                 progress: Mutex::default(),

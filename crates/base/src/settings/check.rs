@@ -10,10 +10,9 @@ use figment::error::Kind;
 use figment::value::{Dict, Value};
 
 use super::error::{Problem, ProblemKind};
-use super::extra;
 use super::origin::Origin;
 use super::rules;
-use super::schema::{ANY_NAME, HIDDEN, Schema, Shape, is_secret, join};
+use super::schema::{ANY_NAME, HIDDEN, Schema, Shape, from_dict, is_secret, join};
 use super::sections::auth::IssuerSettings;
 use super::tree::{Node, Tree, to_toml};
 
@@ -108,7 +107,7 @@ impl Layer {
             }
             (Value::Dict(..), Node::Leaf(_) | Node::List(_)) => "a section",
             (_, Node::Leaf(value)) => {
-                if let Err(error) = extra::from_values(wrap(value.clone())) {
+                if let Err(error) = from_dict(wrap(value.clone())) {
                     self.refuse(&key, origin, bad_value(&key, &value, &error, schema));
                     return None;
                 }
@@ -137,7 +136,7 @@ impl Layer {
                 return None;
             };
             let alone = wrap(vec![value.clone()].into());
-            if let Err(error) = extra::from_values(alone) {
+            if let Err(error) = from_dict(alone) {
                 let kind = bad_value(key, &value, &error, schema);
                 self.refuse(key, origin.clone(), kind);
                 return None;

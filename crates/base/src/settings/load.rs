@@ -16,7 +16,7 @@ use super::origin::Origin;
 use super::rules::{self, Violation};
 use super::schema::{self, Schema};
 use super::values::store_address::StoreAddress;
-use super::{ExtraSettings, Settings, environment, extra, file, memory, paths, protections, tree};
+use super::{Settings, environment, file, memory, paths, protections, tree};
 use crate::util::cgroup;
 
 /// Validated settings, with the origin of each value.
@@ -24,8 +24,6 @@ use crate::util::cgroup;
 pub struct LoadedSettings {
     /// The validated settings.
     pub settings: Settings,
-    /// The keys that [`Settings`] has no field for.
-    pub extra: ExtraSettings,
     origins: BTreeMap<String, Origin>,
     app_origins: BTreeMap<String, Origin>,
     values: Dict,
@@ -52,18 +50,17 @@ impl Entry {
     }
 }
 
-impl LoadedSettings {
+impl Settings {
     /// Loads the defaults, then the file if one is given, then this process's environment; later sources
     /// override earlier ones. The default sizes of caches and buffers are lowered to fit the memory limit of the
     /// process's cgroup.
     ///
-    /// Pass the result's `extra` field to `NodeBuilder::extra_settings`, and its `settings` field to the builder's
-    /// `run` or `start`.
+    /// Pass the result's `settings` field to `NodeBuilder::run` or `NodeBuilder::start`.
     ///
     /// # Errors
     /// The file is missing, unreadable or not TOML; or [`SettingsError::Invalid`] with every
     /// unknown key, bad value and broken rule.
-    pub fn load(path: Option<&Path>) -> Result<Self, SettingsError> {
+    pub fn load(path: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
         Self::load_with(path, std::env::vars_os())?.fit_to_cgroup()
     }
 
@@ -75,7 +72,7 @@ impl LoadedSettings {
     pub fn load_with(
         path: Option<&Path>,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
-    ) -> Result<Self, SettingsError> {
+    ) -> Result<LoadedSettings, SettingsError> {
         let schema = Schema::new()?;
         let mut from_file = Layer::default();
         let mut app = AppLayer::default();
@@ -98,6 +95,17 @@ impl LoadedSettings {
         )
     }
 
+    /// Validates settings that were built in code, as a node does when it starts. Loaded settings are already valid.
+    ///
+    /// # Errors
+    /// [`SettingsError::Invalid`] with every broken rule.
+    pub fn validate(&self) -> Result<(), SettingsError> {
+        let problem = |violation: Violation| violation.into_problem(|_| Origin::Program);
+        refuse_if_any(rules::violations(self).into_iter().map(problem).collect())
+    }
+}
+
+impl LoadedSettings {
     fn fit_to_cgroup(mut self) -> Result<Self, SettingsError> {
         let Some(limit) = cgroup::memory_limit() else {
             return Ok(self);
@@ -106,7 +114,7 @@ impl LoadedSettings {
         let fitted = memory::fit(&mut self.settings, limit, is_set);
         self.memory_note = fitted.note;
         self.warnings.extend(fitted.warning);
-        self.values = shown_values(&self.settings, &self.extra)?;
+        self.values = shown_values(&self.settings)?;
         Ok(self)
     }
 
@@ -142,23 +150,16 @@ impl LoadedSettings {
     /// [`SettingsError::Invalid`] with all the problems, unless `found` is empty.
     pub fn refuse_for(
         &self,
-        found: impl IntoIterator<Item = (&'static str, String)>,
+        found: impl IntoIterator<Item = (impl AsRef<str>, String)>,
     ) -> Result<(), SettingsError> {
         let mut problems: Vec<Problem> = found
             .into_iter()
-            .map(|(key, rule)| Violation::new(&[key], rule).into_problem(|key| self.origin(key)))
+            .map(|(key, rule)| {
+                Violation::new(&[key.as_ref()], rule).into_problem(|key| self.origin(key))
+            })
             .collect();
         sort_by_origin(&mut problems);
         refuse_if_any(problems)
-    }
-
-    /// Like [`Self::refuse_for`], for a key that is known only at run time, such as one in `[stores.NAME]`.
-    #[doc(hidden)]
-    pub fn refuse_for_key(&self, found: Option<(String, String)>) -> Result<(), SettingsError> {
-        let problem = |(key, rule): (String, String)| {
-            Violation::new(&[&key], rule).into_problem(|key| self.origin(key))
-        };
-        refuse_if_any(found.into_iter().map(problem).collect())
     }
 
     /// Every key with its value and origin, sorted by key; a list is one entry. `[app]` is left out.
@@ -174,83 +175,17 @@ impl LoadedSettings {
     }
 }
 
-impl Settings {
-    /// Like [`LoadedSettings::load`], for applications that do not pass `extra` to the node.
-    ///
-    /// # Errors
-    /// As for `LoadedSettings::load`, and when a key of [`ExtraSettings`] differs from its default, because the
-    /// node would ignore it.
-    pub fn load(path: Option<&Path>) -> Result<LoadedSettings, SettingsError> {
-        Self::load_with(path, std::env::vars_os())?.fit_to_cgroup()
-    }
-
-    /// Like [`Settings::load`], but reads `variables` instead of the environment, and ignores the cgroup's
-    /// memory limit.
-    ///
-    /// # Errors
-    /// The same as [`Settings::load`].
-    pub fn load_with(
-        path: Option<&Path>,
-        variables: impl IntoIterator<Item = (OsString, OsString)>,
-    ) -> Result<LoadedSettings, SettingsError> {
-        let loaded = LoadedSettings::load_with(path, variables)?;
-        let wanted = schema::to_dict(&loaded.settings, &loaded.extra)?;
-        let passed_on = schema::to_dict(&loaded.settings, &ExtraSettings::default())?;
-        let mut ignored = loaded.app_origins.clone();
-        schema::collect_values(&wanted, "", &mut |key, value| {
-            if schema::value_at(&passed_on, &key) != Some(value) {
-                let origin = loaded.origin(&key);
-                ignored.insert(key, origin);
-            }
-        });
-        let problem = |(key, origin): (String, Origin)| {
-            let rule = format!(
-                "`{key}` would be ignored by this application; to support it, call `LoadedSettings::load` and \
-                 `NodeBuilder::extra_settings`"
-            );
-            let kind = ProblemKind::BrokenRule { rule };
-            Problem { key, origin, kind }
-        };
-        let mut problems: Vec<Problem> = ignored.into_iter().map(problem).collect();
-        sort_by_origin(&mut problems);
-        refuse_if_any(problems)?;
-        Ok(loaded)
-    }
-
-    /// Validates settings that were built in code. Loaded settings are already valid.
-    ///
-    /// # Errors
-    /// [`SettingsError::Invalid`] with every broken rule.
-    pub fn validate(&self) -> Result<(), SettingsError> {
-        refuse_in_program(rules::violations(self))
-    }
-}
-
-impl ExtraSettings {
-    /// Validates settings that were built in code.
-    #[doc(hidden)]
-    pub fn validate(&self) -> Result<(), SettingsError> {
-        refuse_in_program(rules::extra_violations(self))
-    }
-}
-
-fn refuse_in_program(violations: Vec<Violation>) -> Result<(), SettingsError> {
-    let problem = |violation: Violation| violation.into_problem(|_| Origin::Program);
-    refuse_if_any(violations.into_iter().map(problem).collect())
-}
-
 fn merge(
     file: Layer,
     environment: Layer,
     app: AppLayer,
     home: Option<&Path>,
 ) -> Result<LoadedSettings, SettingsError> {
-    let mut values = schema::to_dict(&Settings::default(), &ExtraSettings::default())?;
+    let mut values = schema::to_dict(&Settings::default())?;
     check::merge(&mut values, file.values);
     check::merge(&mut values, environment.values);
-    let (mut settings, mut extra) =
-        extra::from_values(values).map_err(SettingsError::BrokenDefaults)?;
-    extra.app = app.settings;
+    let mut settings = schema::from_dict(values).map_err(SettingsError::BrokenDefaults)?;
+    settings.app = app.settings;
 
     let mut origins = file.origins;
     for key in environment.origins.keys() {
@@ -277,10 +212,7 @@ fn merge(
             Err(error) => violations.push(Violation::new(&[key], format!("{setting} {error}"))),
         }
     };
-    for (key, path) in paths::KEYS
-        .into_iter()
-        .zip(paths::values(&mut settings, &mut extra))
-    {
+    for (key, path) in paths::KEYS.into_iter().zip(paths::values(&mut settings)) {
         resolve(key, path);
     }
     for (index, issuer) in settings.auth.issuers.iter_mut().enumerate() {
@@ -293,12 +225,12 @@ fn merge(
             resolve(&format!("sinks.{name}.{key}"), path);
         }
     }
-    for (name, source) in &mut extra.sources {
+    for (name, source) in &mut settings.sources {
         for (key, path) in source.paths() {
             resolve(&format!("sources.{name}.{key}"), path);
         }
     }
-    for (name, it) in &mut extra.endpoints {
+    for (name, it) in &mut settings.endpoints {
         for (key, path) in [
             ("headers_file", &mut it.headers_file),
             ("ca_file", &mut it.ca_file),
@@ -308,14 +240,12 @@ fn merge(
             }
         }
     }
-    for (name, inbox) in &mut extra.inboxes {
+    for (name, inbox) in &mut settings.inboxes {
         for path in &mut inbox.secret_files {
             resolve(&format!("inboxes.{name}.secret_files"), path);
         }
     }
     violations.extend(rules::violations(&settings));
-    violations.extend(rules::extra_violations(&extra));
-    violations.extend(rules::stores::conflicts(&settings, &extra));
     problems.extend(
         violations
             .into_iter()
@@ -329,10 +259,9 @@ fn merge(
         .peers
         .retain(|peer| peer.id != settings.node.id);
 
-    let values = shown_values(&settings, &extra)?;
+    let values = shown_values(&settings)?;
     Ok(LoadedSettings {
         settings,
-        extra,
         origins,
         app_origins: app.origins,
         values,
@@ -342,13 +271,13 @@ fn merge(
 }
 
 /// The values, with passwords masked.
-fn shown_values(settings: &Settings, extra: &ExtraSettings) -> Result<Dict, SettingsError> {
-    let (mut settings, mut extra) = (settings.clone(), extra.clone());
-    let named = extra.stores.values_mut().map(|store| &mut store.url);
+fn shown_values(settings: &Settings) -> Result<Dict, SettingsError> {
+    let mut settings = settings.clone();
+    let named = settings.stores.values_mut().map(|store| &mut store.url);
     for url in named.chain([&mut settings.projections.store]) {
         url.0 = StoreAddress::shown(&url.0);
     }
-    schema::to_dict(&settings, &extra)
+    schema::to_dict(&settings)
 }
 
 /// Sorts by line in the file, with other origins last.

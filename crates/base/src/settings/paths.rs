@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
+use super::Settings;
 use super::environment::unquoted;
-use super::{ExtraSettings, Settings};
 
 /// The keys whose values are paths, in the order of [`values`].
 pub(crate) const KEYS: [&str; 15] = [
@@ -32,10 +32,7 @@ pub(crate) const KEYS: [&str; 15] = [
 ];
 
 /// The values of [`KEYS`].
-pub(crate) fn values<'a>(
-    settings: &'a mut Settings,
-    extra: &'a mut ExtraSettings,
-) -> [&'a mut PathBuf; KEYS.len()] {
+pub(crate) fn values(settings: &mut Settings) -> [&mut PathBuf; KEYS.len()] {
     let tls = &mut settings.transport.tls;
     [
         &mut settings.node.data_dir,
@@ -50,9 +47,9 @@ pub(crate) fn values<'a>(
         &mut settings.auth.policy_file,
         &mut settings.tracing.headers_file,
         &mut settings.tracing.ca_file,
-        &mut extra.standby.credentials_file,
-        &mut extra.standby.ca_file,
-        &mut extra.standby.web_identity_token_file,
+        &mut settings.standby.credentials_file,
+        &mut settings.standby.ca_file,
+        &mut settings.standby.web_identity_token_file,
     ]
 }
 

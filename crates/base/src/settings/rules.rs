@@ -8,7 +8,7 @@ mod backup;
 mod cluster;
 mod level;
 mod sinks;
-pub(super) mod stores;
+mod stores;
 mod tls;
 mod tracing;
 
@@ -19,15 +19,14 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use figment::value::{Num, Value};
-use serde::Serialize;
 
-use super::schema::collect_values;
+use super::Settings;
+use super::schema::{collect_values, to_dict};
 use super::values::principal_header::principal_header;
 use super::values::public_url::PublicUrl;
 use super::values::roles::Role;
 use super::values::store_address::StoreAddress;
 use super::values::web_origin::{WebOrigin, parse_host};
-use super::{ExtraSettings, Settings};
 
 /// A broken rule and the keys it is about, the most likely culprit first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,10 +134,6 @@ pub(crate) const RANGES: &[(&str, i128, i128)] = &[
     ("standby.timeline", -1, i64::MAX as i128),
     ("standby.poll_interval_ms", 10, 60_000),
     ("tracing.sample_one_in", 0, 1_000_000),
-    #[cfg(test)]
-    ("actors.test_limit", 1, 9),
-    #[cfg(test)]
-    ("test_section.test_limit", 1, 9),
 ];
 
 /// An integer key's minimum and maximum.
@@ -166,19 +161,22 @@ pub(crate) fn violations(settings: &Settings) -> Vec<Violation> {
     tls::check(settings, &mut found);
     auth::check(settings, &mut found);
     tracing::check(settings, &mut found);
+    stores::check(settings, &mut found);
+    backup::check_standby(&settings.standby, &mut found);
+    cluster::check_boundaries(&settings.cluster.boundaries, &mut found);
+    sinks::check_sources(settings, &mut found);
+    sinks::check_endpoints(settings, &mut found);
+    calls(settings, &mut found);
+    for zone in &settings.cluster.leader_zones {
+        zone_name("cluster.leader_zones", zone, &mut found);
+    }
+    inboxes(settings, &mut found);
+    stores::check_conflicts(settings, &mut found);
     found
 }
 
-/// Every rule that the extra settings break.
-pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
-    let mut found = Vec::new();
-    ranges(extra, &mut found);
-    stores::check(extra, &mut found);
-    backup::check_standby(&extra.standby, &mut found);
-    cluster::check_boundaries(&extra.cluster.boundaries, &mut found);
-    sinks::check_sources(extra, &mut found);
-    sinks::check_endpoints(extra, &mut found);
-    for (name, call) in &extra.calls {
+fn calls(settings: &Settings, found: &mut Vec<Violation>) {
+    for (name, call) in &settings.calls {
         for (key, value, least, most) in [
             ("timeout_ms", call.timeout_ms, 10, 3_600_000),
             ("max_in_flight", call.max_in_flight as u64, 1, 65_536),
@@ -191,10 +189,10 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
             }
         }
     }
-    for zone in &extra.cluster.leader_zones {
-        zone_name("cluster.leader_zones", zone, &mut found);
-    }
-    for (name, inbox) in &extra.inboxes {
+}
+
+fn inboxes(settings: &Settings, found: &mut Vec<Violation>) {
+    for (name, inbox) in &settings.inboxes {
         let is_code = |code: &str| is_name(code, |it| !it.is_uppercase() && !it.is_whitespace());
         if let Some(code) = inbox.retryable.iter().find(|code| !is_code(code)) {
             let key = format!("inboxes.{name}.retryable");
@@ -209,11 +207,10 @@ pub(crate) fn extra_violations(extra: &ExtraSettings) -> Vec<Violation> {
             found.push(Violation::new(&[&key], rule));
         }
     }
-    found
 }
 
-fn ranges(part: &impl Serialize, found: &mut Vec<Violation>) {
-    let Ok(values) = super::extra::to_dict(part) else {
+fn ranges(settings: &Settings, found: &mut Vec<Violation>) {
+    let Ok(values) = to_dict(settings) else {
         // Only a non-UTF-8 path fails to serialize, and `texts` refuses that.
         return;
     };

@@ -9,8 +9,8 @@ use super::error::SettingsError;
 use super::sections::auth::IssuerSettings;
 use super::sections::cluster::Peer;
 use super::{
-    CallSettings, EndpointSettings, ExtraSettings, InboxSettings, Settings, SinkSettings,
-    SourceSettings, StoreSettings, extra, tree,
+    CallSettings, EndpointSettings, InboxSettings, Settings, SinkSettings, SourceSettings,
+    StoreSettings, tree,
 };
 
 /// The prefix of environment variables that override keys.
@@ -53,10 +53,8 @@ impl Schema {
         example
             .sinks
             .insert(ANY_NAME.to_owned(), SinkSettings::example());
-        let extra = ExtraSettings::default();
-        let mut extra_example = extra.clone();
-        extra_example.cluster.leader_zones.push(String::new());
-        extra_example
+        example.cluster.leader_zones.push(String::new());
+        example
             .cluster
             .boundaries
             .insert(ANY_NAME.to_owned(), [String::new()].into());
@@ -66,28 +64,26 @@ impl Schema {
             secret_files,
             retryable: vec![String::new()],
         };
-        extra_example.inboxes.insert(ANY_NAME.to_owned(), inbox);
+        example.inboxes.insert(ANY_NAME.to_owned(), inbox);
         let source = SourceSettings::example();
-        extra_example.sources.insert(ANY_NAME.to_owned(), source);
+        example.sources.insert(ANY_NAME.to_owned(), source);
         let store = StoreSettings {
             nodes: vec![1],
             ..StoreSettings::default()
         };
-        extra_example.stores.insert(ANY_NAME.to_owned(), store);
+        example.stores.insert(ANY_NAME.to_owned(), store);
         let endpoint = EndpointSettings {
             url: "x".into(),
             headers_file: Some("x".into()),
             proxy: "x".into(),
             ca_file: Some("x".into()),
         };
-        extra_example
-            .endpoints
-            .insert(ANY_NAME.to_owned(), endpoint);
+        example.endpoints.insert(ANY_NAME.to_owned(), endpoint);
         let call = CallSettings::default();
-        extra_example.calls.insert(ANY_NAME.to_owned(), call);
+        example.calls.insert(ANY_NAME.to_owned(), call);
         Ok(Self {
-            defaults: to_dict(&defaults, &extra)?,
-            example: to_dict(&example, &extra_example)?,
+            defaults: to_dict(&defaults)?,
+            example: to_dict(&example)?,
         })
     }
 
@@ -191,8 +187,16 @@ pub(crate) fn join(section: &str, name: &str) -> String {
     }
 }
 
-pub(crate) fn to_dict(settings: &Settings, extra: &ExtraSettings) -> Result<Dict, SettingsError> {
-    extra::to_values(settings, extra).map_err(SettingsError::BrokenDefaults)
+/// The settings as a dictionary, nested as in the file.
+pub(crate) fn to_dict(settings: &Settings) -> Result<Dict, SettingsError> {
+    let value =
+        Value::serialize(settings).map_err(|error| SettingsError::BrokenDefaults(error.into()))?;
+    Ok(value.into_dict().unwrap_or_default())
+}
+
+/// The reverse of [`to_dict`]; a key that is left out has its default.
+pub(crate) fn from_dict(values: Dict) -> Result<Settings, Box<figment::Error>> {
+    Ok(Value::from(values).deserialize()?)
 }
 
 fn collect_names(dict: &Dict, path: &str, names: &mut Vec<(String, Shape)>) {

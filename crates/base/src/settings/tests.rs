@@ -13,11 +13,6 @@ fn shipped() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/node.toml")
 }
 
-/// The keys of `extra/tests.rs` exist in unit tests only.
-fn is_shipped(key: &str) -> bool {
-    !key.ends_with(".test_limit")
-}
-
 /// The comment above each key of the shipped file, joined to one line.
 fn comments() -> Vec<(String, String)> {
     let text = std::fs::read_to_string(shipped()).unwrap();
@@ -41,16 +36,14 @@ fn comments() -> Vec<(String, String)> {
 
 #[test]
 fn the_shipped_file_is_the_embedded_defaults() {
-    let loaded = LoadedSettings::load_with(Some(&shipped()), []).unwrap();
+    let loaded = Settings::load_with(Some(&shipped()), []).unwrap();
 
     assert_eq!(loaded.settings, Settings::default());
-    assert_eq!(loaded.extra, ExtraSettings::default());
 }
 
 #[test]
 fn the_embedded_defaults_keep_every_rule() {
     Settings::default().validate().unwrap();
-    ExtraSettings::default().validate().unwrap();
 }
 
 #[test]
@@ -62,7 +55,6 @@ fn the_shipped_file_sets_every_key_but_the_lists_of_blocks() {
         .into_iter()
         .filter(|entry| entry.origin == Origin::Default)
         .map(|entry| entry.key)
-        .filter(|key| is_shipped(key))
         .collect();
     assert_eq!(unset, ["auth.issuers", "cluster.peers"]);
 }
@@ -73,7 +65,6 @@ fn the_shipped_file_explains_every_key_with_its_default_and_its_range() {
     let comments = comments();
     let explained: BTreeSet<&str> = comments.iter().map(|(key, _)| key.as_str()).collect();
     let mut known: BTreeSet<String> = schema.keys().into_iter().collect();
-    known.retain(|key| is_shipped(key));
     assert!(known.remove("cluster.peers"));
     assert!(known.remove("auth.issuers"));
     assert_eq!(explained, known.iter().map(String::as_str).collect());
@@ -206,9 +197,12 @@ fn a_boundary_lists_visible_types_that_no_other_has() {
                 types.into(),
             )
         });
-        LoadedSettings::load_with(None, variables)
+        Settings::load_with(None, variables)
     };
-    assert_eq!(load("room").unwrap().extra.cluster.boundaries["a"].len(), 2);
+    assert_eq!(
+        load("room").unwrap().settings.cluster.boundaries["a"].len(),
+        2
+    );
     for (types, words) in [
         ("course", "already in the boundary `a`"),
         ("_members", "not starting with _"),
@@ -222,9 +216,9 @@ fn a_boundary_lists_visible_types_that_no_other_has() {
 #[test]
 fn a_standby_has_the_rules_of_a_backup_under_its_own_keys() {
     let load = |key: &str, value: &str| {
-        LoadedSettings::load_with(None, [(variable_of(key).into(), value.into())])
+        Settings::load_with(None, [(variable_of(key).into(), value.into())])
     };
-    let standby = load("standby.from", "/backups").unwrap().extra.standby;
+    let standby = load("standby.from", "/backups").unwrap().settings.standby;
     assert!(standby.is_on() && standby.store().url == "/backups");
     for (key, value, words) in [
         ("standby.from", "s3://bucket", "`standby.credentials_file`"),

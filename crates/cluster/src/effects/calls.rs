@@ -28,7 +28,7 @@ use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::runtime::tasks::Tasks;
 use phalanx_actors::runtime::types::{CallSetupError, TypeRegistry};
-use phalanx_base::settings::{CallSettings, ExtraSettings};
+use phalanx_base::settings::{CallSettings, Settings};
 use phalanx_base::util::Backoff;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -51,10 +51,7 @@ type Attempted = Result<Option<Outcome>, Undeliverable>;
 
 /// Rejects settings for an unknown call, whose name is probably a typo. The check is skipped if any endpoints are
 /// configured, since a module deployed later may define the call.
-pub fn check_settings(
-    types: &TypeRegistry,
-    settings: &ExtraSettings,
-) -> Result<(), CallSetupError> {
+pub fn check_settings(types: &TypeRegistry, settings: &Settings) -> Result<(), CallSetupError> {
     let mut names = settings.calls.keys();
     let unknown = names.find(|name| settings.endpoints.is_empty() && types.call(name).is_none());
     unknown.map_or(Ok(()), |name| Err(CallSetupError::Unknown(name.clone())))

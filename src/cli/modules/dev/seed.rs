@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use phalanx_actors::layout::Layout;
-use phalanx_base::settings::Settings;
+use phalanx_base::settings::{ModuleSettings, Settings};
 use phalanx_modules::offline::{OfflineModules, OfflineTypes};
 
 use super::data::{self, DATA_DIR};
@@ -29,6 +29,7 @@ impl Seed {
         path: &Path,
         module: &ModuleFile,
         node: &NodeBuilder,
+        limits: &ModuleSettings,
         is_reset: bool,
     ) -> Result<Option<Self>, ExitCode> {
         let name = path.display();
@@ -43,9 +44,8 @@ impl Seed {
         let mut reader = NodeBuilder::default();
         reader.types.clone_from(&node.types);
         reader.engines.host.clone_from(&node.engines.host);
-        reader.extra.clone_from(&node.extra);
         let files = [(module.name.as_deref(), module.file.as_path())];
-        let (types, modules) = code::load_named(reader, None, &files)?;
+        let (types, modules) = code::load_named(reader, limits, None, &files)?;
         Ok(Some(Self {
             path: path.to_owned(),
             file,

@@ -31,7 +31,7 @@ fn load(text: &str, variables: &[(&str, &str)]) -> Result<LoadedSettings, Settin
     let variables = variables
         .iter()
         .map(|(key, value)| (format!("PHALANX__APP__{key}").into(), value.into()));
-    LoadedSettings::load_with(Some(file.path()), variables)
+    Settings::load_with(Some(file.path()), variables)
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn variables_override_the_file_and_take_the_type_of_their_field() {
             ("MAIL__RETRIES", "3"),
         ];
 
-        let shop: Shop = load(FILE, &variables).unwrap().extra.app.get().unwrap();
+        let shop: Shop = load(FILE, &variables).unwrap().settings.app.get().unwrap();
 
         let mail = Mail {
             server: ([127, 0, 0, 1], 25).into(),
@@ -66,7 +66,7 @@ fn variables_override_the_file_and_take_the_type_of_their_field() {
 fn an_empty_variable_is_no_secret() {
     let loaded = load("[app]\ntax = 0.1", &[("SECRET", " ")]).unwrap();
 
-    let message = loaded.extra.app.get::<Shop>().unwrap_err().to_string();
+    let message = loaded.settings.app.get::<Shop>().unwrap_err().to_string();
 
     let expected = "`app.secret` is missing; set it in the file, or set PHALANX__APP__SECRET";
     assert_eq!(message, expected);
@@ -82,7 +82,7 @@ fn errors_name_the_key_and_not_the_value() {
     ] {
         let loaded = load(FILE, &[(variable, value)]).unwrap();
 
-        let message = loaded.extra.app.get::<Shop>().unwrap_err().to_string();
+        let message = loaded.settings.app.get::<Shop>().unwrap_err().to_string();
 
         assert!(message.starts_with(expected), "{message}");
         assert!(!message.contains(value), "{message}");
@@ -104,12 +104,8 @@ fn reports_have_the_keys_and_not_the_values() {
 }
 
 #[test]
-fn a_section_that_is_malformed_or_would_be_dropped_is_refused() {
+fn a_section_that_is_malformed_is_refused() {
     let error = load("app = \"hunter2\"", &[]).unwrap_err().to_string();
     assert!(error.contains("a section"), "{error}");
     assert!(!error.contains("hunter2"), "{error}");
-
-    let variable = ("PHALANX__APP__SECRET".into(), "x".into());
-    let error = Settings::load_with(None, [variable]).unwrap_err();
-    assert_eq!(error.problems()[0].key, "app.secret");
 }

@@ -391,3 +391,36 @@ fn the_entries_written_as_toml_load_to_the_same_settings() {
     assert_eq!(again.settings, loaded.settings);
     assert_ne!(again.settings, Settings::default());
 }
+
+const SOURCE: &str = "[sources.s]\nkind = 'nats'\nservers = ['localhost:4222']\ninbox = 'i'\n";
+
+#[cfg(feature = "nats")]
+#[test]
+fn a_source_is_loaded_with_its_defaults() {
+    let text = format!("{SOURCE}stream = 'S'\nsubjects = ['a.*.c', 'b.>', '>']\ntimeout_ms = 200");
+
+    let loaded = load(&text, &[]).unwrap();
+
+    let source = &loaded.settings.sources["s"];
+    assert_eq!(source.start, crate::settings::SourceStart::Earliest);
+    assert_eq!(source.retry_for().as_secs(), 60);
+    assert_eq!(source.as_sink().timeout_ms, Some(200));
+}
+
+#[test]
+fn mistakes_in_a_source_are_named() {
+    for (line, expected) in [
+        ("", "`sources.s.stream` must be set for a nats source"),
+        ("stream = 'a.b'", "`sources.s.stream` must be a stream's"),
+        ("topic = 't'", "`sources.s.topic` does not apply"),
+        ("subject = 'a'", "`sources.s.subjects`"),
+        ("subjects = ['a.>.b']", "`sources.s.subjects` must be"),
+        ("start = 'now'", "earliest or latest"),
+        ("retry_for_s = 604801", "from 0 to 604800"),
+        ("username = 'u'", "`sources.s.password_file` and"),
+    ] {
+        let error = load(&format!("{SOURCE}{line}"), &[]).unwrap_err();
+
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}

@@ -123,7 +123,7 @@ fn peers(settings: &Settings, found: &mut Vec<Violation>) {
 }
 
 /// Reports that this node uses a loopback address although a peer appears to be remote. This is not a rule violation,
-/// because earlier releases accepted such settings, and a proxy or loopback alias can make them work.
+/// because a proxy or loopback alias can make such settings work.
 #[derive(Debug)]
 pub struct LoopbackMember {
     pub key: &'static str,

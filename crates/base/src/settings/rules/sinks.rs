@@ -6,7 +6,7 @@ use http::{HeaderName, HeaderValue, Uri};
 use serde::Serialize;
 
 use super::{Violation, is_host_port};
-use crate::settings::{ExtraSettings, Settings, SinkKind, SinkSettings, SourceKind};
+use crate::settings::{Settings, SinkKind, SinkSettings, SourceKind};
 
 /// Keys valid for every kind of sink and source.
 const COMMON_KEYS: &[&str] = &["kind", "ca_file", "timeout_ms"];
@@ -130,8 +130,8 @@ pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
     }
 }
 
-pub(super) fn check_sources(extra: &ExtraSettings, found: &mut Vec<Violation>) {
-    for (name, source) in &extra.sources {
+pub(super) fn check_sources(settings: &Settings, found: &mut Vec<Violation>) {
+    for (name, source) in &settings.sources {
         let mut section = Section::new("source", name, source, found);
         match source.kind {
             Some(SourceKind::Kafka) => section.check_keys(
@@ -168,8 +168,8 @@ pub(super) fn check_sources(extra: &ExtraSettings, found: &mut Vec<Violation>) {
     }
 }
 
-pub(super) fn check_endpoints(extra: &ExtraSettings, found: &mut Vec<Violation>) {
-    for (name, endpoint) in &extra.endpoints {
+pub(super) fn check_endpoints(settings: &Settings, found: &mut Vec<Violation>) {
+    for (name, endpoint) in &settings.endpoints {
         let in_name = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"_-".contains(&b);
         let own = [
             (

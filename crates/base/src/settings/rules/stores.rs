@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use phalanx_actors::projection::{DEFAULT_STORE, STORE_NAME_RULE, is_store_name};
 
 use super::Violation;
+use crate::settings::Settings;
 use crate::settings::values::roles::Role;
 use crate::settings::values::store_address::StoreAddress;
-use crate::settings::{ExtraSettings, Settings};
 
 /// Validates each section in isolation.
-pub(super) fn check(extra: &ExtraSettings, found: &mut Vec<Violation>) {
-    for (name, store) in &extra.stores {
+pub(super) fn check(settings: &Settings, found: &mut Vec<Violation>) {
+    for (name, store) in &settings.stores {
         let [url, nodes] = ["url", "nodes"].map(|key| format!("stores.{name}.{key}"));
         if name == DEFAULT_STORE {
             let rule = format!(
@@ -34,10 +34,9 @@ pub(super) fn check(extra: &ExtraSettings, found: &mut Vec<Violation>) {
 }
 
 /// Finds stores that share a database or conflict with `node.roles`.
-pub(crate) fn conflicts(settings: &Settings, extra: &ExtraSettings) -> Vec<Violation> {
-    let mut found = Vec::new();
+pub(super) fn check_conflicts(settings: &Settings, found: &mut Vec<Violation>) {
     let mut databases = BTreeMap::new();
-    for (key, url) in extra.store_urls(settings) {
+    for (key, url) in settings.store_urls() {
         let Ok(address @ StoreAddress::Postgres(server)) = &StoreAddress::parse(url) else {
             continue;
         };
@@ -54,12 +53,11 @@ pub(crate) fn conflicts(settings: &Settings, extra: &ExtraSettings) -> Vec<Viola
             found.push(Violation::new(&[&key, &other], rule));
         }
     }
-    for (name, store) in &extra.stores {
+    for (name, store) in &settings.stores {
         if store.nodes.contains(&settings.node.id) && !settings.node.has(Role::Query) {
             let key = format!("stores.{name}.nodes");
             let rule = format!("`{key}` lists this node, but `node.roles` lacks `query`");
             found.push(Violation::new(&[&key, "node.roles"], rule));
         }
     }
-    found
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Aggregates in memory and the admission of commands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ActorSettings {
     /// Maximum number of aggregates with an actor, at about 8 KB each plus the state. Beyond it, the least
     /// recently used idle one is passivated.

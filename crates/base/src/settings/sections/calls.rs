@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// `[calls.NAME]`: the limits of one call, defined in Rust or in a module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct CallSettings {
     /// Time after which an attempt is cancelled and counts as failed, in milliseconds.
@@ -37,7 +37,7 @@ impl Default for CallSettings {
 
 /// An HTTP service that modules may call.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct EndpointSettings {
     /// The base URL (`http` or `https`) to which requests are confined. Required.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 /// Membership, sharding and replication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ClusterSettings {
     /// Cluster name, the same on all members. It keeps nodes of different clusters from connecting.
     ///
@@ -64,6 +65,16 @@ pub struct ClusterSettings {
     /// Default 500, range 0 to 600000. Larger hides brief disconnections; smaller sends clients to the other
     /// side of a network partition sooner.
     pub isolated_wait_ms: u64,
+    /// The preferred zones (`node.zone`) for leaders, best first. If members disagree, the most common value
+    /// applies.
+    ///
+    /// Default none: all zones are equal.
+    pub leader_zones: Vec<String>,
+    /// `[cluster.boundaries]`: named sets of aggregate types. All aggregates of one set lie in one shard, and can
+    /// share a transaction. Like `cluster.shards`, it is the same on all members and fixed at the first start.
+    ///
+    /// Default none.
+    pub boundaries: Boundaries,
     /// The other members, as `[[cluster.peers]]` blocks. The list may include this node, so that all nodes
     /// can share it; loading removes that entry.
     ///
@@ -104,26 +115,11 @@ impl Default for ClusterSettings {
             leader_wait_ms: 3_000,
             balance_interval_ms: 2_000,
             isolated_wait_ms: 500,
+            leader_zones: Vec::new(),
+            boundaries: Boundaries::default(),
             peers: Vec::new(),
         }
     }
-}
-
-/// Further keys of `[cluster]`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct ExtraClusterSettings {
-    /// The preferred zones (`node.zone`) for leaders, best first. If members disagree, the most common value
-    /// applies.
-    ///
-    /// Default none: all zones are equal.
-    pub leader_zones: Vec<String>,
-    /// `[cluster.boundaries]`: named sets of aggregate types. All aggregates of one set lie in one shard, and can
-    /// share a transaction. Like `cluster.shards`, it is the same on all members and fixed at the first start.
-    ///
-    /// Default none.
-    pub boundaries: Boundaries,
 }
 
 /// Another member of the cluster; both keys must be given.

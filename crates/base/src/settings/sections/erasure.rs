@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The settings of the purge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ErasureSettings {
     /// Longest time for which an erased aggregate waits for a purge, in seconds. A purge covers all

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The client interface and its limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct HttpSettings {
     /// Listen address for clients: `ip:port` or `[ipv6]:port`; port 0 picks a free one.
     ///
@@ -40,6 +41,10 @@ pub struct HttpSettings {
     /// Default 10000, range 10 to 600000. Larger waits longer for a slow disk or a new leader; smaller makes
     /// clients retry sooner.
     pub request_timeout_ms: u64,
+    /// How long a handler of the application's own routes may take, in milliseconds.
+    ///
+    /// Default 30000, range 10 to 3600000.
+    pub route_timeout_ms: u64,
     /// How long a stopping node keeps each connection open for one last request, in milliseconds.
     ///
     /// Default 250, range 0 to 60000. Larger lets slow clients learn that the connection is closing, so that
@@ -154,6 +159,7 @@ impl Default for HttpSettings {
             body_timeout_ms: 10_000,
             idle_timeout_ms: 75_000,
             request_timeout_ms: 10_000,
+            route_timeout_ms: 30_000,
             shutdown_linger_ms: 250,
             max_body_bytes: 1024 * 1024,
             max_history_bytes: 4 * 1024 * 1024,
@@ -168,23 +174,6 @@ impl Default for HttpSettings {
             require_principal: false,
             after_write_window_s: 0,
             tls: HttpTlsSettings::default(),
-        }
-    }
-}
-
-/// The keys of `[http]` that [`HttpSettings`] has no field for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct ExtraHttpSettings {
-    /// How long a handler of the application's own routes may take, in milliseconds.
-    pub route_timeout_ms: u64,
-}
-
-impl Default for ExtraHttpSettings {
-    fn default() -> Self {
-        Self {
-            route_timeout_ms: 30_000,
         }
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// `[inboxes.NAME]`: the settings of one inbox, defined in Rust or in a module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct InboxSettings {
     /// The signature scheme. It is required if the inbox is defined in a module and has secrets. An inbox defined in

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The journal's disk and memory use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct JournalSettings {
     /// Free disk space below which commands get 507, in bytes; 0 allows a full disk. Compaction sizes its
     /// files to fit into this reserve.

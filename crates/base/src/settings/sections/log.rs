@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Log level and format. Logs always go to standard error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct LogSettings {
     /// Lowest level that is logged. It can also be set per module, as in `info,phalanx::journal=debug`.
     ///

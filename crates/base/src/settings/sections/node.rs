@@ -11,6 +11,7 @@ use crate::settings::values::roles::Role;
 /// This node's identity, roles and data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct NodeSettings {
     /// Id of this node, unique in its cluster and never reused.
     ///

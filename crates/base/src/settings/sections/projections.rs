@@ -20,6 +20,7 @@ impl fmt::Debug for StoreText {
 /// The read models of this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ProjectionSettings {
     /// Whether this node maintains read models and answers queries on them.
     ///
@@ -53,6 +54,19 @@ pub struct ProjectionSettings {
     ///
     /// Default 50000, range 1 to 100000000. Larger saves reads before updates; smaller saves memory.
     pub cache_rows: usize,
+    /// Memory in which view rebuilds buffer rows to write them in bulk, in bytes. All rebuilds in one store share it.
+    /// 0 turns the buffering off.
+    ///
+    /// Default 268435456 (256 MiB), range 0 to 68719476736.
+    pub rebuild_buffer_bytes: usize,
+    /// How many projectors run handlers at once; 0 for one per core.
+    ///
+    /// Default 0, range 0 to 1024.
+    pub workers: usize,
+    /// Maximum number of rows that a grouping query may match.
+    ///
+    /// Default 1000000, range 1 to 1000000000.
+    pub max_group_rows: u64,
     /// Number of database connections for view queries; further queries wait up to 2 s. With SQLite each view
     /// has one more, so that slow lists on one view do not block the others.
     ///
@@ -97,6 +111,9 @@ impl Default for ProjectionSettings {
             commit_interval_ms: 15,
             unread_interval_ms: 1000,
             cache_rows: 50_000,
+            rebuild_buffer_bytes: 256 * 1024 * 1024,
+            workers: 0,
+            max_group_rows: 1_000_000,
             read_connections: 4,
             follow_interval_ms: 10,
             max_wait_ms: 10_000,
@@ -107,21 +124,7 @@ impl Default for ProjectionSettings {
     }
 }
 
-/// The keys of `[projections]` that [`ProjectionSettings`] has no field for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct ExtraProjectionSettings {
-    /// How many projectors run handlers at once; 0 for one per core.
-    pub workers: usize,
-    /// Maximum number of rows that a grouping query may match.
-    pub max_group_rows: u64,
-    /// Memory in which view rebuilds buffer rows to write them in bulk, in bytes. All rebuilds in one store share it.
-    /// 0 turns the buffering off.
-    pub rebuild_buffer_bytes: usize,
-}
-
-impl ExtraProjectionSettings {
+impl ProjectionSettings {
     /// Returns `rebuild_buffer_bytes`, scaled down under a low memory limit if it has its default value. `memory::fit`
     /// does not budget for this buffer, since that would shrink the caches even when no rebuild runs.
     #[doc(hidden)]
@@ -132,16 +135,6 @@ impl ExtraProjectionSettings {
                 crate::util::cgroup::scaled(bytes)
             }
             bytes => bytes,
-        }
-    }
-}
-
-impl Default for ExtraProjectionSettings {
-    fn default() -> Self {
-        Self {
-            workers: 0,
-            max_group_rows: 1_000_000,
-            rebuild_buffer_bytes: 256 << 20,
         }
     }
 }

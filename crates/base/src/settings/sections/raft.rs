@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Election timing and batching.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct RaftSettings {
     /// Interval between a leader's heartbeats, in milliseconds.
     ///

@@ -8,7 +8,7 @@ use super::backup::BackupSettings;
 
 /// Makes empty nodes form a standby cluster. All members need the same values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct StandbySettings {
     /// The source cluster's `backup.url`; write access is needed. Empty (the default) disables

@@ -6,7 +6,7 @@ use super::projections::StoreText;
 
 /// One `[stores.NAME]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct StoreSettings {
     /// `sqlite` for the file `views-NAME.sqlite` in the data directory, or the URL of a PostgreSQL database that no

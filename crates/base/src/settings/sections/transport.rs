@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The connections between members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct TransportSettings {
     /// Timeout for connecting to another member, including the handshake, in milliseconds.
     ///
@@ -50,6 +51,7 @@ pub struct TransportSettings {
 /// connections are plaintext.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct TlsSettings {
     /// This node's certificate followed by its intermediates, in PEM. Its DNS names must include
     /// `node-<node.id>.<cluster.name>`, as in `node-1.phalanx`; a wildcard does not match.

@@ -18,11 +18,9 @@ fn sample() -> Value {
 
 #[test]
 fn the_header_that_names_callers_appears_where_it_is_read() {
-    let settings = phalanx_base::settings::HttpSettings {
-        principal_header: "X-Forwarded-User".to_owned(),
-        require_principal: true,
-        ..Default::default()
-    };
+    let mut settings = phalanx_base::settings::HttpSettings::default();
+    settings.principal_header = "X-Forwarded-User".to_owned();
+    settings.require_principal = true;
     let document = document(
         &TypeRegistry::default(),
         &[],

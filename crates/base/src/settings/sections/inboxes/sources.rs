@@ -9,7 +9,7 @@ use crate::settings::{SaslMechanism, SinkSettings};
 
 /// One source. Which keys apply depends on `kind`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct SourceSettings {
     /// The kind of broker. Required.

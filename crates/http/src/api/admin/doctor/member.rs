@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use phalanx_auth::{Catalog, policy};
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::settings::{AuthSettings, ExtraSettings, IssuerSettings, Settings};
+use phalanx_base::settings::{AuthSettings, IssuerSettings, Settings};
 use phalanx_base::timeline::Mode;
 use phalanx_cluster::clock::ClusterClock;
 use phalanx_cluster::protocol::QueryResponse;
@@ -35,7 +35,6 @@ pub(super) type Digest = [u8; 32];
 /// The node state that the checks need.
 pub struct Doctor {
     settings: Box<Settings>,
-    extra: Box<ExtraSettings>,
     warnings: Vec<String>,
     catalog: Box<dyn Fn() -> Catalog + Send + Sync>,
     pub(super) leftovers: LeftoverSearch,
@@ -48,7 +47,6 @@ impl Doctor {
     /// refer to.
     pub fn new(
         settings: &Settings,
-        extra: &ExtraSettings,
         warnings: Vec<String>,
         catalog: impl Fn() -> Catalog + Send + Sync + 'static,
         journal: Journal,
@@ -56,7 +54,6 @@ impl Doctor {
     ) -> Self {
         Self {
             settings: Box::new(settings.clone()),
-            extra: Box::new(extra.clone()),
             warnings,
             catalog: Box::new(catalog),
             leftovers: LeftoverSearch::default(),
@@ -67,7 +64,7 @@ impl Doctor {
 
     /// Whether the node's settings have `[standby]`.
     pub(super) fn has_source(&self) -> bool {
-        self.extra.standby.is_on()
+        self.settings.standby.is_on()
     }
 }
 
@@ -124,7 +121,7 @@ async fn examine(app: &App) -> Option<MemberReport> {
     for overlap in review.iter().flat_map(|it| &it.overlaps) {
         findings.push(finding::PATTERNS_OVERLAP.found(overlap));
     }
-    findings.extend(of_leader_zones(app, &doctor.extra.cluster.leader_zones));
+    findings.extend(of_leader_zones(app, &doctor.settings.cluster.leader_zones));
     findings.extend(of_calls(app, doctor));
     findings.extend(of_backup(app).await);
     findings.extend(of_views(app).await);
@@ -200,7 +197,7 @@ fn of_calls(app: &App, doctor: &Doctor) -> Vec<Finding> {
         }
     }
     for name in doctor
-        .extra
+        .settings
         .calls
         .keys()
         .filter(|it| types.call(it).is_none())
