@@ -17,7 +17,7 @@ use crate::runtime::admission::Charge;
 
 /// The `pointer` that identifies a [`FailureKind::Internal`] as [`Failure::erased`].
 const ERASED_POINTER: &str = "/erased";
-/// The `pointer` that identifies [`Failure::with_used_key`]. Nodes that run release 0.3.0 do not recognize it.
+/// The `pointer` that identifies [`Failure::with_used_key`].
 const ERASED_KEY_POINTER: &str = "/erased/key";
 /// The `pointer` that identifies [`Failure::module_failed`].
 const MODULE_POINTER: &str = "/module";
@@ -263,25 +263,7 @@ impl Failure {
             "{what} needs data format {format}, which is enabled only once every member of the cluster is known to \
              run a release that reads it; start or upgrade the other members. Nothing was stored"
         );
-        Self {
-            pointer: (format == 2).then(|| "/events".to_owned()),
-            ..Self::new(FailureKind::NotReady, detail)
-        }
-    }
-
-    /// The failure of a command that needs data format 2. The router briefly waits for the format to be enabled.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn format_gate() -> Self {
-        Self::needs_format(2, "this")
-    }
-
-    /// Whether the request failed because it needs data format 2, as in [`Self::format_gate`]. No other `NotReady`
-    /// failure sets `pointer`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_format_gate(&self) -> bool {
-        self.kind == FailureKind::NotReady && self.pointer.is_some()
+        Self::new(FailureKind::NotReady, detail)
     }
 
     /// The failure with which a sealed shard refuses a request.

@@ -94,23 +94,10 @@ impl CommandEnvelope {
         self
     }
 
-    /// Whether any rejection is retryable.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_retryable(&self) -> bool {
-        (self.lasting.as_ref()).is_some_and(|it| !it.retryable.is_empty())
-    }
-
     /// Whether the idempotency key never expires.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         self.lasting.is_some()
-    }
-
-    /// Whether the command uses options reserved for the in-process client.
-    #[must_use]
-    pub fn is_trusted(&self) -> bool {
-        self.is_internal || self.request_digest.is_some()
     }
 
     /// Converts a public API request, whose idempotency key may be an encoded [`LastingKey`].

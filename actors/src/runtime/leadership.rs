@@ -185,14 +185,13 @@ impl Leadership {
     /// Stores a [purge record](erasure::purge_record), and waits until the journal has indexed it.
     ///
     /// # Errors
-    /// As for [`Self::update_effects`]. Also if the cluster's data format is below 3, or `streams` has more than
+    /// As for [`Self::update_effects`]. Also if `streams` has more than
     /// [`MAX_PURGE_STREAMS`](erasure::MAX_PURGE_STREAMS) entries.
     pub async fn purge(
         &self,
         streams: Vec<StreamName>,
         outcomes: Vec<Position>,
     ) -> Result<(), Failure> {
-        self.term.services().require_format(3, "a purge")?;
         let bytes = 128 * streams.len();
         self.record(bytes, Space::Ordinary, |stream, sequence, time_us| {
             erasure::purge_record(stream, sequence, time_us, &streams, outcomes)
@@ -226,7 +225,7 @@ impl Leadership {
                     (stream.map_err(|error| internal(error.to_string()))?, 1)
                 }
             };
-            check_room(&self.term, &stream, space, true)?;
+            check_room(&self.term, space)?;
             let draft = draft(&stream, sequence, time_us);
             let record = NewRecord {
                 draft: draft.map_err(|error| internal(error.to_string()))?,

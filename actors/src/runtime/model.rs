@@ -179,25 +179,6 @@ impl CommandModel {
         self.0.services.require_format(format, what)
     }
 
-    /// The newest data format that every member is known to read.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn accepted_format(&self) -> u32 {
-        let journal = &self.0.services.journal;
-        let later = [
-            journal.accepts_format_2(),
-            journal.accepts_format_3(),
-            journal.accepts_format_4(),
-            journal.accepts_format_5(),
-            journal.accepts_format_6(),
-        ];
-        1 + later
-            .into_iter()
-            .take_while(|accepts| *accepts)
-            .map(u32::from)
-            .sum::<u32>()
-    }
-
     /// The streams whose state comes from older code's snapshot, and that wait for a replay by the current code.
     #[doc(hidden)]
     #[must_use]

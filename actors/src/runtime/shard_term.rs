@@ -353,14 +353,12 @@ impl ShardTerm {
 
     /// Fails unless this node has the module revision that earlier leaders used.
     pub(crate) fn check_revision(&self) -> Result<(), Failure> {
-        let Services {
-            revisions, journal, ..
-        } = &*self.services;
+        let revisions = &self.services.revisions;
         let has_it = match self.marked_revision.get() {
             Some(revision) => revisions.has(*revision),
             // The shard's minimum module revision has not been read yet. That is safe only if this node does not track
-            // module deployments, or if the data format is older than 3 and so cannot store a minimum.
-            None => !revisions.is_followed() || !journal.is_at_format_3(),
+            // module deployments.
+            None => !revisions.is_followed(),
         };
         if has_it { Ok(()) } else { Err(not_installed()) }
     }

@@ -256,11 +256,6 @@ async fn a_cached_participant_waits_until_its_timer_is_indexed() {
 #[tokio::test]
 async fn an_effect_for_a_partition_needs_format_3() {
     let world = World::of::<Probe>(Arc::default()).await;
-    let has_older_member = &world.journal.has_older_member;
-    has_older_member.store(true, Ordering::Release);
-    let refused = world.ask("a", run("partition")).await;
-    assert_eq!(failed(refused), FailureKind::NotReady);
-    has_older_member.store(false, Ordering::Release);
     accepted(world.ask("a", run("send")).await);
     accepted(world.ask("a", run("partition")).await);
     let formats: Vec<u32> = world.journal.log().iter().map(version::required).collect();

@@ -264,14 +264,12 @@ async fn an_erasure_that_does_not_pass_stores_nothing() {
         2
     );
     let journal = &world.journal;
-    for (obstacle, kind) in [
-        (&journal.has_older_member, FailureKind::NotReady),
-        (&journal.full, FailureKind::StorageFull),
-    ] {
-        obstacle.store(true, Ordering::Release);
-        assert_eq!(failed(erase(&world, "a", plain()).await), kind);
-        obstacle.store(false, Ordering::Release);
-    }
+    journal.full.store(true, Ordering::Release);
+    assert_eq!(
+        failed(erase(&world, "a", plain()).await),
+        FailureKind::StorageFull
+    );
+    journal.full.store(false, Ordering::Release);
     assert_eq!((journal.last_position(), world.total("a").await), (3, 1));
 }
 
@@ -362,12 +360,8 @@ async fn a_cascade_is_stored_with_the_tombstone_and_always_has_an_outcome() {
 }
 
 #[tokio::test]
-async fn a_retention_timer_is_stored_while_the_gate_is_closed() {
+async fn a_retention_timer_erases_once() {
     let world = holding(60).await;
-    world
-        .journal
-        .has_older_member
-        .store(true, Ordering::Release);
     accepted(world.ask("a", command("Count", "{}")).await);
     let changes = effects::changes(&world.journal.log()[1]).unwrap();
     let [Change::Add(effect)] = &changes[..] else {
@@ -393,11 +387,6 @@ async fn a_retention_timer_is_stored_while_the_gate_is_closed() {
         )
     };
     world.clock.set_wall_us(60_000_000);
-    assert_eq!(failed(soon(fire("due")).await), FailureKind::NotReady);
-    world
-        .journal
-        .has_older_member
-        .store(false, Ordering::Release);
     assert_eq!(accepted(soon(fire("due")).await).position.number, 3);
     assert!(accepted(soon(fire("stale")).await).events.is_empty());
     assert_eq!(world.journal.last_position(), 3);
@@ -490,13 +479,9 @@ async fn the_last_record_is_found_in_few_reads_at_every_length() {
 }
 
 #[tokio::test]
-async fn a_purge_record_waits_for_the_gate() {
+async fn a_purge_record_names_its_streams() {
     let world = holding(1).await;
     let (leadership, journal) = (world.model.leadership(0).unwrap(), &world.journal);
-    journal.has_older_member.store(true, Ordering::Release);
-    let refused = leadership.purge(vec![stream("a")], Vec::new()).await;
-    assert_eq!(refused.unwrap_err().kind, FailureKind::NotReady);
-    journal.has_older_member.store(false, Ordering::Release);
     leadership
         .purge(vec![stream("a")], Vec::new())
         .await

@@ -537,23 +537,3 @@ async fn the_size_limit_is_for_the_whole_group() {
     results(transact(&world, list(&[many(1)])).await);
     assert_eq!(world.total("a").await, 101);
 }
-
-#[tokio::test]
-async fn transactions_and_partitions_wait_for_the_format_gate() {
-    let world = funded(Options::default()).await;
-    let has_older_member = &world.journal.has_older_member;
-    has_older_member.store(true, Ordering::Release);
-    let answer = transact(&world, transfer("a", "b", 1)).await;
-    assert_eq!(failure(answer), FailureKind::NotReady);
-    assert_eq!(
-        failed(world.ask("p!a", add(1)).await),
-        FailureKind::NotReady
-    );
-    assert_eq!(
-        failed(soon(world.send_read("p!a")).await),
-        FailureKind::NotReady
-    );
-    accepted(world.ask("a", add(1)).await);
-    has_older_member.store(false, Ordering::Release);
-    results(transact(&world, list(&[adding("p!a", 1), adding("p!b", 1)])).await);
-}

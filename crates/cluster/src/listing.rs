@@ -58,9 +58,6 @@ pub async fn search(
     search: &Search,
     within: Duration,
 ) -> Result<Vec<Found>, Failure> {
-    if let Some(after) = &search.after {
-        router.check_id(after)?;
-    }
     let calls = router.ask_all(|reply| Call(search.clone(), reply), Limit::Each(within));
     let mut answers = stream::iter(calls).buffer_unordered(CONCURRENT_SHARDS);
     let mut found: Vec<Found> = Vec::new();

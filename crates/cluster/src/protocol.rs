@@ -16,7 +16,6 @@ pub(crate) mod leader_calls;
 mod operation;
 mod queries;
 mod relay;
-mod released;
 mod requests;
 mod responses;
 mod status;
@@ -26,36 +25,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
-use phalanx_actors::request::{Answer, Failure, FailureKind};
+use phalanx_actors::replay::history::RecordedEvent;
+use phalanx_actors::request::Answer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::error::RequestError;
 pub use self::feed::{
-    RecordsRequest, RecordsResponse, ReplicasRequest, ReplicasResponse, STREAMS_SINCE,
-    StreamRequest, read_records, records,
+    RecordsRequest, RecordsResponse, ReplicasRequest, ReplicasResponse, StreamRequest,
+    read_records, records,
 };
 pub(crate) use self::operation::{Operation, OperationRef, Reply};
-pub use self::queries::{
-    Header, QUERIES_SINCE, QueryRequest, QueryResponse, query_answer, read_query_answer,
-};
+pub use self::queries::{Header, QueryRequest, QueryResponse, query_answer, read_query_answer};
 pub(crate) use self::relay::{Relayed, Unanswered};
-pub use self::released::{Request, RequestRef, question, read_question, read_said, said};
 pub(crate) use self::requests::{decode as decode_operation, encode as encode_operation};
 pub use self::status::{WITH_DAMAGE, WITHOUT_SHARDS, node_view, read_node_view};
 pub(crate) use self::status::{about_shards, read_about_shards};
 pub(crate) use self::status::{pong, read_pong};
 use phalanx_net::NodeId;
-use phalanx_net::leader_cache::LeaderHint;
 
 /// The version of these messages. Changing a struct needs a new version. A new request or response variant does
-/// not, provided that it is sent only to nodes that know it ([`RequestRef::known_since`]).
+/// not, provided that it is sent only to nodes whose protocol version has it.
 pub const VERSION: u16 = 1;
-
-/// The first protocol version in which a command may carry a principal and an occurrence time, and in which a
-/// history includes these two and the command's name.
-pub const CIRCUMSTANCES_SINCE: u32 = 2;
 
 /// The maximum message size: the largest body that the settings allow, plus room for headers.
 pub const MAX_BYTES: usize = 65 * 1024 * 1024;
@@ -100,32 +91,6 @@ pub struct RequestHeader {
     pub hops: u8,
     /// How long the sender will wait.
     pub time_left: Duration,
-}
-
-/// The response to a forwarded request.
-#[derive(Debug)]
-pub enum Response {
-    /// The response to a command or a read.
-    Answer(Answer),
-    /// The response to a history request.
-    History(HistoryPage),
-    /// The response to a state comparison.
-    Compared(Compared),
-    /// The node does not serve the shard in the request's term, and did nothing.
-    NotHere {
-        /// The leader known to that node.
-        leader: Option<LeaderHint>,
-        /// Why the node does not serve the shard.
-        reason: String,
-    },
-}
-
-impl Response {
-    /// A response that reports a failure.
-    #[must_use]
-    pub fn failed(kind: FailureKind, detail: impl Into<String>) -> Self {
-        Self::Answer(Answer::Failed(Failure::new(kind, detail)))
-    }
 }
 
 /// An operation's result. A failed command or transaction is always an `Err`, never an `Ok` that holds a `Failed`

@@ -20,17 +20,16 @@ pub mod authorizer;
 #[doc(hidden)]
 pub mod calls;
 mod client_reads;
+mod format_gate;
 mod forwarding;
 mod head;
 mod leader_calls;
 mod markers;
-mod older_members;
 mod readiness;
 mod receive;
 mod released;
 mod spans;
 mod state_limit;
-mod versions;
 mod writes;
 
 use std::sync::{Arc, OnceLock};

@@ -62,11 +62,6 @@ mod net {
     pub(crate) mod status;
     pub(crate) mod handshake {
         pub(crate) mod frame;
-        pub(crate) const PROTOCOL_MIN: u32 = 5;
-        pub(crate) const PROTOCOL_WITH_FORMAT_2: u32 = 7;
-        pub(crate) const PROTOCOL_WITH_FORMAT_3: u32 = 8;
-        pub(crate) const PROTOCOL_WITH_FORMAT_4: u32 = 9;
-        pub(crate) const PROTOCOL_WITH_FORMAT_5: u32 = 10;
     }
     pub(crate) mod rpc {
         pub(crate) use crate::stand_ins as transport;

@@ -38,13 +38,13 @@ fn frames(input: &[u8]) {
 }
 
 fn messages(message: &Bytes) {
-    if let Ok((header, request)) = protocol::read_question(message) {
-        let again = protocol::question(&header, request.question(), u32::MAX);
-        let again = protocol::read_question(&again.expect("what was read can be written"));
+    if let Ok((header, request)) = protocol::decode_operation(message) {
+        let again = protocol::encode_operation(&header, request.borrowed());
+        let again = protocol::decode_operation(&again.expect("what was read can be written"));
         assert_eq!(again.expect("and read again").0, header);
     }
     let stream = StreamName::new("account", "a-1").expect("a valid name");
-    drop(protocol::read_said(&stream, message));
+    drop(protocol::decode_result(&stream, message));
     drop(protocol::read_records(message));
     drop(protocol::read_query_answer(message));
     drop(leader_calls::read_call(message));

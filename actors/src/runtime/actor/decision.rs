@@ -251,7 +251,7 @@ impl<'a> Decision<'a> {
         if self.request.dry_run {
             return Ok(None);
         }
-        check_room(self.term, &self.home, Space::Ordinary, true).map_err(failed)?;
+        check_room(self.term, Space::Ordinary).map_err(failed)?;
         Ok(Some(header))
     }
 

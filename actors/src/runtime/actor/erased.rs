@@ -127,14 +127,14 @@ impl Erased {
             && matches!(**answer, Answer::Rejected { .. })
             && transactions::name_in(&message.name).is_none()
         {
-            return Err(report_used_key(term, erased));
+            return Err(erased.with_used_key());
         }
         let outcome = Outcome::of(&reply)?;
         if outcome.refusal.is_some() {
             return Err(erased);
         }
         if message.key.lasting.is_none() {
-            return Err(report_used_key(term, erased));
+            return Err(erased.with_used_key());
         }
         if !outcome.events.is_empty() {
             let numbers = reply.events.iter().map(|event| event.sequence_number);
@@ -190,15 +190,6 @@ impl Erased {
             replayed: false,
             events: Arc::new([]),
         }
-    }
-}
-
-/// Extends the failure to say that the idempotency key was already used. Does nothing before data format 4: the
-/// request may have been forwarded by a 0.3.0 node, which would turn the extended failure into a 500.
-pub(super) fn report_used_key(term: &ShardTerm, erased: Failure) -> Failure {
-    match term.services().journal.accepts_format_4() {
-        true => erased.with_used_key(),
-        false => erased,
     }
 }
 

@@ -19,7 +19,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::decision;
-use super::erased::report_used_key;
 use super::keys::{Earlier, Keys};
 use super::live::Loan;
 use super::lookup::Stored;
@@ -241,7 +240,7 @@ impl Barrier {
                 Arrival::Lent(loan) => loans.push(loan),
                 Arrival::Declined(ticket, failure) if failure.is_erased() => {
                     let failure = match may_have_key {
-                        true => report_used_key(&self.term, failure),
+                        true => failure.with_used_key(),
                         false => failure,
                     };
                     erased = erased.or(Some((ticket, failure)));

@@ -313,15 +313,9 @@ impl Live {
             }
         };
         let store = !events.is_empty() && !request.dry_run;
-        let is_lasting = request.key.lasting.is_some();
         if store
             && is_alone
-            && let Err(failure) = check_room(
-                shard_term,
-                stream,
-                Space::of(stream, request.name),
-                is_lasting,
-            )
+            && let Err(failure) = check_room(shard_term, Space::of(stream, request.name))
         {
             // Confirm leadership before reporting the failure, because a newer leader may have stored the command.
             return Ok(Plan::Answer(Answer::Failed(failure)));
@@ -372,7 +366,7 @@ impl Live {
             events: &encoded,
             state: self.state_hash(shard_term, accepted.sequence_number),
             section: has_section.then_some(&section),
-            step_id: request.step_id(shard_term, &accepted.events),
+            step_id: request.step_id(&accepted.events),
             header: None,
         });
         let record = record.map_err(|error| error.to_string())?;

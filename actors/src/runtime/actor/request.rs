@@ -85,11 +85,9 @@ impl Request<'_> {
         self.key.lasting.as_ref()?.cause.as_ref()
     }
 
-    /// The saga step id, if an effect sent the command. Always `None` before data format 3: the ids of published
-    /// events derive from the step id, and a node on an older release would derive different ones.
-    pub(super) fn step_id(&self, term: &ShardTerm, events: &[EventView]) -> Option<StepId> {
-        let cause = self.cause();
-        let cause = cause.filter(|_| term.services().journal.is_at_format_3())?;
+    /// The saga step id, if an effect sent the command.
+    pub(super) fn step_id(&self, events: &[EventView]) -> Option<StepId> {
+        let cause = self.cause()?;
         let types = events.iter().map(|event| &*event.event_type);
         let fingerprint = self.fingerprint.exact;
         Some(effects::step_id(&self.key.text, cause, fingerprint, types))
@@ -239,7 +237,7 @@ pub(super) fn receipt_record(
     request: &Request<'_>,
     receipt: Receipt,
 ) -> Result<NewRecord, Failure> {
-    check_room(term, &receipt.target, Space::Ordinary, true)?;
+    check_room(term, Space::Ordinary)?;
     let services = term.services();
     let record = request.receipt(receipt, services.clock.now().as_microsecond());
     let fitting = record.ok();

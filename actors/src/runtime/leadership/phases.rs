@@ -49,7 +49,7 @@ impl Leadership {
     /// record of the new phase.
     ///
     /// # Errors
-    /// When the term is ending, the node is overloaded, or a member may be unable to read the record.
+    /// When the term is ending or the node is overloaded.
     #[doc(hidden)]
     pub async fn change_phase(
         &self,
@@ -62,10 +62,6 @@ impl Leadership {
             return self.head().await.map(drop);
         };
         let services = self.term.services();
-        services.require_format(5, "sealing a cluster or running a standby")?;
-        if next.is_drill() {
-            services.require_format(6, "a drill")?;
-        }
         let record = phase::change_record(
             self.shard(),
             services.layout().shards(),
@@ -118,7 +114,7 @@ impl Leadership {
         let mut newest = self.term.newest_mark.lock().await;
         self.find_newest_mark(&stream, &mut newest).await?;
         if newest.as_ref().map_or(0, |it| it.number) == after {
-            check_room(&self.term, &stream, Space::Ordinary, true)?;
+            check_room(&self.term, Space::Ordinary)?;
             let time_us = self.term.services().clock.now().as_microsecond();
             let mark = phase::record(&stream, after + 1, time_us, PhaseEvent::Marked { content });
             let ends_term = records

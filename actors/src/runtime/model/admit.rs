@@ -10,7 +10,6 @@ use crate::api::names::StreamName;
 use crate::api::request::{Failure, FailureKind};
 use crate::format::unique::{PASSES_TYPE, UNIQUE_TYPE};
 use crate::runtime::activations::queue::ActivationPermit;
-use crate::runtime::actor::room::check_partition_gate;
 use crate::runtime::admission::Permit;
 use crate::runtime::sequencer::Reply;
 use crate::runtime::shard::ShardHandle;
@@ -213,7 +212,6 @@ impl CommandModel {
         }
         let handle = self.handle(stream)?;
         if let Some(shard_term) = handle.serving() {
-            check_partition_gate(&shard_term, stream)?;
             return Ok((handle, shard_term));
         }
         Err(match handle.refusal() {

@@ -152,7 +152,6 @@ impl CommandModel {
         };
         let (shard_term, permit) =
             self.admit_to_shard(home, term, transaction.weight(), Access::Write)?;
-        shard_term.services().require_format(3, "a transaction")?;
         if revision.is_some() {
             shard_term.check_revision()?;
         }

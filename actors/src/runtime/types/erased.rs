@@ -20,7 +20,6 @@ use crate::format::erasure::ERASE_COMMAND;
 use crate::format::idempotency::Fingerprint;
 use crate::format::record::RecordView;
 use crate::format::variant::Mismatch;
-use crate::format::version::NEW_SAMPLE_COMMAND;
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
@@ -104,7 +103,6 @@ impl ErasedType {
             return Ok(Instruction::Answer(Box::new(rejection)));
         }
         if is_trusted && name == ERASE_COMMAND {
-            shard_term.services().require_format(3, "an erasure")?;
             return Ok(Instruction::Erase);
         }
         let command = self.parse(name, body, is_trusted)?;
@@ -120,9 +118,6 @@ impl ErasedType {
         // Validate it here instead.
         if request.precondition == Precondition::Never {
             self.rules.check_command(&command, true)?;
-        }
-        if (self.rules.name(), name) == NEW_SAMPLE_COMMAND {
-            (shard_term.services()).require_format(3, &format!("`{name}`"))?;
         }
         match self.validate(name, body, is_trusted) {
             Ok(()) => Ok(Instruction::Decide(command)),

@@ -35,7 +35,6 @@ pub struct MemoryJournal {
     pub full: AtomicBool,
     pub behind: AtomicBool,
     pub short: AtomicBool,
-    pub has_older_member: AtomicBool,
     damaged: AtomicBool,
     pub reads: AtomicUsize,
     pub lists_keys: AtomicBool,
@@ -67,7 +66,6 @@ impl Default for MemoryJournal {
             full: AtomicBool::new(false),
             behind: AtomicBool::new(false),
             short: AtomicBool::new(false),
-            has_older_member: AtomicBool::new(false),
             damaged: AtomicBool::new(false),
             reads: AtomicUsize::new(0),
             lists_keys: AtomicBool::new(true),
@@ -304,10 +302,6 @@ impl Journal for MemoryJournal {
     fn last_phase_change(&self, _: ShardId) -> Option<Record> {
         let rows = self.rows.lock();
         rows.log.iter().rfind(|r| phase::is_change(r)).cloned()
-    }
-
-    fn accepts_format_3(&self) -> bool {
-        !self.has_older_member.load(Ordering::Acquire)
     }
 
     fn builds(&self) -> &Builds {

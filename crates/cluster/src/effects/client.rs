@@ -117,7 +117,6 @@ impl EffectsClient<'_> {
     ) -> Result<Listed, Failure> {
         let shards = match listing {
             Listing::Of(source) => {
-                self.router.check_id(source)?;
                 let shard = source.shard_in(self.router.layout());
                 shard..shard + 1
             }
@@ -153,7 +152,6 @@ impl EffectsClient<'_> {
     }
 
     pub async fn resolve(&self, id: EffectId, resolution: Resolution) -> Result<Resolved, Failure> {
-        self.router.check_id(&id.source)?;
         let shard = id.source.shard_in(self.router.layout());
         let call = |reply| Call::Resolve(id, resolution, reply);
         self.router.ask(shard, call, self.within).await

@@ -18,7 +18,7 @@ use super::local_node::STATUS_TIMEOUT;
 use super::*;
 use crate::membership::cache::MembershipSnapshot;
 use crate::membership::members::{MemberState as MemberNote, MembersCommand, MembersState};
-use crate::protocol::Response;
+use crate::protocol::{Reply, RequestError};
 use crate::routing::tests::support::{Options, World};
 use crate::routing::{Router, RouterLimits};
 use crate::test_peers::{Answering, impl_peers};

@@ -11,9 +11,6 @@ const STATE_POINTER: &str = "/state";
 /// Why a request has no answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RequestError {
-    /// The command needs a data format that some member may be unable to read.
-    #[error("{}", Failure::format_gate())]
-    FormatGate,
     /// The state does not fit into a message between nodes.
     #[error("{detail}")]
     StateTooLarge { detail: String },
@@ -33,7 +30,6 @@ impl RequestError {
     /// The public failure kind. It determines retries, and is all that older callers see.
     pub fn kind(&self) -> FailureKind {
         match self {
-            Self::FormatGate => FailureKind::NotReady,
             Self::StateTooLarge { .. } | Self::ModuleFailed { .. } => FailureKind::Internal,
             Self::Plain(failure) => failure.kind,
         }
@@ -67,7 +63,6 @@ impl From<Failure> for RequestError {
             _ if failure.is_of_module() => Self::ModuleFailed {
                 detail: failure.detail,
             },
-            _ if failure.is_format_gate() => Self::FormatGate,
             _ => Self::Plain(failure),
         }
     }
@@ -76,7 +71,6 @@ impl From<Failure> for RequestError {
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         match error {
-            RequestError::FormatGate => Self::format_gate(),
             RequestError::StateTooLarge { detail } => Self {
                 pointer: Some(STATE_POINTER.to_owned()),
                 ..Self::new(FailureKind::Internal, detail)

@@ -41,9 +41,6 @@ pub struct RecordsRequest {
     pub max_bytes: u32,
 }
 
-/// The first protocol version with [`StreamRequest`]. Every release of that version supports it.
-pub const STREAMS_SINCE: u32 = 2;
-
 /// Requests one aggregate's records. In the [`RecordsResponse`] to this request, `committed` is the position up to
 /// which the responder has indexed the shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,8 +116,8 @@ mod tests {
     use crate::protocol::{housekeeping, read_housekeeping};
 
     #[test]
-    fn streams_of_version_5() {
-        let mut golden = Golden::version(5);
+    fn stream_requests_keep_their_bytes() {
+        let mut golden = Golden::version(11);
         let request = StreamRequest {
             shard: 6,
             stream: "account\0a-1".to_owned(),

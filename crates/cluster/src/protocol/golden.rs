@@ -128,7 +128,7 @@ fn every_form_of_a_question_and_of_an_answer_is_pinned() {
 }
 
 mod housekeeping;
-mod released;
+mod marks;
 mod requests;
 mod responses;
 mod status;

@@ -1,9 +1,9 @@
-//! The wire format of calls to services on a shard's leader, from protocol 7 on.
+//! The wire format of calls to services on a shard's leader.
 //!
 //! They share `CallKind::Query` with forwarded view queries; the first byte tells them apart.
 //!
 //! ```text
-//! call    'L' | shard, service (bincode) | request        with 'M', from protocol 8 on: to any member
+//! call    'L' | shard, service (bincode) | request        with 'M': to any member
 //! answer  0 | response        or        1 + the failure's index in KINDS | detail
 //! ```
 

@@ -6,10 +6,6 @@ use phalanx_actors::runtime::audience::Audience;
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::model::{comparison_weight, weight};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
-use phalanx_net::handshake::{
-    PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3, PROTOCOL_WITH_FORMAT_4,
-    PROTOCOL_WITH_FORMAT_5,
-};
 use phalanx_net::leader_cache::LeaderHint;
 use phalanx_net::rpc::transport::{CallKind, Lane};
 
@@ -38,38 +34,6 @@ pub(crate) enum OperationRef<'a> {
 }
 
 impl OperationRef<'_> {
-    /// The oldest supported protocol version that has this operation.
-    pub(crate) fn known_since(self) -> u32 {
-        match self {
-            Self::ClientRead(audience, _) if audience.must_present => PROTOCOL_WITH_FORMAT_5,
-            // An older node would store a retryable rejection as final.
-            Self::Command(command) if command.has_retryable() => PROTOCOL_WITH_FORMAT_4,
-            Self::Command(command) if command.is_trusted() => PROTOCOL_WITH_FORMAT_3,
-            Self::Transaction(_) => PROTOCOL_WITH_FORMAT_3,
-            // An older node would treat the non-expiring idempotency key as an ordinary one.
-            Self::Command(command) if command.is_lasting() => PROTOCOL_WITH_FORMAT_2,
-            Self::Command(_)
-            | Self::Read
-            | Self::History { .. }
-            | Self::Past(_)
-            | Self::ClientRead(..)
-            | Self::Compare(_) => PROTOCOL_MIN,
-        }
-    }
-
-    /// Downgrades the operation for a peer's protocol version. Older releases have no `present` functions, which
-    /// adapt a state to its reader, so a `ClientRead` that needs none becomes a plain read without the reader.
-    pub(crate) fn for_protocol(self, version: u32) -> Self {
-        match self {
-            Self::ClientRead(audience, sequence)
-                if version < PROTOCOL_WITH_FORMAT_5 && !audience.must_present =>
-            {
-                sequence.map_or(Self::Read, |it| Self::Past(At::Sequence(it)))
-            }
-            _ => self,
-        }
-    }
-
     pub(crate) fn kind(self) -> CallKind {
         match self {
             Self::Command(_) | Self::Transaction(_) => CallKind::Command,

@@ -14,9 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{WireError, open, seal};
 
-/// The first protocol version with [`QueryRequest`]. Every release of that version supports it.
-pub const QUERIES_SINCE: u32 = 2;
-
 /// An HTTP header's name and value. The value may be any bytes.
 pub type Header = (String, Vec<u8>);
 
@@ -90,8 +87,8 @@ mod tests {
     use crate::protocol::{housekeeping, read_housekeeping};
 
     #[test]
-    fn queries_of_version_5() {
-        let mut golden = Golden::version(5);
+    fn queries_keep_their_bytes() {
+        let mut golden = Golden::version(11);
         for posts in [false, true] {
             let request = QueryRequest {
                 posts,

@@ -24,6 +24,9 @@ struct Head<'a> {
 }
 
 /// The operation in a request's header. A command's body is sent separately, after the header.
+///
+/// A node sends every command as `Trusted`. Release 0.6.0 also sends the three shorter forms, which mean the same as
+/// `Trusted` with the missing fields unset.
 #[derive(Debug, Serialize, Deserialize)]
 enum What<'a> {
     #[serde(borrow)]
@@ -59,7 +62,7 @@ enum What<'a> {
         occurred_at_us: Option<i64>,
         request_id: u64,
     },
-    /// A command with options reserved for the in-process client. Since protocol 8.
+    /// A command with all its fields.
     Trusted {
         #[serde(borrow)]
         command: Command<'a>,
@@ -69,7 +72,7 @@ enum What<'a> {
         is_internal: bool,
         request_digest: Option<[u8; 16]>,
     },
-    /// A transaction. `command.command` holds its name, and its body follows the header. Since protocol 8.
+    /// A transaction. `command.command` holds its name, and its body follows the header.
     Transaction {
         #[serde(borrow)]
         command: Command<'a>,
@@ -79,7 +82,7 @@ enum What<'a> {
         request_digest: Option<[u8; 16]>,
     },
     /// Reads the state at this sequence number, or the current state if `None`. The `Audience`, which says who is
-    /// reading, follows the header as JSON. Since protocol 10.
+    /// reading, follows the header as JSON.
     ClientRead(Option<u64>),
 }
 
@@ -219,27 +222,13 @@ fn command<'a>(envelope: &'a CommandEnvelope, key: Option<&'a str>) -> What<'a> 
     let request = &envelope.request;
     let command = Command::of(request, key);
     let (principal, occurred_at_us) = of_origin(request);
-    match request.request_id {
-        request_id if envelope.is_trusted() => What::Trusted {
-            command,
-            principal,
-            occurred_at_us,
-            request_id,
-            is_internal: envelope.is_internal,
-            request_digest: envelope.request_digest,
-        },
-        Some(request_id) => What::Attempt {
-            command,
-            principal,
-            occurred_at_us,
-            request_id,
-        },
-        None if request.origin.is_some() => What::CommandWith {
-            command,
-            principal,
-            occurred_at_us,
-        },
-        None => What::Command(command),
+    What::Trusted {
+        command,
+        principal,
+        occurred_at_us,
+        request_id: request.request_id,
+        is_internal: envelope.is_internal,
+        request_digest: envelope.request_digest,
     }
 }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use super::{Reply, Response, WireError, open, seal};
+use super::{Reply, WireError, open, seal};
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Message<'a> {
@@ -52,7 +52,7 @@ enum What<'a> {
     KeyReused,
     #[serde(borrow)]
     Failed(Failed<'a>),
-    /// Protocol 1's history response. Kept so that later variants keep their indices.
+    /// Never sent. It keeps the indexes of the later variants.
     Retired,
     NotHere {
         /// Node and term.
@@ -71,7 +71,6 @@ enum What<'a> {
         events: Vec<RecordedWith<'a>>,
         next_sequence: Option<u64>,
     },
-    /// Since protocol 8.
     #[serde(borrow)]
     Transaction(transactions::Outcome<'a>),
 }
@@ -201,27 +200,13 @@ const KINDS: [(FailureKind, u8); 12] = [
 type Weighed<'a> = (What<'a>, usize);
 
 pub(crate) fn encode(node: NodeId, reply: &Reply) -> Result<Bytes, WireError> {
-    let form = match reply {
+    let (what, capacity) = match reply {
         Reply::Answer(answer) => of_answer(answer)?,
         Reply::Transaction(answer) => transactions::encode(answer)?,
         Reply::History(page) => of_history(page),
         Reply::Compared(compared) => of_compared(compared),
         Reply::NotHere { leader, reason } => not_here(*leader, reason),
     };
-    write(node, form)
-}
-
-pub(super) fn encode_released(node: NodeId, response: &Response) -> Result<Bytes, WireError> {
-    let form = match response {
-        Response::Answer(answer) => of_answer(answer)?,
-        Response::History(page) => of_history(page),
-        Response::Compared(compared) => of_compared(compared),
-        Response::NotHere { leader, reason } => not_here(*leader, reason),
-    };
-    write(node, form)
-}
-
-fn write(node: NodeId, (what, capacity): Weighed<'_>) -> Result<Bytes, WireError> {
     let message = Message { node, what };
     seal(ValueType::Said, 128 + capacity, |out| {
         codec::append(out, &message)

@@ -14,8 +14,7 @@ use crate::membership::cache::MembershipSnapshot;
 pub const WITH_DAMAGE: Bytes = Bytes::from_static(b"damaged");
 /// A status request for the node only, without its shards.
 pub const WITHOUT_SHARDS: Bytes = Bytes::from_static(b"brief");
-/// The prefix of a status request for specific shards. The shard ids follow, each as a little-endian `u32`. Earlier
-/// releases ignore the ids and report all shards.
+/// The prefix of a status request for specific shards. The shard ids follow, each as a little-endian `u32`.
 const ABOUT_SHARDS: &[u8] = b"shards";
 
 /// Writes a status request about these shards only.

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::replay::history::{At, Comparison, HistoryPage, RecordedEvent};
+use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{
     Accepted, Answer, CommandRequest, EventView, Failure, FailureKind, Origin, Precondition,
     StateView,
 };
-use phalanx_net::handshake::PROTOCOL_MAX;
+use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_net::leader_cache::LeaderHint;
 use proptest::option;
 use proptest::prelude::*;
 use proptest::strategy::LazyJust;
@@ -88,20 +89,20 @@ fn time() -> impl Strategy<Value = Timestamp> {
         .prop_map(|(second, nanosecond)| Timestamp::new(second, nanosecond).unwrap())
 }
 
-fn asked() -> impl Strategy<Value = Request> {
+fn asked() -> impl Strategy<Value = Operation> {
     prop_oneof![
-        command().prop_map(Request::Command),
-        Just(Request::Read),
-        (any::<u64>(), any::<u32>()).prop_map(|(from_sequence, limit)| Request::History {
+        command().prop_map(|it| Operation::Command(CommandEnvelope::new(it))),
+        Just(Operation::Read),
+        (any::<u64>(), any::<u32>()).prop_map(|(from_sequence, limit)| Operation::History {
             from_sequence,
             limit: limit as usize,
         }),
-        any::<u64>().prop_map(|sequence| Request::Past(At::Sequence(sequence))),
-        time().prop_map(|time| Request::Past(At::Time(time))),
+        any::<u64>().prop_map(|sequence| Operation::Past(At::Sequence(sequence))),
+        time().prop_map(|time| Operation::Past(At::Time(time))),
         any::<(u64, u64)>()
-            .prop_map(|(from, to)| Request::Compare(Comparison::Between { from, to })),
+            .prop_map(|(from, to)| Operation::Compare(Comparison::Between { from, to })),
         prop::collection::vec(any::<u8>(), 0..300)
-            .prop_map(|body| Request::Compare(Comparison::WhatIf(body.into()))),
+            .prop_map(|body| Operation::Compare(Comparison::WhatIf(body.into()))),
     ]
 }
 
@@ -232,19 +233,19 @@ fn recorded() -> impl Strategy<Value = RecordedEvent> {
         )
 }
 
-fn what_is_said() -> impl Strategy<Value = Response> {
+fn what_is_said() -> impl Strategy<Value = Reply> {
     let history = (
         prop::collection::vec(recorded(), 0..4),
         any::<Option<u64>>(),
     )
         .prop_map(|(events, next_sequence)| {
-            Response::History(HistoryPage {
+            Reply::History(HistoryPage {
                 events,
                 next_sequence,
             })
         });
     let leader = option::of((any::<u64>(), any::<u64>()));
-    let elsewhere = (leader, text()).prop_map(|(leader, reason)| Response::NotHere {
+    let elsewhere = (leader, text()).prop_map(|(leader, reason)| Reply::NotHere {
         leader: leader.map(|(node, term)| LeaderHint { node, term }),
         reason,
     });
@@ -267,14 +268,14 @@ fn what_is_said() -> impl Strategy<Value = Response> {
     });
     let compared =
         (view(), view(), prop::collection::vec(named, 0..4)).prop_map(|(before, after, events)| {
-            Response::Compared(Compared {
+            Reply::Compared(Compared {
                 before,
                 after,
                 events,
             })
         });
     prop_oneof![
-        answer().prop_map(Response::Answer),
+        answer().prop_map(Reply::Answer),
         history,
         compared,
         elsewhere
@@ -297,16 +298,16 @@ proptest! {
             hops,
             time_left: Duration::from_millis(u64::from(time_left_ms)),
         };
-        let message = question(&heading, asked.question(), PROTOCOL_MAX).unwrap();
-        let (read, found) = read_question(&message).unwrap();
+        let message = encode_operation(&heading, asked.borrowed()).unwrap();
+        let (read, found) = decode_operation(&message).unwrap();
         prop_assert_eq!(read, heading);
         prop_assert_eq!(format!("{found:?}"), format!("{asked:?}"));
     }
 
     #[test]
     fn an_answer_arrives_as_it_was_given(answered in what_is_said(), node in any::<u64>()) {
-        let message = said(node, &answered, PROTOCOL_MAX).unwrap();
-        let (by, found) = read_said(&stream(), &message).unwrap();
+        let message = responses::encode(node, &answered).unwrap();
+        let (by, found) = responses::decode(&stream(), &message).unwrap();
         prop_assert_eq!(by, node);
         prop_assert_eq!(format!("{found:?}"), format!("{answered:?}"));
     }
@@ -315,8 +316,8 @@ proptest! {
     fn bytes_of_any_kind_are_refused_without_harm(
         bytes in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        prop_assert!(read_question(&Bytes::from(bytes.clone())).is_err());
-        prop_assert!(read_said(&stream(), &bytes).is_err());
+        prop_assert!(decode_operation(&Bytes::from(bytes.clone())).is_err());
+        prop_assert!(responses::decode(&stream(), &bytes).is_err());
         // Inside a valid envelope, whatever decodes must encode again.
         let question = codec::draft(ValueType::Question, VERSION, 0, |out| {
             out.extend_from_slice(&bytes);
@@ -324,8 +325,8 @@ proptest! {
         });
         let mut question = question.unwrap();
         codec::finish(&mut question);
-        if let Ok((heading, asked)) = read_question(&question.into()) {
-            prop_assert!(super::question(&heading, asked.question(), PROTOCOL_MAX).is_ok());
+        if let Ok((heading, asked)) = decode_operation(&question.into()) {
+            prop_assert!(encode_operation(&heading, asked.borrowed()).is_ok());
         }
     }
 }
@@ -342,21 +343,25 @@ fn a_body_is_not_copied() {
         hops: 0,
         time_left: Duration::from_secs(1),
     };
-    let message = question(&heading, RequestRef::Command(&request), PROTOCOL_MAX).unwrap();
-    let (_, asked) = read_question(&message).unwrap();
-    let Request::Command(read) = asked else {
+    let message = encode_operation(
+        &heading,
+        OperationRef::Command(&CommandEnvelope::new(request.clone())),
+    )
+    .unwrap();
+    let (_, asked) = decode_operation(&message).unwrap();
+    let Operation::Command(read) = asked else {
         panic!("{asked:?}");
     };
-    assert_eq!(read.body, request.body);
-    assert!(message.as_ptr_range().contains(&read.body.as_ptr()));
+    assert_eq!(read.request.body, request.body);
+    assert!(message.as_ptr_range().contains(&read.request.body.as_ptr()));
     // The receiver cannot know which attempts came before.
-    assert!(!read.key_is_new);
+    assert!(!read.request.key_is_new);
 }
 
 #[test]
 fn other_versions_and_endless_lengths_are_refused() {
     let other = codec::seal(ValueType::Said, VERSION + 1, &0_u64).unwrap();
-    let refused = read_said(&stream(), &other).unwrap_err();
+    let refused = responses::decode(&stream(), &other).unwrap_err();
     assert_eq!(
         refused.to_string(),
         "the message has version 2; this node speaks version 1"
@@ -370,7 +375,7 @@ fn other_versions_and_endless_lengths_are_refused() {
     })
     .unwrap();
     codec::finish(&mut message);
-    assert!(read_said(&stream(), &message).is_err());
+    assert!(responses::decode(&stream(), &message).is_err());
     let stranger = StreamName::from_stored("no separator");
     assert_eq!(stranger, None);
 }

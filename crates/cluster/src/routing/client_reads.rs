@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::At;
-use phalanx_actors::request::{Answer, FailureKind, StateView};
+use phalanx_actors::request::{Answer, StateView};
 use phalanx_actors::runtime::audience::Audience;
-use phalanx_net::NodeId;
-use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_5;
 
 use super::forwarding::Span;
-use super::{Cluster, Router, wrong_response_type};
-use crate::protocol::{Operation, OperationRef, RequestError};
+use super::{Router, wrong_response_type};
+use crate::protocol::{OperationRef, RequestError};
 
 impl Router {
     /// Whether this node's code defines a `present` function for the aggregate type. For Rust types, the lookup
@@ -46,32 +44,5 @@ impl Router {
             Answer::NotFound => Ok(None),
             _ => Err(wrong_response_type()),
         }
-    }
-
-    /// Refuses a state read from a node on an older release if the type has a `present` function. Such a read does
-    /// not identify the client, so it would expose the raw state.
-    pub(super) fn check_reader(
-        &self,
-        cluster: &Cluster,
-        from: NodeId,
-        stream: &StreamName,
-        operation: &Operation,
-    ) -> Result<(), RequestError> {
-        let kind = stream.aggregate_type();
-        // If the sender's protocol version is unknown, treat it as an older release (`None` is less than any `Some`).
-        if matches!(
-            operation,
-            Operation::Read | Operation::Past(At::Sequence(_))
-        ) && self.presents(kind)
-            && !self.accepts_format_now(5)
-            && cluster.peers.last_protocol(from) < Some(PROTOCOL_WITH_FORMAT_5)
-        {
-            let detail = format!(
-                "node {from} cannot read the state of `{kind}`: the type has a `present` function, which that node's \
-                 release does not support. Upgrade that node"
-            );
-            return Err(RequestError::new(FailureKind::NotReady, detail));
-        }
-        Ok(())
     }
 }

@@ -21,7 +21,6 @@ use phalanx_net::rpc::transport::CallError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::versions::{id_too_new, too_old};
 use super::writes::stores_nothing;
 use super::{Cluster, Router, no_majority, removed};
 use crate::protocol::{self, OperationRef, OperationResult, Reply, RequestError, RequestHeader};
@@ -34,10 +33,6 @@ const MAX_BACKOFF: Duration = Duration::from_millis(100);
 const MIN_ATTEMPT_DURATION: Duration = Duration::from_millis(10);
 /// How long a request waits for an elected leader to start serving before it retries.
 pub(crate) const TERM_START_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a command waits for confirmation that all members support the data format it needs. In a new cluster, that
-/// confirmation arrives shortly after the node becomes ready.
-pub(super) const FORMAT_GATE_WAIT: Duration = Duration::from_secs(2);
 
 /// A request's start and deadline.
 #[derive(Debug, Clone, Copy)]
@@ -178,9 +173,6 @@ impl<'a> ForwardingAttempts<'a> {
             ));
             return (failed, me);
         };
-        if let Err(failure) = self.router.check_members(self.stream, self.operation) {
-            return (Err(failure.into()), me);
-        }
         loop {
             if self.is_too_late() {
                 return (Err(self.final_failure().into()), me);
@@ -301,19 +293,13 @@ impl<'a> ForwardingAttempts<'a> {
             term,
             indirect: hops > 0,
         };
-        let unknown = too_old(self.cluster, to, self.stream, self.operation);
-        if let Some(reason) = unknown.or_else(|| id_too_new(self.cluster, self.stream, || vec![to]))
-        {
-            return Step::NoLeader(reason);
-        }
         let header = RequestHeader {
             stream: self.stream.clone(),
             term,
             hops,
             time_left: self.left(),
         };
-        let operation = self.operation.for_protocol(self.cluster.peers.protocol(to));
-        let message = match protocol::encode_operation(&header, operation) {
+        let message = match protocol::encode_operation(&header, self.operation) {
             Ok(message) => message,
             Err(error) => {
                 let failed = Err(RequestError::new(FailureKind::Internal, error.to_string()));
@@ -425,13 +411,6 @@ impl<'a> ForwardingAttempts<'a> {
             Err(error) => match error.kind() {
                 FailureKind::ShuttingDown if here && !self.unresolved.any() => Some(Err(error)),
                 FailureKind::Overloaded if !self.unresolved.any() => Some(Err(error)),
-                FailureKind::NotReady
-                    if matches!(error, RequestError::FormatGate)
-                        && !self.unresolved.any()
-                        && self.span.began.elapsed() >= FORMAT_GATE_WAIT =>
-                {
-                    Some(Err(error))
-                }
                 FailureKind::NoLeader
                 | FailureKind::ShuttingDown
                 | FailureKind::NotReady

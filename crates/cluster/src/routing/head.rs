@@ -1,7 +1,6 @@
 //! Asks a shard's leader for the head position of its log.
 //!
-//! This takes two calls that every protocol version supports. A historical read acts as a read barrier, and a
-//! `ReplicasRequest` then fetches the position.
+//! A historical read acts as a read barrier, and a `ReplicasRequest` then fetches the position.
 
 use std::time::Duration;
 

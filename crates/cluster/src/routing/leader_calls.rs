@@ -17,7 +17,6 @@ use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::model::shutting_down;
 use phalanx_net::NodeId;
-use phalanx_net::handshake::{PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3};
 use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
 use tokio::time::Instant;
 
@@ -195,9 +194,7 @@ impl Router {
             let answer = tokio::time::timeout(within, self.call_this_member(&call)).await;
             return answer.unwrap_or_else(|_| Err(unanswered()));
         }
-        let can_answer =
-            |it: &&Cluster| it.reaches(node) && it.peers.protocol(node) >= PROTOCOL_WITH_FORMAT_3;
-        let cluster = self.0.cluster.as_ref().filter(can_answer);
+        let cluster = self.0.cluster.as_ref().filter(|it| it.reaches(node));
         let peers = &cluster.ok_or_else(unanswered)?.peers;
         let message = leader_calls::member_call(&call).map_err(internal)?;
         let answer = peers.call(node, Lane::Bulk, CallKind::Query, message, within);
@@ -282,9 +279,6 @@ impl Cluster {
         let leader = news.borrow_and_update().led();
         let leader = leader.filter(|leader| self.reaches(leader.node));
         let leader = leader.ok_or_else(unreachable)?;
-        if self.peers.protocol(leader.node) < PROTOCOL_WITH_FORMAT_2 {
-            return Err(Failure::format_gate());
-        }
         let message = leader_calls::call(call).map_err(internal)?;
         let left = deadline.saturating_duration_since(Instant::now());
         was_sent.store(true, Ordering::Relaxed);

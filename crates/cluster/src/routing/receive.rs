@@ -17,7 +17,6 @@ use phalanx_net::rpc::transport::CallError;
 use tokio::time::Instant;
 
 use super::forwarding::{TERM_START_TIMEOUT, superseded};
-use super::versions::too_old;
 use super::{Cluster, Router};
 use crate::protocol::{self, Operation, OperationResult, Reply, RequestError, RequestHeader};
 
@@ -69,9 +68,6 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return Err(ReceiveError::NotClustered);
         };
-        if let Err(error) = self.check_reader(cluster, from, &header.stream, &received) {
-            return self.encode(&Err(error));
-        }
         let deadline = Instant::now() + header.time_left;
         let shard = header.stream.shard_in(self.layout());
         let mut route = self.route(cluster, from, shard, &header, &received);
@@ -85,7 +81,7 @@ impl Router {
                 self.route(cluster, from, shard, &header, &received)
             };
         }
-        let mut result = match route {
+        let result = match route {
             Route::Here => {
                 let operation = received.borrowed();
                 let term = operation.stores().then_some(header.term);
@@ -99,7 +95,6 @@ impl Router {
             }
             Route::Soon | Route::None => Ok(not_here(cluster, shard)),
         };
-        self.withhold_from_older(cluster, &header.stream, &mut result);
         let charge = match &result {
             Ok(Reply::Answer(Answer::State(view))) => view.charge.clone(),
             Ok(Reply::Compared(compared)) => compared.after.charge.clone(),
@@ -216,11 +211,7 @@ impl Router {
         received: &Operation,
         left: Duration,
     ) -> Result<Bytes, ReceiveError> {
-        let operation = received.borrowed().for_protocol(cluster.peers.protocol(to));
-        if let Some(reason) = too_old(cluster, to, &header.stream, operation) {
-            let result = Err(RequestError::new(FailureKind::NoLeader, reason));
-            return self.encode(&result);
-        }
+        let operation = received.borrowed();
         let admitted = self
             .0
             .model

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::{BoxFuture, Proposed};
 use phalanx_actors::request::{CommandRequest, Precondition};
+use phalanx_actors::runtime::envelope::CommandEnvelope;
 use tokio::time::Instant;
 
 mod answers;
@@ -20,13 +21,12 @@ mod phases;
 mod readiness;
 mod transactions;
 
-use phalanx_net::handshake::{PROTOCOL_MAX, PROTOCOL_WITH_FORMAT_2};
 use phalanx_net::leader_cache::LeaderInfo;
 use phalanx_net::rpc::transport::{CallError, CallKind, Lane};
 
 use self::support::{MemoryJournal, Options, World};
 use super::*;
-use crate::protocol::{self, RequestHeader, RequestRef, Response};
+use crate::protocol::{self, RequestHeader};
 use crate::test_peers::{Answering, impl_peers};
 
 #[path = "../../../../actors/tests/integration/support/mod.rs"]
@@ -56,8 +56,6 @@ struct Net {
     routers: Arc<OnceLock<Vec<Router>>>,
     /// Nodes that this one cannot reach.
     cut: Mutex<Vec<NodeId>>,
-    /// Nodes that run release 0.2.0.
-    older: Mutex<Vec<NodeId>>,
     fates: Mutex<VecDeque<Fate>>,
     /// The target of each call.
     calls: Mutex<Vec<NodeId>>,
@@ -72,14 +70,6 @@ impl Answering for Net {
 
     fn is_away(&self, peer: NodeId) -> bool {
         self.cut.lock().contains(&peer)
-    }
-
-    fn speaks(&self, peer: NodeId) -> u32 {
-        if self.older.lock().contains(&peer) {
-            PROTOCOL_WITH_FORMAT_2
-        } else {
-            PROTOCOL_MAX
-        }
     }
 
     fn answer(
@@ -166,7 +156,6 @@ impl Cell {
                 me: node,
                 routers: Arc::clone(&all),
                 cut: Mutex::default(),
-                older: Mutex::default(),
                 fates: Mutex::default(),
                 calls: Mutex::default(),
             });

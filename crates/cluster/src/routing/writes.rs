@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::calls::internal;
 use super::forwarding::{ForwardingAttempts, Span};
-use super::{Router, expect_answer, failed, spans, versions, wrong_response_type};
+use super::{Router, expect_answer, failed, spans, wrong_response_type};
 use crate::protocol::{OperationRef, OperationResult, Reply, RequestError};
 
 /// A request that may store events.
@@ -176,12 +176,6 @@ impl Router {
         let Some(cluster) = &self.0.cluster else {
             return self.commit(SpanKind::Internal, None, stream, write).await;
         };
-        if let Some(reason) = versions::id_too_new(cluster, stream, || cluster.peers.peers()) {
-            return Err(RequestError::new(FailureKind::NotReady, reason));
-        }
-        if versions::type_too_new(cluster, stream) {
-            return Err(RequestError::FormatGate);
-        }
         let span = Span::from_now(within);
         let has_own_key = write.request().idempotency_key.is_some();
         write.identify(model);

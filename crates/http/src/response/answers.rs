@@ -42,7 +42,7 @@ impl From<RequestError> for Problem {
                 return Self::new(Code::StateTooLarge, detail);
             }
             RequestError::ModuleFailed { detail } => return Self::new(Code::ModuleFailed, detail),
-            RequestError::FormatGate | RequestError::Plain(_) => Failure::from(error),
+            RequestError::Plain(failure) => failure,
         };
         if failure.has_used_key() {
             return Self::new(Code::AggregateErased, failure.detail).outcome_unknown();

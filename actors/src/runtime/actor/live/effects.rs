@@ -8,7 +8,6 @@ use crate::format::effects::{Action, Delivery, StoredEffect, cron};
 use crate::format::schedule_id::SCHEDULE_TYPE;
 use crate::format::variant::brief;
 use crate::modules::check_targets;
-use crate::runtime::actor::room::check_effect_gate;
 use crate::runtime::shard_term::ShardTerm;
 use crate::runtime::types::decider::{Decider, Declared};
 
@@ -53,16 +52,12 @@ pub(super) fn checked_effects(
         }
     })?;
     if !effects.is_empty() {
-        term.services().require_format(2, "this request")?;
         let layout = term.services().layout();
         if layout.has_boundaries() {
             calls::place(&mut effects, source, layout);
         }
-        if term.services().journal.accepts_format_5() {
-            cron::mark_continuing(&mut effects);
-        }
+        cron::mark_continuing(&mut effects);
     }
-    check_effect_gate(term, &effects)?;
     Ok(effects)
 }
 

@@ -51,7 +51,7 @@ impl Live {
             // An erasure sent by an effect may not use the reserved disk space. Effects run automatically, so they
             // could use it all up without anyone noticing.
             let space = request.cause().map_or(Space::Reserve, |_| Space::Ordinary);
-            check_room(term, stream, space, true)?;
+            check_room(term, space)?;
             let section = Section {
                 cause: request.cause().cloned(),
                 effects,
@@ -65,7 +65,7 @@ impl Live {
                 events: &tombstone_events(),
                 state: None,
                 section: Some(&section),
-                step_id: request.step_id(term, &accepted.events),
+                step_id: request.step_id(&accepted.events),
                 header: None,
             });
             let max_bytes = term.services().limits.max_record_bytes;

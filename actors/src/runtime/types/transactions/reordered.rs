@@ -1,8 +1,7 @@
 //! Detects a retried transaction whose command list was reordered.
 //!
 //! A transaction header stores the list's fingerprint and each item's aggregate. The retry's items are sorted to match
-//! the stored order of aggregates, hashed, and compared with that fingerprint. This needs only data that release 0.3.0
-//! already stored.
+//! the stored order of aggregates, hashed, and compared with that fingerprint.
 
 use super::list::{ListBody, list_items};
 use crate::api::names::StreamName;

@@ -21,9 +21,9 @@ impl Answering for Taker {
         request: Bytes,
         _timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes, CallError>> {
-        let (heading, _) = protocol::read_question(&request).unwrap();
+        let (heading, _) = protocol::decode_operation(&request).unwrap();
         let said = if kind == CallKind::Command {
-            Response::Answer(Answer::Accepted(Accepted {
+            Ok(Reply::Answer(Answer::Accepted(Accepted {
                 stream: heading.stream,
                 sequence_number: 2,
                 position: Position {
@@ -33,11 +33,11 @@ impl Answering for Taker {
                 created: false,
                 replayed: false,
                 events: Arc::new([]),
-            }))
+            })))
         } else {
-            Response::failed(FailureKind::NoLeader, "an election")
+            Err(RequestError::new(FailureKind::NoLeader, "an election"))
         };
-        let answer = protocol::said(to, &said, phalanx_net::handshake::PROTOCOL_MAX).unwrap();
+        let answer = protocol::encode_result(to, &said).unwrap();
         Box::pin(std::future::ready(Ok(answer)))
     }
 }

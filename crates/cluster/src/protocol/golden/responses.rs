@@ -6,11 +6,13 @@ use jiff::Timestamp;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::replay::history::{Compared, HistoryPage, RecordedEvent};
 use phalanx_actors::request::{Accepted, Answer, EventView, Failure, FailureKind, StateView};
+use phalanx_net::leader_cache::LeaderHint;
 
 use super::{Golden, raw, recorded};
-use crate::protocol::*;
+use crate::protocol::Reply;
+use crate::protocol::responses::{decode, encode};
 
-fn answers() -> Vec<Response> {
+fn answers() -> Vec<Reply> {
     let stream = StreamName::new("account", "a-1").unwrap();
     let position = Position {
         shard: 6,
@@ -22,7 +24,7 @@ fn answers() -> Vec<Response> {
         data: Some(raw("{\"amount_cents\":5}")),
     };
     let mut all = vec![
-        Response::Answer(Answer::Accepted(Accepted {
+        Reply::Answer(Answer::Accepted(Accepted {
             stream: stream.clone(),
             sequence_number: 7,
             position,
@@ -30,15 +32,15 @@ fn answers() -> Vec<Response> {
             replayed: false,
             events: vec![event].into(),
         })),
-        Response::Answer(Answer::Rejected {
+        Reply::Answer(Answer::Rejected {
             code: "insufficient-funds".to_owned(),
             detail: "why".to_owned(),
             fields: serde_json::Map::from_iter([("balance_cents".to_owned(), 5.into())]),
         }),
-        Response::Answer(Answer::SequenceMismatch {
+        Reply::Answer(Answer::SequenceMismatch {
             current_sequence_number: 9,
         }),
-        Response::Answer(Answer::State(StateView {
+        Reply::Answer(Answer::State(StateView {
             stream,
             sequence_number: 7,
             position,
@@ -46,9 +48,9 @@ fn answers() -> Vec<Response> {
             term: 300,
             charge: None,
         })),
-        Response::Answer(Answer::NotFound),
-        Response::Answer(Answer::KeyReused),
-        Response::NotHere {
+        Reply::Answer(Answer::NotFound),
+        Reply::Answer(Answer::KeyReused),
+        Reply::NotHere {
             leader: Some(LeaderHint { node: 3, term: 301 }),
             reason: "why".to_owned(),
         },
@@ -67,7 +69,7 @@ fn answers() -> Vec<Response> {
         FailureKind::Internal,
     ];
     all.extend(kinds.into_iter().map(|kind| {
-        Response::Answer(Answer::Failed(Failure {
+        Reply::Answer(Answer::Failed(Failure {
             kind,
             detail: "why".to_owned(),
             retry_after: Some(Duration::from_millis(1_500)),
@@ -77,7 +79,7 @@ fn answers() -> Vec<Response> {
     all
 }
 
-fn comparisons_and_histories() -> Vec<Response> {
+fn comparisons_and_histories() -> Vec<Reply> {
     let view = |sequence_number, json: &str| StateView {
         stream: StreamName::new("account", "a-1").unwrap(),
         sequence_number,
@@ -100,17 +102,17 @@ fn comparisons_and_histories() -> Vec<Response> {
         ..recorded()
     };
     vec![
-        Response::Compared(Compared {
+        Reply::Compared(Compared {
             before: view(6, "{\"open\":true}"),
             after: view(7, "{\"open\":false}"),
             events: vec![between],
         }),
-        Response::History(HistoryPage {
+        Reply::History(HistoryPage {
             events: vec![recorded("ada", Some(5)), recorded("", None)],
             next_sequence: None,
         }),
-        Response::failed(FailureKind::Hypothesis, "why"),
-        Response::History(HistoryPage {
+        Reply::Answer(Answer::Failed(Failure::new(FailureKind::Hypothesis, "why"))),
+        Reply::History(HistoryPage {
             events: vec![
                 RecordedEvent {
                     command: "Deposit".to_owned(),
@@ -124,14 +126,14 @@ fn comparisons_and_histories() -> Vec<Response> {
 }
 
 #[test]
-fn responses_of_version_5() {
-    let mut golden = Golden::version(5);
+fn responses_keep_their_bytes() {
+    let mut golden = Golden::version(11);
     let stream = StreamName::new("account", "a-1").unwrap();
     let (answers, histories) = (answers(), comparisons_and_histories());
     for (at, answer) in answers.iter().chain(&histories).enumerate() {
-        let written = said(3, answer, 5).unwrap();
+        let written = encode(3, answer).unwrap();
         let stored = golden.check(&format!("said.{at}"), &written);
-        let (node, read) = read_said(&stream, &stored).unwrap();
+        let (node, read) = decode(&stream, &stored).unwrap();
         assert_eq!((node, format!("{read:?}")), (3, format!("{answer:?}")));
     }
     golden.end();

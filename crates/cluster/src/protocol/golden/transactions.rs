@@ -119,8 +119,8 @@ fn answers() -> Vec<TransactionAnswer> {
 }
 
 #[test]
-fn a_transaction_needs_version_8() {
-    let mut golden = Golden::version(8);
+fn transactions_keep_their_bytes() {
+    let mut golden = Golden::version(11);
     let heading = RequestHeader {
         stream: account("acme!a-1"),
         term: 300,
@@ -130,23 +130,19 @@ fn a_transaction_needs_version_8() {
     for (name, envelope, stores) in [("named", named(), true), ("list", list(), false)] {
         let sent = Operation::Transaction(envelope);
         let operation = sent.borrowed();
-        assert_eq!((operation.known_since(), operation.stores()), (8, stores));
+        assert_eq!(operation.stores(), stores);
         let written = encode_operation(&heading, operation).unwrap();
         let stored = golden.check(&format!("question.transaction.{name}"), &written);
         let (read, found) = decode_operation(&stored).unwrap();
         assert_eq!(read, heading);
         assert_eq!(format!("{found:?}"), format!("{sent:?}"));
-        assert!(
-            read_question(&stored).is_err(),
-            "the legacy decoder must reject transactions"
-        );
     }
     golden.end();
 }
 
 #[test]
-fn answers_to_transactions_of_version_8() {
-    let mut golden = Golden::version(8);
+fn answers_to_transactions_keep_their_bytes() {
+    let mut golden = Golden::version(11);
     let stream = account("acme!a-1");
     for (at, answer) in answers().into_iter().enumerate() {
         let sent: OperationResult = Ok(Reply::Transaction(Box::new(answer)));
@@ -154,10 +150,6 @@ fn answers_to_transactions_of_version_8() {
         let stored = golden.check(&format!("said.transaction.{at}"), &written);
         let (node, read) = decode_result(&stream, &stored).unwrap();
         assert_eq!((node, format!("{read:?}")), (3, format!("{sent:?}")));
-        assert!(
-            read_said(&stream, &stored).is_err(),
-            "the legacy decoder must reject transactions"
-        );
     }
     golden.end();
 }

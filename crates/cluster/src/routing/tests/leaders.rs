@@ -81,11 +81,11 @@ async fn a_node_that_cannot_reach_the_leader_goes_through_another_one() {
         hops: 0,
         time_left: WITHIN,
     };
-    let question = protocol::question(&heading, RequestRef::Read, PROTOCOL_MAX).unwrap();
+    let question = protocol::encode_operation(&heading, OperationRef::Read).unwrap();
     let before = cell.net(3).calls.lock().len();
     let answer = cell.router(3).receive(2, question).await.unwrap();
-    let (_, said) = protocol::read_said(&tally(), &answer).unwrap();
-    assert!(matches!(said, Response::NotHere { .. }));
+    let (_, said) = protocol::decode_result(&tally(), &answer).unwrap();
+    assert!(matches!(said, Ok(Reply::NotHere { .. })));
     assert_eq!(cell.net(3).calls.lock().len(), before);
 }
 

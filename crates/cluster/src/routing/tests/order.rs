@@ -8,7 +8,7 @@ use super::*;
 async fn a_command_takes_effect_in_its_own_term_or_never() {
     let cell = Cell::new().await;
     cell.elect(1, 3).await;
-    let request = support::with_key("late", support::add(1));
+    let request = CommandEnvelope::new(support::with_key("late", support::add(1)));
     let ask = |term, hops| {
         let heading = RequestHeader {
             stream: tally(),
@@ -16,20 +16,20 @@ async fn a_command_takes_effect_in_its_own_term_or_never() {
             hops,
             time_left: WITHIN,
         };
-        protocol::question(&heading, RequestRef::Command(&request), PROTOCOL_MAX).unwrap()
+        protocol::encode_operation(&heading, OperationRef::Command(&request)).unwrap()
     };
     for (node, term) in [(1, 1), (1, 2), (1, 4), (2, 1), (2, 4)] {
         let answer = cell.router(node).receive(3, ask(term, 1)).await.unwrap();
-        let (_, said) = protocol::read_said(&tally(), &answer).unwrap();
-        let Response::NotHere { leader, .. } = said else {
+        let (_, said) = protocol::decode_result(&tally(), &answer).unwrap();
+        let Ok(Reply::NotHere { leader, .. }) = said else {
             panic!("{node} {term}: {said:?}");
         };
         assert_eq!(leader.unwrap().term, 3);
     }
     assert_eq!(cell.journal.last_position(), 0);
     let answer = cell.router(1).receive(3, ask(3, 0)).await.unwrap();
-    let (by, said) = protocol::read_said(&tally(), &answer).unwrap();
-    assert!(matches!(said, Response::Answer(Answer::Accepted(_))) && by == 1);
+    let (by, said) = protocol::decode_result(&tally(), &answer).unwrap();
+    assert!(matches!(said, Ok(Reply::Answer(Answer::Accepted(_)))) && by == 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,15 +77,18 @@ async fn a_command_that_waited_for_its_shard_does_not_follow_its_own_rejection()
         hops: 0,
         time_left: WITHIN,
     };
-    let take = support::with_key("k", support::take(5));
+    let take = CommandEnvelope::new(support::with_key("k", support::take(5)));
     let ask = || {
         leader.receive(
             2,
-            protocol::question(&heading, RequestRef::Command(&take), PROTOCOL_MAX).unwrap(),
+            protocol::encode_operation(&heading, OperationRef::Command(&take)).unwrap(),
         )
     };
-    let said =
-        |answer: Result<Bytes, _>| protocol::read_said(&tally(), &answer.unwrap()).unwrap().1;
+    let said = |answer: Result<Bytes, _>| {
+        protocol::decode_result(&tally(), &answer.unwrap())
+            .unwrap()
+            .1
+    };
 
     let mut early = Box::pin(ask());
     let waits =
@@ -96,12 +99,12 @@ async fn a_command_that_waited_for_its_shard_does_not_follow_its_own_rejection()
     // The second attempt at it comes in while the first still waits, and is decided.
     let second = said(ask().await);
     assert!(
-        matches!(second, Response::Answer(Answer::Rejected { .. })),
+        matches!(second, Ok(Reply::Answer(Answer::Rejected { .. }))),
         "{second:?}"
     );
     accepted(cell.send(1, support::add(5)).await);
     let early = said(early.await);
-    assert!(matches!(early, Response::NotHere { .. }), "{early:?}");
+    assert!(matches!(early, Ok(Reply::NotHere { .. })), "{early:?}");
     assert_eq!(cell.total().await, 5);
 }
 
@@ -145,10 +148,9 @@ async fn a_command_is_admitted_by_its_first_poll_also_when_the_task_has_had_its_
         hops: 0,
         time_left: WITHIN,
     };
-    let message = protocol::question(
+    let message = protocol::encode_operation(
         &heading,
-        RequestRef::Command(&support::add(1)),
-        PROTOCOL_MAX,
+        OperationRef::Command(&CommandEnvelope::new(support::add(1))),
     );
     let leader = cell.router(1);
     let mut received = Box::pin(leader.receive(2, message.unwrap()));

@@ -1,7 +1,5 @@
 //! Transactions are forwarded with the guarantees of commands.
 
-use std::sync::atomic::Ordering;
-
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::runtime::types::InvalidTransaction;
 use serde_json::{Value, json};
@@ -200,55 +198,6 @@ async fn a_transaction_takes_effect_in_its_own_term_or_never() {
     assert_eq!(cell.records(), [0, 0]);
     deliver(cell.router(1), &heading(3, 0), what).await.unwrap();
     assert_eq!(cell.records(), [1, 1]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_older_member_is_sent_no_transaction_and_no_id_with_a_partition() {
-    let cell = Cell::new().await;
-    cell.net(2).older.lock().extend([1, 3]);
-    let router = cell.router(2);
-    let partitioned = support::stream(FIRST);
-    let plain = list(&[item("plain", "Add", json!({"amount": 1}))]);
-    for told in [
-        whole_failure(cell.transact(2, &plain).await),
-        failure(router.command(&partitioned, &support::add(1), WITHIN).await),
-        failure(router.read(&partitioned, WITHIN).await.0),
-    ] {
-        assert!(told.retry_after.is_some(), "{told:?}");
-        assert!(told.detail.contains("Upgrade that node"), "{told}");
-    }
-    // The request is not relayed for another node either.
-    let relayed = deliver(router, &heading(1, 1), OperationRef::Read).await;
-    assert_eq!(relayed.unwrap_err().kind(), FailureKind::NoLeader);
-    assert!(cell.net(2).calls.lock().is_empty());
-
-    accepted(cell.send(2, support::add(1)).await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_closed_gate_is_refused_at_once_with_the_older_members_name() {
-    let cell = Cell::new().await;
-    cell.journal.has_older_member.store(true, Ordering::Release);
-    let (partitioned, began) = (support::stream(FIRST), Instant::now());
-    for node in [1, 2] {
-        cell.net(node).older.lock().push(3);
-        let router = cell.router(node);
-        for told in [
-            whole_failure(cell.transact(node, &add_and("Add")).await),
-            failure(router.command(&partitioned, &support::add(1), WITHIN).await),
-            failure(router.read(&partitioned, WITHIN).await.0),
-        ] {
-            assert_eq!(told.kind, FailureKind::NotReady, "{told}");
-            assert!(told.detail.starts_with("node 3 runs a release"), "{told}");
-        }
-    }
-    assert_eq!(began.elapsed(), Duration::ZERO, "the paused clock moved");
-
-    // The gate opens although node 2 has not reached node 3 since its upgrade.
-    cell.journal
-        .has_older_member
-        .store(false, Ordering::Release);
-    assert_eq!(summary(cell.transact(2, &add_and("Add")).await).1, [1, 1]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Tests that the node's internal types keep release 0.2.0's wire format.
+//! Golden tests for what the wire encodes inside strings: lasting keys, and some kinds of failure.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ fn encode(command: &CommandEnvelope) -> Bytes {
 }
 
 #[test]
-fn a_lasting_key_is_sent_inside_the_key_and_only_to_version_7() {
+fn a_lasting_key_is_sent_inside_the_key() {
     let cause = Cause {
         event_id: "account/a-1/4".to_owned(),
         correlation_id: "c".to_owned(),
@@ -69,7 +69,6 @@ fn a_lasting_key_is_sent_inside_the_key_and_only_to_version_7() {
         (Some(cause), Some(("due".to_owned(), id)), of_timer),
     ] {
         let typed = command(Some("k")).lasting(cause, timer);
-        assert_eq!(OperationRef::Command(&typed).known_since(), 7);
         let message = encode(&command(Some(released)));
         assert_eq!(encode(&typed), message);
 
@@ -77,19 +76,13 @@ fn a_lasting_key_is_sent_inside_the_key_and_only_to_version_7() {
             panic!("not a command");
         };
         assert_eq!(format!("{received:?}"), format!("{typed:?}"));
-        let Request::Command(request) = read_question(&message).unwrap().1 else {
-            panic!("not a command");
-        };
-        assert_eq!(request.idempotency_key.as_deref(), Some(released));
-        assert_eq!(RequestRef::Command(&request).known_since(), 7);
     }
 }
 
 #[test]
-fn retryable_rejections_are_sent_inside_the_key_and_only_to_version_9() {
+fn retryable_rejections_are_sent_inside_the_key() {
     let lasting = command(Some("k")).lasting(None, None);
     let typed = lasting.with_retryable(vec!["early".to_owned()]);
-    assert_eq!(OperationRef::Command(&typed).known_since(), 9);
     let key = concat!(
         "\0",
         r#"{"key":"k","cause":null,"timer":null,"retryable":["early"]}"#
@@ -111,18 +104,13 @@ fn a_typed_failure_is_sent_as_a_kind_and_a_pointer() {
     let too_large = RequestError::StateTooLarge {
         detail: "x".to_owned(),
     };
-    let gate = Failure::format_gate().detail;
     let unstorable = pointing(FailureKind::Internal, "/events/0", "x");
     for (typed, released) in [
         (too_large, pointing(FailureKind::Internal, "/state", "x")),
-        (
-            RequestError::FormatGate,
-            pointing(FailureKind::NotReady, "/events", &gate),
-        ),
         (RequestError::Plain(unstorable.clone()), unstorable),
     ] {
         assert_eq!(typed.kind(), released.kind);
-        let message = said(2, &Response::Answer(Answer::Failed(released)), 7).unwrap();
+        let message = encode_result(2, &Ok(Reply::Answer(Answer::Failed(released)))).unwrap();
         assert_eq!(encode_result(2, &Err(typed.clone())).unwrap(), message);
         let received = decode_result(&stream(), &message).unwrap().1.unwrap_err();
         assert_eq!(format!("{received:?}"), format!("{typed:?}"));
