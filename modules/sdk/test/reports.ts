@@ -1,6 +1,6 @@
 // A second module, which reads the events of `club.ts` and sends it commands.
 
-import { defineAggregate, defineModule, type EventsOf, type Meta, type Rows } from "phalanx-sdk";
+import { defineAggregate, defineModule, type EventsOf, type ManyRows, type Meta } from "phalanx-sdk";
 import { z } from "zod";
 import { DELAY_MS, type member } from "./club.js";
 
@@ -24,7 +24,7 @@ const survey = defineAggregate({
 
 const columns = { id: "text", principal: { type: "text", nullable: true }, occurred: { type: "integer", nullable: true } } as const;
 // Cron times differ between the test world and a node, so recent times are recorded as 0.
-const record = (_: unknown, { id, sequence, time, principal, occurredAt }: Meta, rows: Rows<typeof columns>) =>
+const record = (_: unknown, { id, sequence, time, principal, occurredAt }: Meta, rows: ManyRows<typeof columns>) =>
   rows.put({ id: `${id}/${sequence}`, principal, occurred: occurredAt !== null && Math.abs(time - occurredAt) < 600_000 ? 0 : occurredAt });
 
 export default defineModule({

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { type DeclaredEffect, type Transact, defineAggregate, defineModule, defineTransaction } from "phalanx-sdk";
+import { type Effect, type Transact, defineAggregate, defineModule, defineTransaction } from "phalanx-sdk";
 import { testkit, world } from "phalanx-sdk/testing";
 import { z } from "zod";
 
@@ -94,7 +94,7 @@ test("effects show transactions as they were written", () => {
   const body = { seats: ["1"] };
   const given = testkit(hall).aggregate("order");
   given.when("Plan", body).thenEffects({ timer: "take", cron: "* * * * *", transaction: "TakeAll", body });
-  const effects: readonly DeclaredEffect[] = given.when("Place", body).effects;
+  const effects: readonly Effect[] = given.when("Place", body).effects;
   assert.deepEqual(effects, [{ transaction: "TakeAll", body, done: { command: "End", body: { code: "done" } }, rejected: { command: "End", field: "code" } }]);
   assert.throws(() => given.when("Place", body).thenEffects({ send: "seat", id: "1", command: "transaction:TakeAll" }), /not with `command`/);
 });

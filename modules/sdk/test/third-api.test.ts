@@ -227,6 +227,11 @@ test("an older module is told that a list of rejections needs api 3", () => {
   refuses({ api: 2, rejections: ["full"] }, /aggregates.t.rejections .*`api: 3`/);
 });
 
+test("an older module cannot use the short form of a view", () => {
+  const t = defineAggregate({ initial: { name: "" } });
+  assert.throws(() => testkit(defineModule({ api: 2, aggregates: { t }, views: { names: { from: "t" } } })), /views.names.(key|columns)/);
+});
+
 test("a time in seconds, or a delay in place of a time, gets a warning in an older module", () => {
   const now = Date.parse("2030-01-01T00:00:00Z");
   const warnings: string[] = [];

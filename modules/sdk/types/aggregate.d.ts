@@ -94,16 +94,6 @@ export type AnyBody = { readonly [field: string]: Json | undefined };
 type EffectKind = "timer" | "cancel" | "send" | "claim" | "release" | "erase" | "eraseAt" | "call";
 type Only<Kind extends EffectKind, Value = string> = { [_ in Kind]: Value } & { [_ in Exclude<EffectKind, Kind>]?: never };
 
-/** Any effect except calls, cron timers and transactions (see `DeclaredEffect`). `Bodies` are the aggregate's command bodies. */
-export type Effect<Bodies = Untyped> =
-  | (Only<"timer"> & { at: number; cron?: never; zone?: never } & OneCommand<Bodies>)
-  | Only<"cancel">
-  | (Only<"send"> & { id: string; command: string; body?: AnyBody } & Replies<Bodies>)
-  | (Only<"claim"> & { value: string } & Replies<Bodies>)
-  | (Only<"release"> & { value: string })
-  | (Only<"erase"> & { id: string } & Replies<Bodies>)
-  | Only<"eraseAt", number | null>;
-
 interface Cron {
   /** Five fields, or six with the seconds first. The timer repeats until it is cancelled or replaced. */
   cron: string;
@@ -119,20 +109,17 @@ export interface SentTransaction {
   command?: never;
 }
 
-/**
- * Any effect except transactions. This is separate from `Effect` because existing code expects every timer in an
- * `Effect` to have `at`.
- */
-export type AnyEffect<Bodies = Untyped> =
-  | Effect<Bodies>
-  | (Only<"timer"> & Cron & OneCommand<Bodies>)
-  | (Only<"call"> & { body?: AnyBody } & CallReplies<Bodies>);
-
-/** Any effect. This is separate from `AnyEffect` because existing code expects every timer there to have `command`. */
-export type DeclaredEffect<Bodies = Untyped> =
-  | AnyEffect<Bodies>
-  | (Only<"timer"> & ({ at: number; cron?: never; zone?: never } | Cron) & SentTransaction)
-  | (Only<never> & SentTransaction & Replies<Bodies>);
+/** What an event or an erasure sets off. `Bodies` are the aggregate's command bodies. */
+export type Effect<Bodies = Untyped> =
+  | (Only<"timer"> & ({ at: number; cron?: never; zone?: never } | Cron) & (OneCommand<Bodies> | SentTransaction))
+  | Only<"cancel">
+  | (Only<"send"> & { id: string; command: string; body?: AnyBody } & Replies<Bodies>)
+  | (Only<never> & SentTransaction & Replies<Bodies>)
+  | (Only<"call"> & { body?: AnyBody } & CallReplies<Bodies>)
+  | (Only<"claim"> & { value: string } & Replies<Bodies>)
+  | (Only<"release"> & { value: string })
+  | (Only<"erase"> & { id: string } & Replies<Bodies>)
+  | Only<"eraseAt", number | null>;
 
 export type Rejection<Schemas> = {
   [Code in keyof Schemas]: { rejection: Code; detail?: string } & Frozen<WithoutEmpty<Input<Schemas[Code]>>>;
@@ -246,7 +233,7 @@ export interface Definition<
   events?: Record<EventName, unknown> & {
     [Name in keyof Events]: StoredEvent<Events[Name]> &
       (
-        | LiveEvent<Frozen<State<Initial, StateSchema>>, Frozen<Output<Events[Name]>>, DeclaredEffect<Taken<Commands, CommandName>>, EventName>
+        | LiveEvent<Frozen<State<Initial, StateSchema>>, Frozen<Output<Events[Name]>>, Effect<Taken<Commands, CommandName>>, EventName>
         | RetiredEvent<Frozen<Output<Events[Name]>>, OneEvent<Taken<Events, EventName>>, EventName>
       );
   };
@@ -254,5 +241,5 @@ export interface Definition<
   erase?: (
     state: NoInfer<Frozen<State<Initial, StateSchema>>>,
     context: Context,
-  ) => Returns<EventName, readonly DeclaredEffect<Taken<Commands, CommandName>>[] | { rejection: string; detail?: string }>;
+  ) => Returns<EventName, readonly Effect<Taken<Commands, CommandName>>[] | { rejection: string; detail?: string }>;
 }

@@ -4,52 +4,24 @@ import type { Aggregate, AnyAggregate, ByCode, Definition, Types } from "./aggre
 import type { CallDefinition } from "./calls.js";
 import type { Capture, Mistakes } from "./mistakes.js";
 import type { AnyTransaction, Inbox, Participant, Transaction, TransactionDefinition } from "./senders.js";
-import type { AllColumns, Columns, OptionOf, PrivateTables, Publication, Sources, StateSource, TablesOf, View, WrittenView } from "./readers.js";
+import type { AllColumns, OptionOf, PrivateTables, Publication, Sources, StateSource, TablesOf, View, WrittenView } from "./readers.js";
 import type { Input, Outputs } from "./schema.js";
 
-export type { Aggregate, AnyEffect, Caller, CommandOf, Context, DeclaredEffect, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
+export type { Aggregate, Caller, CommandOf, Context, Effect, EventOf, EventsOf, Random, Send, StateOf } from "./aggregate.js";
 export type { Call, CallRequest, CallResponse, CallResult } from "./calls.js";
 export type { CloudEvent, SourceRecord, Transact, Transaction, TransactionContext } from "./senders.js";
-export type { Column, ForeignEvents, ManyRows, Meta, Row, Rows } from "./readers.js";
+export type { Column, ForeignEvents, ManyRows, Meta, Row } from "./readers.js";
 export type { Frozen, Json, JsonSchema, StandardSchema } from "./schema.js";
 
 type ApiVersion = 1 | 2 | 3;
+/** Messages about mistakes take the place of `api`, so that `tsc` prints them. */
+type ApiOr<Api, Messages> = [Messages] extends [never] ? Api : Messages;
 
-/**
- * A module's definition.
- *
- * Leave the type parameter `Defining` unset. View handlers then accept plain `Rows`, so test doubles need no
- * `getMany`. Only `defineModule` sets `Defining`, to give handlers `ManyRows`. It sets it to `any`, so that both forms
- * of `Module` stay assignable to each other, even in generic code. The parameters after it are also only for
- * `defineModule`, which infers the short forms of views through them.
- */
-export interface Module<
-  Aggregates,
-  Views,
-  Publications,
-  Tables = {},
-  Calls = {},
-  InboxName extends string = never,
-  Transactions = {},
-  in out Defining = false,
-  Api extends ApiVersion = ApiVersion,
-  Written = {},
-  From = {},
-  Keys = {},
-  Messages = never,
-> {
-  /**
-   * The version of the module API. Use 3, which has shorter forms and stricter checks than 2.
-   *
-   * A type error here is a mistake elsewhere in the module, and its text says where.
-   */
-  api: [Messages] extends [never] ? Api : Messages;
+/** The members that `Module` and `WrittenModule` share. */
+interface Members<Aggregates, Publications, Calls, InboxName extends string, Transactions> {
   description?: string;
   /** The results of `defineAggregate`, keyed by type name. A name has 1 to 64 characters of a-z, 0-9 and _. */
   aggregates?: Aggregates;
-  views?: ([Api] extends [3] ? ShortViews<Aggregates, Written, Tables, From, Keys> : LongViews<Aggregates, Views, Tables, Defining>) & {
-    [Name in keyof Tables]: PrivateTables<Tables[Name]>;
-  };
   publications?: { [Name in keyof Publications]: Publication<NoInfer<Aggregates>, Publications[Name]> };
   calls?: { [Name in keyof Calls]: CallDefinition<Calls[Name]> };
   inboxes?: Record<InboxName, Inbox<NoInfer<Aggregates>>>;
@@ -59,13 +31,31 @@ export interface Module<
   accepts?: Record<string, Record<string, number>>;
 }
 
-type LongViews<Aggregates, Views, Tables, Defining> = {
-  [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>, Defining> &
-    NoInfer<StateSource<Aggregates, Views[Name]>>;
-};
+/** What `defineModule` returns. `Views` has all columns of each view, and `Tables` those of its private tables. */
+export interface Module<Aggregates, Views, Publications, Tables = {}, Calls = {}, InboxName extends string = never, Transactions = {}>
+  extends Members<Aggregates, Publications, Calls, InboxName, Transactions> {
+  api: ApiVersion;
+  views?: {
+    [Name in keyof Views]: View<Sources<NoInfer<Aggregates>>, Views[Name], NoInfer<TablesOf<Tables, Name>>> & NoInfer<StateSource<Aggregates, Views[Name]>>;
+  } & ViewTables<Tables>;
+}
 
-/** The views of `api: 3`. `Written`, `From` and `Keys` hold each view's `columns`, `from` and `key`. */
-type ShortViews<Aggregates, Written, Tables, From, Keys> = {
+/** What `defineModule` takes. */
+interface WrittenModule<Api, Aggregates, Views, Publications, Calls, InboxName extends string, Transactions>
+  extends Members<Aggregates, Publications, Calls, InboxName, Transactions> {
+  /**
+   * The version of the module API. Use 3, which has shorter forms and stricter checks than 2.
+   *
+   * A type error here is a mistake elsewhere in the module, and its text says where.
+   */
+  api: Api;
+  views?: Views;
+}
+
+type ViewTables<Tables> = { [Name in keyof Tables]: PrivateTables<Tables[Name]> };
+
+/** `Written`, `From` and `Keys` hold each view's `columns`, `from` and `key`. */
+type WrittenViews<Aggregates, Written, Tables, From, Keys> = {
   [Name in keyof Written]: WrittenView<NoInfer<Aggregates>, Written[Name], OptionOf<From, Name>, OptionOf<Keys, Name>, TablesOf<Tables, Name>>;
 } & { [Name in keyof From]: { from?: From[Name] | AnyName } } & { [Name in keyof Keys]: { key?: Keys[Name] | AnyName } };
 /** Without this, a misspelt name would reduce its whole view to `never`, and the errors would not name it. */
@@ -115,7 +105,6 @@ export function defineTransaction<
 /** Infers the types of a module's functions from the aggregates, columns and schemas. It returns its argument. */
 export function defineModule<
   Aggregates extends Record<string, AnyAggregate> = {},
-  const Views extends Record<string, Columns> = {},
   Publications = {},
   const Tables = {},
   Calls = {},
@@ -127,8 +116,10 @@ export function defineModule<
   const Keys = {},
   Whole = unknown,
 >(
-  module: Module<
-    Aggregates, Views, Publications, Tables, Calls, InboxName, Transactions, any, Api, Written, From, Keys,
-    NoInfer<[Api] extends [3] ? Mistakes<Whole, Aggregates, Transactions, Calls> : never>
+  module: WrittenModule<
+    ApiOr<Api, NoInfer<[Api] extends [3] ? Mistakes<Whole, Aggregates, Transactions, Calls> : never>>,
+    Aggregates,
+    WrittenViews<Aggregates, Written, Tables, From, Keys> & ViewTables<Tables>,
+    Publications, Calls, InboxName, Transactions
   > & Capture<Whole>,
-): Module<Aggregates, [Api] extends [3] ? ViewColumns<Aggregates, Written, From, Keys> : Views, Publications, Tables, Calls, InboxName, Transactions>;
+): Module<Aggregates, ViewColumns<Aggregates, Written, From, Keys>, Publications, Tables, Calls, InboxName, Transactions>;

@@ -57,26 +57,19 @@ export type Row<Cs> = { -readonly [Name in keyof Cs]: Value<Cs[Name]> };
 /** A row to be written, in which nullable columns may be left out. */
 export type NewRow<Cs> = Omit<Row<Cs>, Nullable<Cs>> & Partial<Pick<Row<Cs>, Nullable<Cs>>>;
 
-export interface Rows<Cs> {
+/** The `rows` argument of view handlers. */
+export interface ManyRows<Cs> {
   get(key: string | number): Row<Cs> | null;
+  /** Returns a row or `null` for each key, in the order of `keys`. A handler may read up to 1,000 rows per event. */
+  getMany(keys: readonly (string | number)[]): (Row<Cs> | null)[];
   put(row: NewRow<Cs>): void;
   delete(key: string | number): void;
 }
 
-/** The `rows` argument of view handlers. */
-export interface ManyRows<Cs> extends Rows<Cs> {
-  /** Returns a row or `null` for each key, in the order of `keys`. A handler may read up to 1,000 rows per event. */
-  getMany(keys: readonly (string | number)[]): (Row<Cs> | null)[];
-}
-
-type ManyRowsAndTables<Cs, Tables> = [keyof Tables] extends [never]
+/** `Tables` has the columns of each private table. */
+type HandlerRows<Cs, Tables> = [keyof Tables] extends [never]
   ? ManyRows<Cs>
   : ManyRows<Cs> & { table<Name extends keyof Tables>(name: Name): ManyRows<Tables[Name]> };
-
-/** The `rows` argument when a test calls a handler. `Tables` has the columns of each private table. */
-type RowsAndTables<Cs, Tables> = [keyof Tables] extends [never]
-  ? Rows<Cs>
-  : Rows<Cs> & { table<Name extends keyof Tables>(name: Name): Rows<Tables[Name]> };
 
 export type TablesOf<Tables, Name> = Name extends keyof Tables ? Tables[Name] : {};
 
@@ -85,14 +78,8 @@ export interface PrivateTables<Tables> {
   tables?: { [Name in keyof Tables]: { columns: Tables[Name] & Columns; key: NoInfer<keyof Tables[Name]> } };
 }
 
-/** A view's definition. The type parameter `Defining` is explained at `Module`. */
-export type View<From, Cs, Tables = {}, Defining = false> = ViewWith<
-  From,
-  Cs,
-  unknown extends Defining ? ManyRowsAndTables<Cs, Tables> : RowsAndTables<Cs, Tables>
->;
-
-interface ViewWith<From, Cs, HandlerRows> {
+/** A view's definition. */
+export interface View<From, Cs, Tables> {
   description?: string;
   /** Increase this after changing the handlers, to rebuild the view. */
   version?: number;
@@ -114,10 +101,10 @@ interface ViewWith<From, Cs, HandlerRows> {
   keepsErased?: boolean;
   on?: NoInfer<{
     [Type in keyof From]?: {
-      [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: HandlerRows) => void;
+      [Name in keyof From[Type]]?: (data: Frozen<From[Type][Name]>, meta: Meta, rows: HandlerRows<Cs, Tables>) => void;
     };
   }>;
-  onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: HandlerRows) => void }>;
+  onErased?: NoInfer<{ [Type in keyof From]?: (meta: Meta, rows: HandlerRows<Cs, Tables>) => void }>;
 }
 
 /** A row that is computed from an aggregate's state. Its key column may be left out. */
@@ -163,7 +150,7 @@ export type WrittenView<Aggregates, Written, Type, Key, Tables, Cs = AllColumns<
   /** Each column's type. With `from`, it may be a list of the state's fields, and is all of them by default. */
   columns?: Written & NoInfer<Written extends readonly unknown[] ? readonly (keyof SourceState<Aggregates, Type> | keyof KeyColumn<Key>)[] : Columns>;
 } & NoInfer<
-  Omit<View<Sources<Aggregates>, Cs, Tables, any>, "columns" | "key"> &
+  Omit<View<Sources<Aggregates>, Cs, Tables>, "columns" | "key"> &
     (unknown extends Type
       ? { columns: Columns; key: keyof Cs; row?: undefined }
       : { key?: keyof Cs } & OfState<keyof Sources<Aggregates>, Type extends keyof Aggregates ? StateOf<Aggregates[Type]> : any, Cs>)

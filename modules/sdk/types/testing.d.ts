@@ -1,6 +1,6 @@
 // The test kit. A `then...` method throws an `AssertionError` if its assertion fails, so any test runner will do.
 
-import type { AggregateTypes, Caller, Context, DeclaredEffect, Effect, TypesOf } from "./aggregate.js";
+import type { AggregateTypes, Caller, Context, Effect, TypesOf } from "./aggregate.js";
 import type { Module } from "./index.js";
 import type { Meta, NewRow, Row, Sources, TablesOf } from "./readers.js";
 import type { Frozen, OneEvent, Outputs } from "./schema.js";
@@ -45,12 +45,11 @@ export interface FixedRandom {
 /** The aggregate after a command. If the command was refused, call `thenRejected` or `thenInvalid` before continuing. */
 export interface Outcome<T extends AggregateTypes> extends Given<T> {
   readonly events: readonly OneEvent<T["events"]>[];
-  /** The command's effects. To inspect calls, cron timers or transactions, assign this to a `readonly DeclaredEffect[]`. */
   readonly effects: readonly Effect<T["commands"]>[];
   /** Asserts that the command is accepted with exactly these events. */
   thenEvents(...events: OneEvent<T["events"]>[]): this;
   /** Asserts that the command is accepted with exactly these effects. */
-  thenEffects(...effects: DeclaredEffect<T["commands"]>[]): this;
+  thenEffects(...effects: Effect<T["commands"]>[]): this;
   /** Asserts that the command is rejected with this code, and with these `fields` if they are given. */
   thenRejected<Code extends keyof T["rejections"]>(code: Code, fields?: Frozen<T["rejections"][Code]>): this;
   /** Asserts that the command's body violates its schema, at this JSON pointer if one is given. */
@@ -58,7 +57,7 @@ export interface Outcome<T extends AggregateTypes> extends Given<T> {
 }
 
 export interface Erasure<T extends AggregateTypes> {
-  thenEffects(...effects: DeclaredEffect<T["commands"]>[]): void;
+  thenEffects(...effects: Effect<T["commands"]>[]): void;
   /** Asserts that the erasure is refused. `reason` is compared with the rejection's `detail`, or else its code. */
   thenRefused(reason?: string): void;
 }

@@ -12,13 +12,10 @@ import { NativeFormat, zoneName, zoneOffset } from "./zones.js";
 
 /** Common Node.js globals that the engine lacks or replaces. Others stay, because the test runner may need them. */
 const NODE_GLOBALS = (
-  "Buffer Intl TextDecoder TextEncoder URL URLSearchParams WebAssembly console crypto fetch global navigator process " +
+  "AbortController AbortSignal Blob BroadcastChannel Buffer CompressionStream CustomEvent DecompressionStream Event EventTarget File " +
+  "FormData Headers Intl MessageChannel ReadableStream Request Response TextDecoder TextEncoder TransformStream URL URLSearchParams " +
+  "WebAssembly WebSocket WritableStream clearImmediate clearInterval clearTimeout console crypto fetch global navigator process " +
   "setImmediate setInterval setTimeout structuredClone"
-).split(" ");
-/** Web API globals that the engine lacks. Under `api: 1` they stay visible, so that existing tests keep working. */
-const WEB_GLOBALS = (
-  "AbortController AbortSignal Blob BroadcastChannel CompressionStream CustomEvent DecompressionStream Event EventTarget File FormData " +
-  "Headers MessageChannel ReadableStream Request Response TransformStream WebSocket WritableStream clearImmediate clearInterval clearTimeout"
 ).split(" ");
 
 /**
@@ -68,7 +65,7 @@ function findEngineProperties(api) {
   const before = owners.flatMap((owner) =>
     Object.entries(Object.getOwnPropertyDescriptors(owner)).map(([key, descriptor]) => ({ owner, key, descriptor })),
   );
-  for (const name of [...NODE_GLOBALS, ...(api === 1 ? [] : WEB_GLOBALS)]) Reflect.deleteProperty(globalThis, name);
+  for (const name of NODE_GLOBALS) Reflect.deleteProperty(globalThis, name);
   const host = { print: (/** @type {string} */ line) => process.stdout.write(`${line}\n`), parseUrl };
   if (api === 1) {
     installFirst(host);

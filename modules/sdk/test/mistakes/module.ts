@@ -174,6 +174,3 @@ const events = { held: schema };
 defineModule({ api: 3, ...seats, publications: { a: { events, on: { seat: { Held: ({ by }) => (by ? { type: "held", data: { reason: by } } : null) } } } } });
 // @ts-expect-error publications.a.on.seat.Held: the event held has no field 'ntoe'
 defineModule({ api: 3, ...seats, publications: { a: { events, on: { seat: { Held: ({ by }) => ({ type: "held", data: { reason: by, ntoe: by } }) } } } } });
-
-// @ts-expect-error 'from' does not exist
-defineModule({ api: 2, ...seats, views: { a: { from: "seat" } } });
