@@ -25,7 +25,7 @@ def refuse():
     raise httpx.ConnectError("refused")
 
 
-def older():
+def without_route():
     return httpx.Response(200, json=STORED)
 
 
@@ -99,8 +99,8 @@ class Leaders(unittest.TestCase):
             self.now.return_value += 10
             self.assertEqual(nodes.ports("a a"), "13")
 
-    def test_a_url_that_turns_out_to_be_a_balancer_or_an_older_node_is_left(self):
-        for change in (({3: "n2"}, {}), ({}, {3: older})):
+    def test_a_url_that_turns_out_to_be_a_balancer_or_to_hide_the_route_header_is_left(self):
+        for change in (({3: "n2"}, {}), ({}, {3: without_route})):
             nodes = Nodes()
             nodes.ports("a")
             nodes.names, nodes.faults = change
@@ -113,10 +113,10 @@ class Leaders(unittest.TestCase):
         nodes.leader, nodes.faults = "other3", {1: refuse}
         self.assertEqual(nodes.ports("row a a"), "1222")
 
-    def test_nothing_is_probed_with_one_url_without_the_option_at_the_leader_or_at_an_older_node(self):
-        leading, old = Nodes(), Nodes()
-        leading.leader, old.faults = "n1", {1: older}
-        for nodes in (Nodes(urls=URLS[0]), Nodes(follow_leaders=False), leading, old):
+    def test_nothing_is_probed_with_one_url_without_the_option_at_the_leader_or_without_the_route_header(self):
+        leading, hiding = Nodes(), Nodes()
+        leading.leader, hiding.faults = "n1", {1: without_route}
+        for nodes in (Nodes(urls=URLS[0]), Nodes(follow_leaders=False), leading, hiding):
             self.assertEqual((nodes.ports("a a"), nodes.probes), ("11", []))
 
     def test_another_timeline_voids_the_known_shards_and_allows_probes_at_once(self):

@@ -1,6 +1,5 @@
 export type { Aggregate, AggregateState, ReadOptions, ScheduleOptions, Scheduled, SendOptions, SendResult } from "./aggregate.js";
 export type { BatchResult, ItemOptions } from "./batch.js";
-export type { ViewChange } from "./live/changes.js";
 export { connect } from "./client.js";
 export type { BatchOptions, Client, EventsOptions, TransactionItem, TransactionResult } from "./client.js";
 export { NotAppliedError, PhalanxError, UnknownOutcomeError } from "./errors.js";
@@ -14,7 +13,7 @@ export { indexedDbStore } from "./queue/store.js";
 export type { QueueStore, Receipt, StoredCommand } from "./queue/store.js";
 export type { Stream, StreamOptions } from "./stream.js";
 export type { CloudEvent, Command, EventOf, Rejection, RejectionOf, Row, State, ViewQuery, WithBigInt } from "./types.js";
-export type { ChangesOptions, LiveOptions, View, ViewOptions } from "./views/view.js";
+export type { ChangesOptions, View, ViewChange, ViewOptions } from "./views/view.js";
 export { Refusal } from "./worker.js";
 export type { Handler, Subscription, WorkOptions } from "./worker.js";
 export type { Accepted, CommandReply, Rejected, WriteOptions } from "./writes.js";

@@ -42,8 +42,6 @@ export interface Source<T> {
   isOfOneToken?: boolean;
   /** Converts a message to an item of the stream. Returns `undefined` for an unknown kind of message. */
   read(kind: string, data: unknown, timeline: string): T | undefined;
-  /** Called with each connection error, and with `undefined` on success. */
-  onConnection?(error: PhalanxError | undefined): void;
 }
 
 export class ResumingStream<T> extends Handle implements Stream<T> {
@@ -108,22 +106,18 @@ export class ResumingStream<T> extends Handle implements Stream<T> {
   }
 
   async #connect(signal: AbortSignal): Promise<Reply | undefined> {
-    const { path, query, start, isOfOneTimeline, onConnection } = this.#source;
+    const { path, query, start, isOfOneTimeline } = this.#source;
     const [id, timeline] = isOfOneTimeline ? (this.cursor?.split("@") ?? []) : [this.cursor];
     const call = new Call(this.#transport, { signal });
-    call.onRetry = onConnection;
     try {
-      const reply = await call.send({
+      return await call.send({
         path: withQuery(path, { ...query, ...(id === undefined && start), checkpoints: true }),
         headers: { "Last-Event-ID": id, "Phalanx-Timeline": timeline },
         streams: "text/event-stream",
       });
-      onConnection?.(undefined);
-      return reply;
     } catch (error) {
       if (signal.aborted) return undefined;
       if (!this.#transport.isTransient(error)) throw error;
-      onConnection?.(error);
       this.#transport.report(error);
       return undefined;
     }

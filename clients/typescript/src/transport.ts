@@ -269,9 +269,10 @@ export class Call {
       if (signal?.aborted) return { error: cancelled(signal), isUncertain: isSent, movesOn: performance.now() >= overdueAt };
       if (!isSent) return { error: tokenError(attempt.signal.aborted ? "it did not return in time" : cause) };
       const reason = (cause as { cause?: { code?: string } } | undefined)?.cause?.code;
+      const route = routeOf(request);
       const error = attempt.signal.aborted
-        ? new PhalanxError("timeout", `${url} did not answer in time`, { retryable: true })
-        : new PhalanxError("unreachable", `no answer from ${url}: ${reason ?? messageOf(cause)}${this.#originHint(url)}`, { retryable: true, cause });
+        ? new PhalanxError("timeout", `${url} did not answer ${route} in time`, { retryable: true })
+        : new PhalanxError("unreachable", `no answer from ${url} to ${route}: ${reason ?? messageOf(cause)}${this.#originHint(url)}`, { retryable: true, cause });
       return { error, isUncertain: !isBeforeSending(reason ?? ""), movesOn: true };
     } finally {
       stopAsking?.();
@@ -350,10 +351,15 @@ export class Call {
     const movesOn = isGateway || ok;
     const retryable = movesOn || status === 408 || status === 429;
     const what = status === 0 || (status >= 300 && status < 400) ? "a redirect, which is not followed" : `status ${status}`;
-    const message = `${url} answered with ${what}; this is not a Phalanx response`;
+    const message = `${url} answered ${routeOf(request)} with ${what}; this is not a Phalanx response`;
     const error = new PhalanxError("unexpected-response", message, { status, retryable });
     return { error, isUncertain: status < 400 || status >= 500, movesOn, retryAfterMs };
   }
+}
+
+/** Names a request in an error, because a proxy may refuse only some routes. */
+function routeOf({ method, path }: Request): string {
+  return `${method ?? "GET"} ${path.split("?")[0]}`;
 }
 
 function isBeforeSending(code: string): boolean {

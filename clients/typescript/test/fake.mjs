@@ -6,9 +6,9 @@ import { connect } from "../dist/index.js";
 export const URLS = ["http://127.0.0.1:1", "http://127.0.0.1:2"];
 export const STORED = { aggregate_type: "account", aggregate_id: "a", sequence_number: 1, position: "0:7", events: [] };
 
-/** `answer` gets the parsed URL and the options of each request. The node has no `/v1/live`. */
+/** `answer` gets the parsed URL and the options of each request. */
 export function fakeClient(answer, options = {}) {
-  const fetch = async (url, init) => (url.endsWith("/v1/live") ? problem(404, "not-found") : answer(new URL(url), init));
+  const fetch = async (url, init) => answer(new URL(url), init);
   return connect({ urls: URLS, fetch, retryForMs: 0, maxBackoffMs: 1, onError() {}, ...options });
 }
 
@@ -18,10 +18,10 @@ export const jwt = (claims) => `e30.${Buffer.from(JSON.stringify(claims)).toStri
 
 export const hang = (signal) => new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
 
-/** A view's change stream, which is silent after its `reset`. */
-export function changes(onClose) {
-  const start = (stream) => stream.enqueue(new TextEncoder().encode('id: 1\nevent: reset\ndata: {"positions":"0:1"}\n\n'));
-  return new Response(new ReadableStream({ start, cancel: onClose }), { headers: { "Content-Type": "text/event-stream" } });
+/** An event stream that is silent after `text`. */
+export function eventStream(text) {
+  const start = (stream) => stream.enqueue(new TextEncoder().encode(text));
+  return new Response(new ReadableStream({ start }), { headers: { "Content-Type": "text/event-stream" } });
 }
 
 export async function until(isMet) {

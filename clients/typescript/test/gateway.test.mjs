@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { changes, fakeClient, until } from "./fake.mjs";
+import { eventStream, fakeClient, until } from "./fake.mjs";
 
 /** A gateway answers the first request for each path with its own 500. */
 function behindGateway(answer) {
@@ -13,7 +13,8 @@ function behindGateway(answer) {
 }
 
 test("a live query outlasts a gateway's 500", async () => {
-  const db = behindGateway((route) => (route === "changes" ? changes() : Response.json({ rows: [{ id: "a" }] })));
+  const result = { name: "0", result: { rows: [{ id: "a" }] }, cursor: "0:1" };
+  const db = behindGateway(() => eventStream(`event: result\ndata: ${JSON.stringify(result)}\n\n`));
   const pages = db.view("accounts").live()[Symbol.asyncIterator]();
   assert.deepEqual((await pages.next()).value, [{ id: "a" }]);
   await pages.return();

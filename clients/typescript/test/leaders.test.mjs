@@ -78,7 +78,7 @@ for (const [what, fault] of Object.entries({ unreachable: refuse, stopping: () =
   });
 }
 
-test("a URL that turns out to be a balancer or an older node is left", async (t) => {
+test("a URL that turns out to be a balancer or to hide Phalanx-Route is left", async (t) => {
   for (const change of [{ names: { 3: "n2" } }, { faults: { 3: () => Response.json(STORED) } }]) {
     const it = cluster(t, 1);
     await it.ports("a");
@@ -93,7 +93,7 @@ test("a failover to another cluster takes the writes along, and its leader's URL
   assert.equal(await it.ports(list, "a", "a"), "1222");
 });
 
-test("nothing is probed with one URL, without the option, at the leader or at an older node", async (t) => {
+test("nothing is probed with one URL, without the option, at the leader or without Phalanx-Route", async (t) => {
   for (const [options, state] of [[{ urls: urls[0] }], [{ followLeaders: false }], [{}, { leader: "n1" }], [{}, { faults: { 1: () => Response.json(STORED) } }]]) {
     const it = Object.assign(cluster(t, 1, options), state);
     assert.deepEqual([await it.ports("a", "a"), it.probes], ["11", []]);

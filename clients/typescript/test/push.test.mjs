@@ -4,15 +4,13 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Overlay, applyCommands } from "../dist/react/overlay.js";
-import { STORED, changes, fakeClient, jwt, problem, until } from "./fake.mjs";
+import { STORED, fakeClient, jwt, problem, until } from "./fake.mjs";
 
 function setUp(t, options) {
-  const node = { streams: [], replies: [], isOlder: false, feeds: 0 };
+  const node = { streams: [], replies: [] };
   const fetch = async (url, { method, body, headers }) => {
-    if (url.includes("/changes")) return (node.feeds++, changes(() => void node.feeds--));
     if (method === "GET") return Response.json({ rows: [{ id: "fetched" }] });
     if (!url.endsWith("/v1/live")) return new Promise((resolve) => node.replies.push(() => resolve(Response.json(STORED))));
-    if (node.isOlder) return problem(404, "not-found");
     if (headers.get("Authorization") === `Bearer ${node.refused}`) return problem(401, "unauthenticated");
     const stream = { ...JSON.parse(body), url, token: headers.get("Authorization"), isOpen: true };
     const start = (sink) => {
@@ -110,15 +108,33 @@ test("a new token for each request is no change of user", async (t) => {
   assert.equal(live.getSnapshot().status, "live");
 });
 
-test("after an upgrade, the stream takes over from fetching", async (t) => {
-  const { node, follow, stream } = setUp(t);
-  node.isOlder = true;
-  const live = follow();
+test("a live query holds no connection while its tab is hidden", async (t) => {
+  globalThis.document = Object.assign(new EventTarget(), { visibilityState: "hidden" });
+  t.after(() => delete globalThis.document);
+  const turn = (visibilityState) => Object.assign(document, { visibilityState }).dispatchEvent(new Event("visibilitychange"));
+  const { db, node, stream } = setUp(t);
+  const stop = new AbortController();
+  const live = db.view("accounts").live({}, { signal: stop.signal });
+  t.after(live.subscribe(() => {}));
+  await is(live, "paused");
+  turn("visible");
+  (await stream(0)).push([{ id: "a" }]);
   await is(live, "live");
-  node.isOlder = false;
-  (await stream(0)).push([{ id: "pushed" }]);
-  await until(() => live.getSnapshot().rows[0].id === "pushed" && node.feeds === 0);
-  assert.deepEqual(node.streams[0].cursors, { 0: "0:1" });
+
+  turn("hidden");
+  await until(() => !node.streams[0].isOpen);
+  await Promise.all([db.aggregate("account", "a").send("Deposit"), until(() => node.replies[0]).then(() => node.replies[0]())]);
+  assert.deepEqual([live.getSnapshot().status, live.getSnapshot().rows], ["paused", [{ id: "a" }]]);
+  turn("visible");
+  assert.equal(live.getSnapshot().status, "loading");
+  assert.equal(decodeURIComponent((await stream(1)).queries[0]), "/v1/views/accounts?after=0:7");
+
+  turn("hidden");
+  stop.abort();
+  turn("visible");
+  await is(live, "failed");
+  await until(() => !node.streams[1].isOpen);
+  assert.equal(node.streams.length, 2);
 });
 
 /** Records what a screen shows if each command adds 1. */

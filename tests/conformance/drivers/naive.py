@@ -17,8 +17,7 @@ from urllib.parse import urlencode
 
 Members = dict[str, Any]
 
-CAPABILITIES = ["cancel", "watch", "queue", "worker", "wake", "bigint_option", "ordered", "pages"]
-CAPABILITIES += ["live", "live_push", "live_refetch"]
+CAPABILITIES = ["cancel", "watch", "queue", "worker", "wake", "bigint_option", "ordered", "pages", "live"]
 EVENTS = ("AccountOpened", "MoneyDeposited", "MoneyWithdrawn")
 REJECTIONS = ("insufficient-funds", "account-not-open")
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -26,6 +26,7 @@ OPERATORS: dict[str, Callable[[Any, Any], bool]] = {
     "PRESENT": lambda wanted, value: (value is not None) == wanted,
     "MIN": lambda bound, value: is_number(value) and value >= bound,
     "MAX": lambda bound, value: is_number(value) and value <= bound,
+    "CONTAINS": lambda text, value: isinstance(value, str) and text in value,
     "LEN": lambda pattern, value: isinstance(value, list) and matches(pattern, len(value)),
     "EACH": lambda pattern, value: isinstance(value, list) and all(matches(pattern, item) for item in value),
     "STARTS": lambda patterns, value: isinstance(value, list) and matches(patterns, value[: len(patterns)]),

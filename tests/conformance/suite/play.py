@@ -190,7 +190,7 @@ class Play:
         await self.cluster.open_account(id, owner)
 
     async def step_exports(self) -> dict[str, str]:
-        """The position of `$a`'s last event, as each library of 0.3.0 exports it."""
+        """The position of `$a`'s last event, as each library exports it."""
         aggregate = f"account/{self.variables['a']}"
         position = (await self.cluster.history(aggregate))[-1]["position"]
         session = ["0", None, [["0", position]], [[aggregate, {"written": {"position": position, "timeline": "0"}}]]]

@@ -29,7 +29,7 @@ class Proxy:
 
     def __init__(self, keep_alive: bool) -> None:
         self.keep_alive = keep_alive
-        self.is_older_node = False
+        self.hides_leaders = False
         self.records: list[Record] = []
         self.faults: list[Fault] = []
         self.urls: list[str] = []
@@ -98,10 +98,7 @@ class Proxy:
         record, fault = exchange.record, None
         if record["method"] != "OPTIONS" and record["path"] != "/livez":
             self.records.append(record)
-            if self.is_older_node and record["route"] == "live":
-                fault = Fault("reply", status=404, code="not-found", problem={"retryable": False})
-            else:
-                fault = self.fault_for(record)
+            fault = self.fault_for(record)
         kind = fault.kind if fault else None
         origin = exchange.head.headers.get("origin")
         if kind == "drop":
@@ -114,7 +111,7 @@ class Proxy:
         with contextlib.closing(node):
             node.write(exchange.head.with_body(exchange.body))
             head = await wire.read_head(reader)
-            if self.is_older_node:
+            if self.hides_leaders:
                 head.headers.pop("phalanx-route", None)
             is_stream = head.headers.get("content-type") == "text/event-stream"
             body = b"" if is_stream else await wire.read_body(reader, head)

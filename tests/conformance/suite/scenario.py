@@ -20,7 +20,7 @@ class Scenario:
     accounts: list[str] = field(default_factory=lambda: ["$a"])
     cluster: str = "shared"
     keep_alive: bool = False
-    older_node: bool = False
+    hides_leaders: bool = False
     naive_passes: bool = False
     slow: bool = False
 

@@ -73,7 +73,7 @@ class Schedule:
             if scenario.needs_own_driver:
                 driver = await stack.enter_async_context(self.stage.driver())
             proxy = await stack.enter_async_context(proxy_before(cluster, scenario.keep_alive))
-            proxy.is_older_node = scenario.older_node
+            proxy.hides_leaders = scenario.hides_leaders
             play = Play(scenario, cluster, proxy, driver, patience_s)
             try:
                 await play.run()

@@ -26,8 +26,6 @@ _MAX_QUERIES = 100
 # A stream that is silent for this long is broken, because nodes send data at least every three seconds.
 _SILENCE_S = 6
 _BEHIND_S = 2
-_POLL_INTERVAL_S = 1
-_POLLS_BETWEEN_PROBES = 30
 
 
 @dataclass(eq=False)
@@ -156,9 +154,7 @@ class Feed:
         opened = await call.open(request)
         if isinstance(opened, Failure):
             if self._has_user_of(call) and not self._is_over():
-                if opened.status != 404:
-                    raise opened.error()
-                await self._poll()
+                raise opened.error()
             return
         self._unanswered, self._exchange = set(subscribers), opened
         try:
@@ -222,23 +218,6 @@ class Feed:
             subscriber.show_failure(failure)
         else:
             subscriber.end(failure.error())
-
-    async def _poll(self) -> None:
-        """Polls the queries, as a fallback for nodes without `/v1/live`."""
-        for _ in range(_POLLS_BETWEEN_PROBES):
-            self._is_outdated = False
-            for subscriber in self._active().values():
-                call = Call(self._cluster, retry_for=0)
-                request = Request("GET", subscriber.path, subscriber.parameters(), timeout=_SILENCE_S)
-                reply = await call.fetch(request, lambda it: it)
-                if not self._has_user_of(call):
-                    return
-                if isinstance(reply, Failure):
-                    self._refuse(subscriber, reply)
-                else:
-                    subscriber.is_following = reply.body["lag"]["seconds"] < _BEHIND_S
-                    subscriber.show_result(reply)
-            await self._cluster.io.pause(_POLL_INTERVAL_S, lambda: self._is_outdated or self._is_over())
 
 
 class Feeds:

@@ -152,6 +152,11 @@ class Request:
     # The timelines of the `if_match` values, sent as one header line each. The node must accept all of them.
     timelines: Sequence[int] = ()
 
+    @property
+    def route(self) -> str:
+        """Names the request in an error, because a proxy may refuse only some routes."""
+        return f"{self.method} {self.path}"
+
 
 @dataclass(frozen=True)
 class Reply:
@@ -319,7 +324,7 @@ class Call:
             return False
         self._on_retry(failure)
         level = logging.WARNING if self._is_endless and pause else logging.INFO
-        log.log(level, "retrying %s %s in %.2f s: %s", request.method, request.path, pause, failure.message)
+        log.log(level, "retrying %s in %.2f s: %s", request.route, pause, failure.message)
         await cluster.io.pause(pause, lambda: self._is_stopped() or cluster.io.is_closed)
         return not self._is_stopped()
 
@@ -351,7 +356,8 @@ class Call:
             result = await self._exchange(request, headers, accept)
         except httpx.RequestError as error:
             is_sent = not isinstance(error, _NOT_SENT)
-            result = Failure(f"no answer: {error!r}", is_retryable=True, is_unknown=is_sent, cause=error)
+            message = f"no answer to {request.route}: {error!r}"
+            result = Failure(message, is_retryable=True, is_unknown=is_sent, cause=error)
         except BaseException:
             if time.monotonic() >= self._sent_at + request.wait + _OVERDUE_S:
                 self._cluster.leave(self.node)
@@ -399,7 +405,8 @@ class Call:
         try:
             result = await (accept(exchange) if exchange.response.is_success else self._refusal(request, exchange))
         except (ValueError, LookupError, TypeError, AttributeError) as error:
-            result = Failure(f"unreadable answer: {error!r}", is_retryable=True, is_unknown=True, cause=error)
+            message = f"unreadable answer to {request.route}: {error!r}"
+            result = Failure(message, is_retryable=True, is_unknown=True, cause=error)
         finally:
             if result is not exchange:
                 await exchange.close()
@@ -412,7 +419,8 @@ class Call:
         except ValueError:
             body = {}
         failure = failure_of(response.status_code, body, timeline_of(response))
-        return replace(failure, retry_after=retry_after(response.headers.get("retry-after", "")))
+        message = failure.message if failure.problem else f"{request.route} {failure.message}"
+        return replace(failure, message=message, retry_after=retry_after(response.headers.get("retry-after", "")))
 
     async def _read_body(self, request: Request, exchange: Exchange) -> bytes:
         chunks = []

@@ -202,7 +202,6 @@ class AsyncView:
         """
 
         async def send(request: Request) -> Exchange | Failure:
-            # Require this exact media type, to skip nodes that ignore `form`.
             media_type = f"text/csv; charset=utf-8; form={form}" if form else "text/csv"
             request.headers["Accept"] = media_type
             return await Call(self._cluster).open(request, media_type)

@@ -1,19 +1,14 @@
 // One `POST /v1/live` stream. The node keeps no state between streams. So when the queries, the token or the node
-// change, the client opens a new stream and sends the old cursors. If the node lacks that route, each query is instead
-// refetched whenever its view changes.
+// change, the client opens a new stream and sends the old cursors.
 
-import { PhalanxError, type Problem, hasCode, isNotServing, problemError } from "../errors.js";
+import { PhalanxError, type Problem, isNotServing, problemError } from "../errors.js";
 import { refusesPositions } from "../session.js";
 import { dataOf, messagesOf } from "../stream.js";
-import { backoffMs, sleep, startTimer } from "../time.js";
+import { startTimer } from "../time.js";
 import { Call, type Reply, type Transport } from "../transport.js";
-import { isCrossOrigin, withQuery } from "../url.js";
+import { withQuery } from "../url.js";
 import type { Entry, Floors } from "./entry.js";
-import type { Refetcher } from "./refetch.js";
 
-/** HTTP statuses that mean `/v1/live` is unavailable: the node is too old, or a gateway blocks the route. */
-const NO_ROUTE = new Set([403, 404, 405, 413, 501]);
-const MAX_ROUTE_CHECK_INTERVAL_MS = 60_000;
 /** How long queries stay `live` after an expected disconnect. */
 const GRACE_MS = 2000;
 
@@ -37,18 +32,14 @@ interface Slot {
 export class Channel {
   readonly #transport: Transport;
   readonly #floors: Floors;
-  readonly #refetcher: Refetcher;
-  /** The queries that are refetched because the node lacks `/v1/live`. */
-  readonly #refetching = new Map<Entry, AbortController>();
   #entries: Entry[] = [];
   #running: AbortController | undefined;
   #stopGrace: (() => void) | undefined;
   #isOnStandby = false;
 
-  constructor(transport: Transport, floors: Floors, refetcher: Refetcher) {
+  constructor(transport: Transport, floors: Floors) {
     this.#transport = transport;
     this.#floors = floors;
-    this.#refetcher = refetcher;
     // If the stream comes from a standby, reconnect after each write by this client. A standby cannot tell when its
     // rows include that write.
     transport.writeListeners.add(() => {
@@ -67,29 +58,23 @@ export class Channel {
     this.#isOnStandby = false;
     this.#running?.abort();
     const { signal } = (this.#running = new AbortController());
-    if (this.#refetching.size > 0) this.#refetch(entries);
     if (entries.length === 0) return;
     this.#run(signal).catch((error: unknown) => {
       if (signal.aborted) return;
-      this.#refetch([]);
       for (const entry of entries) entry.fail(error);
     });
   }
 
   async #run(signal: AbortSignal): Promise<void> {
     for (let failures = 0; !signal.aborted; ) {
-      // The node lacks `/v1/live`, so wait before trying that route again. Adding 5 makes the first wait about three
-      // seconds.
-      if (this.#refetching.size > 0) await sleep(backoffMs(failures + 5, MAX_ROUTE_CHECK_INTERVAL_MS), signal);
       const slots = this.#entries.map((entry): Slot => {
         const after = entry.cursor ? this.#floors.own() : String(this.#floors.of(entry.spec.view));
         return { entry, after, isAnswered: false };
       });
       try {
         const reply = await this.#open(slots, signal);
-        if (!signal.aborted) this.#refetch(reply ? [] : this.#entries);
         const openedAt = performance.now();
-        if (reply) await this.#read(reply, slots, signal);
+        await this.#read(reply, slots, signal);
         if (performance.now() - openedAt > 1000) failures = 0;
       } catch (error) {
         if (signal.aborted || !this.#transport.isTransient(error)) throw error;
@@ -100,34 +85,14 @@ export class Channel {
     }
   }
 
-  /** Opens the stream. Returns `undefined` if `/v1/live` is unavailable. */
-  async #open(slots: Slot[], signal: AbortSignal): Promise<Reply | undefined> {
+  #open(slots: Slot[], signal: AbortSignal): Promise<Reply> {
     const byName = (valueOf: (slot: Slot) => unknown): object => Object.fromEntries(slots.map(valueOf).entries());
     const queries = byName(({ entry: { spec }, after }) => withQuery(spec.path, { ...spec.query, after: after || undefined }));
     const body = JSON.stringify({ queries, cursors: byName(({ entry }) => entry.cursor) });
-    const { timeoutMs, liveSilenceMs, urls } = this.#transport.settings;
-    const settings = { signal, timeoutMs: Math.min(timeoutMs, liveSilenceMs) };
-    // A node without `/v1/live` fails the CORS preflight. The browser reports that like an outage, so only a request to
-    // another route can tell the two apart.
-    const mayBePreflight = (error: unknown): boolean => hasCode(error, "unreachable") && urls.some(isCrossOrigin);
-    for (let suspicions = 0; suspicions < 3; suspicions++) {
-      const call = new Call(this.#transport, settings);
-      call.onRetry = (error) => {
-        if (mayBePreflight(error)) throw error;
-        this.#interrupt(error);
-      };
-      try {
-        return await call.send({ method: "POST", path: "/v1/live", body, streams: "text/event-stream" });
-      } catch (error) {
-        if (error instanceof PhalanxError && NO_ROUTE.has(error.status ?? 0)) break;
-        if (!mayBePreflight(error)) throw error;
-      }
-      if (this.#refetching.size > 0) break;
-      const probe = new Call(this.#transport, settings);
-      probe.onRetry = (error) => this.#interrupt(error);
-      await probe.send({ path: "/v1/whoami", expects: "principal" });
-    }
-    return undefined;
+    const { timeoutMs, liveSilenceMs } = this.#transport.settings;
+    const call = new Call(this.#transport, { signal, timeoutMs: Math.min(timeoutMs, liveSilenceMs) });
+    call.onRetry = (error) => this.#interrupt(error);
+    return call.send({ method: "POST", path: "/v1/live", body, streams: "text/event-stream" });
   }
 
   async #read(reply: Reply, slots: Slot[], signal: AbortSignal): Promise<void> {
@@ -188,25 +153,7 @@ export class Channel {
 
   #interrupt(error: PhalanxError): void {
     this.#stopGrace?.();
-    if (this.#refetching.size > 0) return;
     for (const entry of this.#entries) if (entry.state.status !== "failed" || error.status === 401) entry.interrupt(error);
-  }
-
-  /**
-   * Sets which queries are kept current by refetching. New queries start before old ones stop, so that a change stream
-   * that they share stays open.
-   */
-  #refetch(entries: Entry[]): void {
-    for (const entry of entries.filter((it) => !this.#refetching.has(it))) {
-      const following = new AbortController();
-      this.#refetching.set(entry, following);
-      this.#refetcher.follow(entry, following);
-    }
-    for (const [entry, following] of this.#refetching) {
-      if (entries.includes(entry)) continue;
-      following.abort();
-      this.#refetching.delete(entry);
-    }
   }
 }
 

@@ -8,7 +8,6 @@ import { type Query, withQuery } from "../url.js";
 
 export interface Spec {
   view: string;
-  linked: readonly string[] | undefined;
   path: string;
   query: Query;
   /** The member of a result that holds its items. */
@@ -34,8 +33,8 @@ export function deniesAccess(error: unknown): boolean {
   return status === 401 || status === 403;
 }
 
-export function keyOf({ path, query, linked }: Spec): string {
-  return `${withQuery(path, query)} ${linked?.join(",")}`;
+export function keyOf({ path, query }: Spec): string {
+  return withQuery(path, query);
 }
 
 /**
@@ -127,10 +126,9 @@ export class Entry {
     this.#set({ ...this.state, result: this.state.result && withLag(this.state.result, lag) });
   }
 
-  /** Marks the query as reconnecting because of `error`. Passing `undefined` clears that status. */
-  interrupt(error: PhalanxError | undefined): void {
-    const result = deniesAccess(error) ? null : this.state.result;
-    this.#set({ status: error ? "reconnecting" : result ? "live" : "loading", result, error });
+  /** Marks the query as reconnecting because of `error`. */
+  interrupt(error: PhalanxError): void {
+    this.#set({ status: "reconnecting", result: deniesAccess(error) ? null : this.state.result, error });
   }
 
   fail(error: unknown): void {

@@ -5,7 +5,6 @@ import { sleep, startTimer } from "../time.js";
 import type { Transport } from "../transport.js";
 import { Channel } from "./channel.js";
 import { Entry, Floors, type Spec, keyOf } from "./entry.js";
-import { Refetcher } from "./refetch.js";
 
 /** The most queries that a node accepts on one `/v1/live` stream. */
 const MAX_QUERIES = 100;
@@ -14,7 +13,6 @@ const TOKEN_CHECK_INTERVAL_MS = 2000;
 export class Hub {
   readonly transport: Transport;
   readonly #floors: Floors;
-  readonly #refetcher: Refetcher;
   readonly #channels: Channel[] = [];
   #entries: Entry[] = [];
   #isUpdateDue = false;
@@ -23,7 +21,6 @@ export class Hub {
   constructor(transport: Transport) {
     this.transport = transport;
     this.#floors = new Floors(transport.session);
-    this.#refetcher = new Refetcher(transport, this.#floors);
     transport.credentials.subscribe(() => {
       for (const channel of this.#channels) channel.carry([]);
       this.#updateSoon();
@@ -57,7 +54,7 @@ export class Hub {
     this.#isUpdateDue = false;
     this.#entries = this.#entries.filter((entry) => entry.listeners.size > 0);
     while (this.#channels.length * MAX_QUERIES < this.#entries.length) {
-      this.#channels.push(new Channel(this.transport, this.#floors, this.#refetcher));
+      this.#channels.push(new Channel(this.transport, this.#floors));
     }
     for (const [index, channel] of this.#channels.entries()) {
       channel.carry(this.#entries.slice(index * MAX_QUERIES, (index + 1) * MAX_QUERIES));

@@ -11,10 +11,10 @@ export interface Page<R> {
   rows: R[];
   next_cursor: string | null;
   /**
-   * `dead_letters` counts the aggregates whose newest events are missing because a handler failed; nodes before 0.4 omit it.
-   * `outdated` means that a rebuild will replace the rows, usually because older code wrote them; nodes before 0.5 omit it.
+   * `dead_letters` counts the aggregates whose newest events are missing because a handler failed.
+   * `outdated` means that a rebuild will replace the rows, usually because older code wrote them.
    */
-  lag: { events: number; seconds: number; dead_letters?: number; outdated?: boolean };
+  lag: { events: number; seconds: number; dead_letters: number; outdated: boolean };
   /** The number of matching rows. Present only if the query has `"page[count]": true`. */
   total?: number;
   total_capped?: boolean;

@@ -18,8 +18,6 @@ export interface UseLiveOptions<Api, R> extends UseLiveGroupsOptions {
   optimistic?: ((rows: R[], command: Command<Api>) => R[]) | undefined;
   /** The view's key column, which matches optimistic rows to real ones. Default `id`. */
   key?: (keyof R & string) | undefined;
-  /** The views that `page[with]` links to. Required only for nodes older than 0.4.0. */
-  linked?: readonly ViewName<Api>[] | undefined;
   /**
    * A prefetched page to show until the first live result arrives. It is ignored if the query or the user has changed.
    */
@@ -54,8 +52,8 @@ export function useLive<Api, V extends ViewName<Api>>(
   options: UseLiveOptions<Api, Row<Api, V>> = {},
 ): UseLiveResult<Row<Api, V>> {
   type R = Row<Api, V>;
-  const { enabled = true, optimistic, key = "id" as keyof R, linked } = options;
-  const wanted = enabled ? client.view(view).live(query, { linked }) : undefined;
+  const { enabled = true, optimistic, key = "id" as keyof R } = options;
+  const wanted = enabled ? client.view(view).live(query) : undefined;
   const isOptimistic = optimistic !== undefined;
   const overlay = useMemo(() => wanted && new Overlay(client.transport, wanted, isOptimistic), [client, wanted?.key, isOptimistic]);
   const { live, commands } = useStore<Overlaid<R>>(overlay, NO_ROWS);

@@ -4,7 +4,6 @@ import { download } from "./download.js";
 import { hasCode } from "../errors.js";
 import { filtersOf } from "./filters.js";
 import { Handle } from "../handle.js";
-import { type ViewChange, changesOf } from "../live/changes.js";
 import type { Hub } from "../live/hub.js";
 import { type LiveGroups, LiveQuery, type Page } from "../live/query.js";
 import type { CallOptions } from "../options.js";
@@ -14,7 +13,7 @@ import { Positions } from "../session.js";
 import { ResumingStream, type Stream, type StreamOptions } from "../stream.js";
 import { checkAtLeast, duration } from "../time.js";
 import type { Reply, Request, Transport } from "../transport.js";
-import type { Row, ViewName, ViewQuery } from "../types.js";
+import type { Row, ViewQuery } from "../types.js";
 import { type Query, segment, withQuery } from "../url.js";
 
 export interface ViewOptions extends CallOptions {
@@ -30,10 +29,13 @@ export interface ViewOptions extends CallOptions {
 type Queries<Api, V extends string> = ViewQuery<Api, V> | readonly ViewQuery<Api, V>[];
 type Expected = Pick<Request, "expects" | "streams">;
 
-export interface LiveOptions<Api> extends CallOptions {
-  /** The views that `page[with]` links to. Required only for nodes older than 0.4.0. */
-  linked?: readonly ViewName<Api>[] | undefined;
-}
+/**
+ * After a `reset`, read all rows again, passing `positions` as `after`. After a `change`, read the listed rows again,
+ * passing `position` as `after`.
+ */
+export type ViewChange =
+  | { kind: "reset"; reason: string; positions: string }
+  | { kind: "change"; position: string; rows: { key: string | number | bigint; removed: boolean }[] };
 
 export interface ChangesOptions extends StreamOptions {
   /** A filter on the key column, such as `{ id: "a-1" }` or `{ "id[in]": ["a-1", "a-2"] }`. */
@@ -110,16 +112,14 @@ export class View<Api, V extends string> extends Handle {
   /** Streams all matching rows or groups as UTF-8 CSV. Read the stream or cancel it. It fails if the response is cut off. */
   async csv(query: CsvQuery<Api, V> = {}, options: ViewOptions = {}): Promise<ReadableStream<Uint8Array>> {
     const { form, ...rest } = query;
-    // Require this exact media type, to skip nodes that ignore `form`.
     const streams = form ? (`text/csv; charset=utf-8; form=${form}` as const) : "text/csv";
     const reply = await this.#read(this.#path, csvParameters(rest), { streams }, options);
     return download(reply, this.#transport.settings.timeoutMs, options.signal);
   }
 
   /** One page of rows, updated whenever it changes. */
-  live(query?: Queries<Api, V>, options: LiveOptions<Api> = {}): LiveQuery<Row<Api, V>> {
-    const filters = filtersOf(query);
-    const spec = { view: this.#name, linked: options.linked, path: this.#path, query: filters, items: "rows" } as const;
+  live(query?: Queries<Api, V>, options: CallOptions = {}): LiveQuery<Row<Api, V>> {
+    const spec = { view: this.#name, path: this.#path, query: filtersOf(query), items: "rows" } as const;
     return new LiveQuery(this.#hub, spec, options.signal);
   }
 
@@ -128,15 +128,15 @@ export class View<Api, V extends string> extends Handle {
     query: GroupQuery<Api, V, K, M> = {},
     options: CallOptions = {},
   ): LiveGroups<Group<Api, V, K, M>> {
-    const spec = { view: this.#name, linked: [], path: this.#path, query: groupParameters(query), items: "groups" } as const;
+    const spec = { view: this.#name, path: this.#path, query: groupParameters(query), items: "groups" } as const;
     return new LiveQuery(this.#hub, spec, options.signal);
   }
 
   /** Streams the keys of changed rows over a separate connection. */
   changes(options: ChangesOptions = {}): Stream<ViewChange> {
-    const source = changesOf(this.#name);
-    const read: typeof source.read = (...message) => this.#transport.checked(source.read(...message));
-    return new ResumingStream(this.#transport, { ...source, query: options.where ?? {}, read }, options);
+    const read = (kind: string, data: unknown) =>
+      kind === "reset" || kind === "change" ? this.#transport.checked({ ...(data as object), kind } as ViewChange) : undefined;
+    return new ResumingStream(this.#transport, { path: `${this.#path}/changes`, query: options.where ?? {}, isOfOneToken: true, read }, options);
   }
 
   #read(path: string, query: Query, expected: Expected, options: ViewOptions): Promise<Reply> {

@@ -8,6 +8,8 @@ import { connect } from "../../dist/index.js";
 import { TIMEOUT_MS, openBrowser, pauseAccounts, servePackage, startNode, until } from "./harness.mjs";
 
 const deposit = (id) => ({ type: "account", id, command: "Deposit", body: { amount_cents: 5 } });
+const firstLiveError = (tab) =>
+  tab.evaluate(() => new Promise((resolve) => db.view("accounts").live().subscribe(({ error }) => error && resolve(error.message))));
 
 /** Passes each request on to the node, after `rewrite` has changed its path and its body. */
 async function startProxy(t, node, rewrite) {
@@ -92,22 +94,17 @@ test("in Chromium", { timeout: 5 * TIMEOUT_MS }, async (suite) => {
     assert.equal(await balanceOf("old"), 5);
   });
 
-  /** Follows the views, sends a command, and waits until each shows it. */
-  async function followAndSend(tab, views, id) {
-    await open(id);
-    await tab.evaluate(([names, owner]) => {
-      globalThis.queries = names.map((name) => db.view(name).live({ owner }));
+  await suite.test("eight live views leave a connection for commands", async (t) => {
+    await open("eight");
+    const [tab] = await openTabs(t, 1, await startProxy(t, node, (text) => text.replaceAll(/alias\d/g, "accounts")));
+    await tab.evaluate(() => {
+      globalThis.queries = Array.from({ length: 8 }, (_, index) => db.view(`alias${index}`).live({ owner: "eight" }));
       for (const query of queries) query.subscribe(() => {});
-    }, [views, id]);
+    });
     const allShow = (cents) => tab.waitForFunction((value) => queries.every((query) => query.getSnapshot().rows?.[0]?.balance_cents === value), cents);
     await allShow(0);
-    await tab.evaluate((item) => db.batch([item]), deposit(id));
+    await tab.evaluate((item) => db.batch([item]), deposit("eight"));
     await allShow(5);
-  }
-
-  await suite.test("eight live views leave a connection for commands", async (t) => {
-    const [tab] = await openTabs(t, 1, await startProxy(t, node, (text) => text.replaceAll(/alias\d/g, "accounts")));
-    await followAndSend(tab, Array.from({ length: 8 }, (_, index) => `alias${index}`), "eight");
   });
 
   await suite.test("the streams of six tabs give way to a command of a seventh", async (t) => {
@@ -138,15 +135,14 @@ test("in Chromium", { timeout: 5 * TIMEOUT_MS }, async (suite) => {
     assert.deepEqual(await other.evaluate(() => queue.entries()), []);
   });
 
-  await suite.test("a live query falls back when a node without the route fails the preflight", async (t) => {
+  await suite.test("a live query names its route when a proxy fails the preflight", async (t) => {
     const [tab] = await openTabs(t, 1, await startProxy(t, node, (text) => text.replace("/v1/live", "/v1/missing")));
-    await followAndSend(tab, ["accounts"], "older");
+    assert.match(await firstLiveError(tab), /POST \/v1\/live/);
   });
 
   await suite.test("a forgotten origin is named", async (t) => {
     const stranger = await servePackage(t);
     const [tab] = await openTabs(t, 1, node, stranger.url);
-    const firstError = () => new Promise((resolve) => db.view("accounts").live().subscribe(({ error }) => error && resolve(error.message)));
-    assert.match(await tab.evaluate(firstError), new RegExp(`http.allowed_origins includes ${stranger.url}`));
+    assert.match(await firstLiveError(tab), new RegExp(`http.allowed_origins includes ${stranger.url}`));
   });
 });

@@ -247,7 +247,7 @@ class Driver:
         return await call(getattr(view, method), request.get(first), **options, **seconds(request, "max_lag"))
 
     async def op_hello(self, _: Json) -> Json:
-        return {"capabilities": ["cancel", "watch", "worker", "ordered", "pages", "live", "live_push"]}
+        return {"capabilities": ["cancel", "watch", "worker", "ordered", "pages", "live"]}
 
     async def op_connect(self, request: Json) -> None:
         name = request["client"]

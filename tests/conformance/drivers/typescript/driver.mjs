@@ -1,6 +1,6 @@
 // Turns the calls of the conformance suite into calls of the library. It runs in Node and in a page.
 
-const CAPABILITIES = ["cancel", "watch", "live", "live_push", "live_refetch", "ordered", "pages", "queue", "worker", "bigint_option"];
+const CAPABILITIES = ["cancel", "watch", "live", "ordered", "pages", "queue", "worker", "bigint_option"];
 const OWN_CODES = new Set(["unsafe-integer", "cancelled"]);
 const UNFIT = { collection: new Map([["a", 1]]), object: new FormData(), time: new Date(NaN), nan: NaN };
 
