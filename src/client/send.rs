@@ -285,8 +285,7 @@ impl<A: Aggregate> Sent<A> {
         self.settled
     }
 
-    /// The result of the command's effects. `None` if they have not finished, or if one of them ran on a leader
-    /// with an older release.
+    /// The result of the command's effects. `None` if they have not finished.
     #[must_use]
     pub fn outcome(&self) -> Option<&Outcome> {
         self.outcome.as_ref()

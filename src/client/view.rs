@@ -96,8 +96,7 @@ impl<'a> ViewQuery<'a> {
             self.matches_nothing = true;
             return self.is_null(column).is_not_null(column);
         }
-        // Prefer the `[in]` operator, which nodes with older releases also support. It separates values with
-        // commas, so a value that contains one needs `[any]`.
+        // `[in]` separates values with commas, so a value that contains one needs `[any]`.
         if !values.iter().any(|value| value.contains(',')) {
             return self.filter(column, "in", &values.join(","));
         }

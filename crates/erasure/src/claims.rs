@@ -68,7 +68,7 @@ pub struct ReleaseBatch {
 ///
 /// # Errors
 /// When a shard's leader cannot be reached or cannot store a release, in which case other claims may have been
-/// released. Also fails until all members are known to support data format 5.
+/// released.
 pub async fn release_claims(
     router: &Router,
     mut cursor: ClaimCursor,
@@ -76,7 +76,6 @@ pub async fn release_claims(
     within: Duration,
 ) -> Result<ReleaseBatch, Failure> {
     let (pause_at, deadline) = (Instant::now() + within / 2, Instant::now() + within);
-    router.require_format(5, "this request").await?;
     let (mut batch, mut found) = (ReleaseBatch::default(), 0);
     loop {
         let mut orphans = next_page(router, &mut cursor, deadline).await?;

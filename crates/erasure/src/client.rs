@@ -20,14 +20,12 @@ use super::{Obstacle, Progress, Status};
 ///
 /// # Errors
 /// When the leader of the aggregate's shard, or of the shard that stores the cluster's membership, is unreachable.
-/// Also fails until all members are known to support data format 3.
 pub async fn status(
     router: &Router,
     stream: &StreamName,
     within: Duration,
 ) -> Result<Option<Status>, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format(3, "this request").await?;
     let shard = stream.shard_in(router.layout());
     let locate = |reply| Call::Locate(stream.clone(), reply);
     let records = match router.ask(shard, locate, left(deadline)).await? {
@@ -52,11 +50,9 @@ pub async fn status(
 /// survives restarts and failovers.
 ///
 /// # Errors
-/// When a shard's leader cannot store the request, in which case other shards may have started their purges. Also
-/// fails until all members are known to support data format 3.
+/// When a shard's leader cannot store the request, in which case other shards may have started their purges.
 pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format(3, "this request").await?;
     let counts = gather(router, Call::Request, deadline).await?;
     Ok(counts.into_iter().sum())
 }
@@ -64,10 +60,9 @@ pub async fn purge_now(router: &Router, within: Duration) -> Result<u64, Failure
 /// The purge progress of all shards.
 ///
 /// # Errors
-/// When a shard's leader is unreachable, or a member may not support data format 3.
+/// When a shard's leader is unreachable.
 pub async fn progress(router: &Router, within: Duration) -> Result<Progress, Failure> {
     let deadline = Instant::now() + within;
-    router.require_format(3, "this request").await?;
     // Shards are queried `CONCURRENT_SHARDS` at a time, and a hung member can make each group time out. So divide the
     // available time among the groups.
     let groups = router.shards().div_ceil(CONCURRENT_SHARDS as u32).max(1);

@@ -106,12 +106,7 @@ async fn backup_obstacles(
     };
     let behind = (purged.through < position).then_some(Obstacle::Backup);
     let timelines = purged.other_timelines.into_iter().map(Obstacle::Timeline);
-    // Older members cannot decode `Obstacle::Standby`.
-    let standby = |timeline| match service.router.accepts_format_now(5) {
-        true => Obstacle::Standby(timeline),
-        false => Obstacle::Backup,
-    };
-    let standbys = purged.standbys.into_iter().map(standby);
+    let standbys = purged.standbys.into_iter().map(Obstacle::Standby);
     behind
         .into_iter()
         .chain(timelines)

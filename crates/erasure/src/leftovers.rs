@@ -58,7 +58,7 @@ impl LeftoverSearch {
     /// last call to a leader has time to complete.
     ///
     /// # Errors
-    /// When a shard has no leader, or its leader runs release 0.3.0 or earlier.
+    /// When a shard has no leader.
     pub async fn resume(
         &self,
         router: &Router,

@@ -80,7 +80,7 @@ pub enum Obstacle {
     Backup,
     /// The backup still holds this timeline besides the current one. Only an operator can delete it.
     Timeline(u64),
-    /// The standby with this timeline has not confirmed the purge. Only used with data format 5 or later.
+    /// The standby with this timeline has not confirmed the purge.
     Standby(u64),
 }
 

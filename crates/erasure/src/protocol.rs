@@ -1,5 +1,4 @@
-//! The messages about erasures between nodes, from protocol 8 on. They travel in bincode: never reorder variants
-//! or fields.
+//! The messages about erasures between nodes. They travel in bincode: never reorder variants or fields.
 
 use std::time::Duration;
 
@@ -36,12 +35,12 @@ pub enum Call {
         age: Duration,
         reply: Reply<Option<u64>>,
     },
-    // This and the next three calls serve `LeftoverSearch`. Release 0.3.0 cannot decode them.
+    // This and the next three calls serve `LeftoverSearch`.
     Summarize(LogSummary, Reply<LogSummary>),
     Claims(Option<StreamName>, Reply<ClaimPage>),
     OfErased(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
     StillHeld(Vec<HeldClaim>, Reply<Vec<HeldClaim>>),
-    /// Returns the given claims whose owners are erased. Requires protocol 10.
+    /// Returns the given claims whose owners are erased.
     Orphaned(Vec<HeldClaim>, Reply<Vec<OrphanedClaim>>),
 }
 
@@ -99,7 +98,7 @@ pub(super) enum MemberState {
     OtherBackup,
 }
 
-/// A query for the views that a member must rebuild. Releases 0.4.0 and earlier do not support it, and return an error.
+/// A query for the views that a member must rebuild.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum RebuildsCall {
     List(Reply<Vec<String>>),

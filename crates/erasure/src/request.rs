@@ -1,4 +1,4 @@
-//! Records a shard's running purge as an internal aggregate in that shard. Requires data format 3.
+//! Records a shard's running purge as an internal aggregate in that shard.
 //!
 //! This aggregate lets the next leader resume a requested purge, and defines which erasures the purge covers. The
 //! status of an erased aggregate is not read from here, but queried from the members, because a member may come back

@@ -133,9 +133,6 @@ impl Modules {
         if active.index.baselines.is_empty() {
             return Ok(None);
         }
-        if !self.router.accepts_format(4).await {
-            return Err(not_ready("some members run an earlier release"));
-        }
         let (baselines, reports) = self.unchecked(&active, REQUEST_TIMEOUT).await?;
         Ok((!baselines.is_empty()).then(|| PendingCheck {
             term: term.clone(),

@@ -119,7 +119,6 @@ impl Modules {
         deployment: Deployment,
         outbox: Option<Arc<Outbox>>,
     ) -> Result<Vec<Deployed>, DeployError> {
-        self.router.require_format(3, "a module").await?;
         let arrival = self.revision_at_arrival();
         let deploy = async move {
             let _guard = self.deploying.lock().await;
@@ -326,12 +325,6 @@ impl Modules {
             entry.declared_refold = None;
         }
         let next = self.loader.load_index(&index, texts, before)?;
-        let formats = next.manifests().map(|(_, it)| it.format);
-        if let Some(format @ 5..) = formats.max() {
-            self.router
-                .require_format(format, "this deployment")
-                .await?;
-        }
         let mut unreadable =
             Box::pin(self.check(before, &next, versions, deployment, outbox)).await?;
         let is_built = |index: &Index, view: &str| {
@@ -363,14 +356,12 @@ impl Modules {
         let (baselines, unchecked) = self.baselines(before, &tried, options.keep_rows).await?;
         let has_backlog = !options.keep_rows && unchecked.iter().any(|it| is_built(&index, it));
         outdate(&mut index, unchecked, options.keep_rows);
-        let can_refold = self.router.accepts_format(4).await;
         let reviewer = Reviewer {
             before,
             next: &next,
             accepts_loss: options.accept_loss,
-            can_refold,
         };
-        let review = reviewer.review(*found.survey.unwrap_or_default(), &mut index);
+        let review = reviewer.review(*found.survey, &mut index);
         let reasons = [found.reasons, review.reasons].concat();
         if !reasons.is_empty() {
             // Search again for events that the new code cannot read, since one may have just been stored. Report such
@@ -387,9 +378,7 @@ impl Modules {
 
         let mut texts = next.texts_not_in(before);
         texts.remove(&next.sha256);
-        if self.router.accepts_format(4).await {
-            index.archive(&mut texts).map_err(LoadError::from)?;
-        }
+        index.archive(&mut texts).map_err(LoadError::from)?;
         let views = before.views().map(|(_, it)| it.reader.name.clone());
         let rebuilds = views.filter(|view| !is_built(&index, view)).collect();
         let of_endpoints = self.endpoint_warnings(&next).await;

@@ -11,7 +11,7 @@ use phalanx_actors::format::modules::{self, ModuleLog};
 use phalanx_actors::modules::{Revision, Revisions};
 use phalanx_actors::projection::ProjectionRegistry;
 use phalanx_actors::replay::fold::{self, Bound};
-use phalanx_actors::replay::ports::{Feed, Journal as _};
+use phalanx_actors::replay::ports::Feed;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::publications::PublicationRegistry;
@@ -85,19 +85,19 @@ impl Modules {
         let (data_dir, shards) = (settings.node.data_dir.clone(), settings.cluster.shards);
         let directory = Directory::new(&data_dir);
         let mut installed = Installed::default();
-        if journal.is_at_format_3() {
+        let read = {
             let journal = journal.clone();
-            let read = move || {
+            move || {
                 Journal::on_blocking_thread(|| Stored::in_directory(&data_dir, &journal, shards))
-            };
-            if let Some(Stored { head, texts }) = blocking::run(read).await {
-                installed = loader.load(&head.text, &texts, &installed)?;
-                // Ignore snapshots written by earlier module code. The background check after a deployment
-                // overwrites them, but without an fsync, so a crash can bring the old snapshots back.
-                installed.ignore_earlier_snapshots();
-                let revision = loader.assemble_with_formers(&installed, model.revisions())?;
-                install(model.revisions(), revision);
             }
+        };
+        if let Some(Stored { head, texts }) = blocking::run(read).await {
+            installed = loader.load(&head.text, &texts, &installed)?;
+            // Ignore snapshots written by earlier module code. The background check after a deployment
+            // overwrites them, but without an fsync, so a crash can bring the old snapshots back.
+            installed.ignore_earlier_snapshots();
+            let revision = loader.assemble_with_formers(&installed, model.revisions())?;
+            install(model.revisions(), revision);
         }
         let is_loopback = settings.http.listen.ip().to_canonical().is_loopback();
         let modules = Arc::new(Self {
@@ -165,9 +165,6 @@ impl Modules {
             self.refresh.notify_one();
         }
         let read = async || {
-            if !self.journal.is_at_format_3() {
-                return Ok(0);
-            }
             let stream =
                 modules::marker_stream(term.shard(), self.router.shards()).map_err(internal)?;
             term.released_indexed().await?;
@@ -220,14 +217,6 @@ impl Modules {
         let revisions = self.model.revisions();
         if let Some(current) = revisions.current() {
             views.start(&current.projections).await?;
-        }
-        if !self.journal.is_at_format_3() {
-            if revisions.newest_known() == 0 {
-                return Ok(());
-            }
-            // A module revision is known to exist, and modules can only be deployed once the cluster uses
-            // storage format 3. So this node can switch to that format without hearing from every member.
-            self.journal.raise_format(3).map_err(internal)?;
         }
         let before = self.installed();
         let (sequence, head) = log::read_head(&self.router, REQUEST_TIMEOUT).await?;
@@ -355,9 +344,6 @@ impl Modules {
 
     /// Waits until this node has installed every acknowledged deployment, and returns the modules.
     pub async fn newest(&self, within: Duration) -> Result<Arc<Installed>, Failure> {
-        if self.router.predates_modules() {
-            return Ok(self.installed());
-        }
         let (_, head) = log::read_head(&self.router, within).await?;
         self.wait_for_revision(head.revision, within).await
     }
@@ -366,10 +352,10 @@ impl Modules {
     /// cluster, because a member that has just reconnected can take up to a second to learn of it.
     pub async fn may_be_behind(&self, since: Instant) -> bool {
         let revisions = self.model.revisions();
-        if self.router.has_peers() && !self.router.predates_modules() {
+        if self.router.has_peers() {
             match log::read_head(&self.router, HEAD_READ_TIMEOUT).await {
                 Ok((_, head)) if revisions.has(head.revision) => {}
-                _ => return !self.router.predates_modules(),
+                _ => return true,
             }
         }
         revisions.newest_known().max(revisions.number()) > self.installed().index.revision

@@ -16,7 +16,6 @@ use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_cluster::routing::calls::{Bincode, Reply, Replying, ServiceCall};
 use phalanx_cluster::routing::{LeaderService, Router};
 use phalanx_net::NodeId;
-use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_4;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -133,7 +132,8 @@ impl Modules {
         let (mut logs, mut next) = (ModuleLogs::default(), Vec::new());
         for (node, answer) in members.into_iter().zip(answers) {
             let tail = answer.unwrap_or_else(|failure| {
-                logs.missing.push(self.missing_log(node, failure));
+                let reason = failure.detail;
+                logs.missing.push(MissingModuleLog { node, reason });
                 Tail::default()
             });
             next.push(format!("{node}:{}", after.of(node).max(tail.newest_us)));
@@ -166,16 +166,6 @@ impl Modules {
         });
         let (owner, module) = owner?;
         Some((self.loader.logs).trace(owner, module.version(), text, trace_id))
-    }
-
-    fn missing_log(&self, node: NodeId, failure: Failure) -> MissingModuleLog {
-        let peers = &self.peers;
-        let reason = match peers.is_connected(node) && peers.protocol(node) < PROTOCOL_WITH_FORMAT_4
-        {
-            true => format!("node {node} runs an older release, which does not keep module logs"),
-            false => failure.detail,
-        };
-        MissingModuleLog { node, reason }
     }
 
     /// Clears this node's module logs for the purge at `position` of `shard`. Repeating the call has no effect.

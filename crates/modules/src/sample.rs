@@ -65,7 +65,7 @@ const ESTIMATE_PAGE_BYTES: usize = 8 << 10;
 /// A request to test new module code (the candidate) on one shard, with limits on sample size and time.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Trial {
-    /// The module's name. It is sent only for leaders that run release 0.3.0, which deploys one module at a time.
+    /// The name of a deployed module. Nothing reads it, but release 0.6.0 refuses a request without it.
     pub(super) module: String,
     /// The revision that the candidate is based on.
     pub(super) base: u64,
@@ -76,10 +76,9 @@ pub(super) struct Trial {
     /// The sample size per type.
     pub(super) streams: usize,
     pub(super) time: Duration,
-    /// Whether the reply should include a `Survey`. Release 0.4.0 does not set this.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Always set, because release 0.6.0 otherwise replies without a `Survey`.
     pub(super) wants_survey: bool,
-    /// For whom to try the `present` function of each aggregate type. Release 0.5.0 neither sets nor reads this.
+    /// For whom to try the `present` function of each aggregate type.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) readers: BTreeMap<String, Vec<Reader>>,
 }
@@ -133,7 +132,6 @@ impl Modules {
                 found: Findings::default(),
                 survey: Survey::default(),
             };
-            sampler.survey.exposures.get_or_insert_default();
             // Check pending commands first. This takes no time unless the deployment changes a command's definition.
             let changed = compatibility::changed_commands(&before, &next);
             sampler.check_pending(&changed, began + trial.time / 2)?;
@@ -158,14 +156,10 @@ impl Modules {
                 sampler.replay(&streams, manifests, present, time)?;
             }
             sampler.check_views(began + trial.time)?;
-            let Sampler {
-                mut found, survey, ..
-            } = sampler;
-            match trial.wants_survey {
-                true => found.survey = Some(Box::new(survey)),
-                false => survey.flatten_into(&mut found),
-            }
-            Ok(found)
+            Ok(Findings {
+                survey: Box::new(sampler.survey),
+                ..sampler.found
+            })
         };
         blocking::run(|| Journal::on_blocking_thread(run)).await
     }

@@ -29,7 +29,7 @@ pub(super) enum Request {
     Try(Argument<Trial, Reply<Findings, Json>>),
     /// Install this revision. A leader also stores it as its shard's minimum revision. The reply is empty, not JSON.
     Adopt(Argument<u64, Reply<()>>),
-    /// Search part of the shard's log. Release 0.3.0 lacks this and all later variants.
+    /// Search part of the shard's log.
     Search(Argument<Step, Reply<Searched, Json>>),
     /// Asks for the shard's progress in the background check of the given revision.
     Progress(Argument<u64, Reply<Progress, Json>>),
@@ -137,11 +137,13 @@ mod tests {
         };
         assert_eq!(reply.with(()).unwrap(), "");
         pinned::<Request>(
-            r#"{"try":{"module":"m","base":1,"index":"h","texts":{"h":"t"},"streams":2,"time":{"secs":3,"nanos":4}}}"#,
+            r#"{"try":{"module":"m","base":1,"index":"h","texts":{"h":"t"},"streams":2,"time":{"secs":3,"nanos":4},"wants_survey":true}}"#,
         );
-        pinned::<Findings>(
-            r#"{"sampled":1,"reasons":[{"code":"in-use","detail":"d"}],"warnings":["w"]}"#,
-        );
+        let untried = r#"{"sampled":1,"reasons":[{"code":"in-use","detail":"d"}],"warnings":["w"]"#;
+        let found: Findings = serde_json::from_str(&format!("{untried}}}")).unwrap();
+        let sent = serde_json::to_string(&found).unwrap();
+        assert!(sent.starts_with(&format!(r#"{untried},"survey":{{"#)));
+        assert!(sent.contains(r#""exposures":{}"#));
         pinned::<Vec<ReasonCode>>(
             r#"["name-taken","event-unreadable","schema-changed","replay-diverged","pending-command"]"#,
         );

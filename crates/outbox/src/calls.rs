@@ -88,9 +88,9 @@ pub(super) enum Request {
         #[serde(skip)]
         reply: Reply<Parked>,
     },
-    /// Stores every checkpoint that has moved. A leader of release 0.2.0 fails to decode this.
+    /// Stores every checkpoint that has moved.
     Save(#[serde(skip)] Reply<()>),
-    /// Removes erased aggregates' data from the shard's subscriptions. Requires protocol 8.
+    /// Removes erased aggregates' data from the shard's subscriptions.
     PreparePurge(#[serde(skip)] Reply<()>),
 }
 

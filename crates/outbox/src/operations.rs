@@ -429,18 +429,8 @@ impl Operations {
         }
         let name = name.to_owned();
         let request = |reply| Request::Extend { name, lease, reply };
-        match self.context.call(shard, request, CALL_TIMEOUT).await {
-            // A leader that runs an earlier release cannot decode `Request::Extend`, and reports an internal error.
-            Err(OutboxError::Failed(failure))
-                if failure.kind == FailureKind::Internal
-                    && !self.context.journal.accepts_format_3() =>
-            {
-                Err(OutboxError::not_ready(
-                    "leases cannot be extended until every member of the cluster is upgraded",
-                ))
-            }
-            extended => extended.map(Duration::from_millis),
-        }
+        let millis = self.context.call(shard, request, CALL_TIMEOUT).await?;
+        Ok(Duration::from_millis(millis))
     }
 
     /// Acknowledges a pulled batch. For each event id in `refused`, the event's aggregate is parked from that event on.

@@ -118,14 +118,6 @@ impl Sources {
     }
 
     pub async fn list(&self) -> Result<Vec<SourceStatus>, SourceError> {
-        // Until every member is upgraded, the leader may run a release that does not support sources.
-        if let Err(failure) = self.deps.context.router.require_format(5, "a source").await {
-            let mut all = self.configured();
-            for status in &mut all {
-                status.report(SourceState::Failing, failure.detail.clone());
-            }
-            return Ok(all);
-        }
         self.announce().await?;
         self.ask(Request::List).await
     }
@@ -154,13 +146,8 @@ impl Sources {
     /// Moves a paused source, and returns what that did to each partition that `to` covers.
     ///
     /// # Errors
-    /// If the source is not paused, its topic lacks the target, or a member runs a release without seeks.
+    /// If the source is not paused, or its topic lacks the target.
     pub async fn seek(&self, name: &str, to: SeekTarget) -> Result<Vec<SourceMove>, SeekError> {
-        self.deps
-            .context
-            .router
-            .require_format(6, "a seek of a source")
-            .await?;
         let name = name.to_owned();
         Ok(self
             .ask(|reply| Request::Seek { name, to, reply })
@@ -172,7 +159,6 @@ impl Sources {
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, SourceError> {
         let router = &self.deps.context.router;
-        router.require_format(5, "a source").await?;
         Ok(router.ask(REGISTRY_SHARD, request, CALL_TIMEOUT).await??)
     }
 

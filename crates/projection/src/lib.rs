@@ -371,7 +371,7 @@ impl Projections {
         if let Some(server) = server {
             store_task = Some(tasks.spawn(
                 "view-writer-election",
-                writer_election(shared, server, &options, owner, deps.journal).run(node.membership),
+                writer_election(shared, server, &options, owner).run(node.membership),
             ));
         }
         // Publish the metrics now, so that the first scrape has each counter at zero. Otherwise an alert would miss a
@@ -542,10 +542,9 @@ fn writer_election(
     server: Connector,
     options: &ProjectionOptions,
     owner: Owner,
-    journal: Arc<dyn Journal>,
 ) -> WriterElection {
     let (interval, node) = (options.follow_interval, options.node.clone());
-    WriterElection::new(Arc::clone(shared), server, interval, node, owner, journal)
+    WriterElection::new(Arc::clone(shared), server, interval, node, owner)
 }
 
 fn corruption_recovery(

@@ -16,11 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Recorder(pub(crate) Router);
 
 impl RetryRecorder for Recorder {
-    fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<bool, Failure>> {
+    fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            if !self.0.accepts_format(4).await {
-                return Ok(false);
-            }
             // No precondition is needed, because recording the same retry twice does no harm.
             let (stream, command) = (
                 retry.log_stream(self.0.layout()),
@@ -31,7 +28,7 @@ impl RetryRecorder for Recorder {
                 .send(&stream, &command, Precondition::Any, TIMEOUT)
                 .await?
             {
-                Answer::Accepted(_) => Ok(true),
+                Answer::Accepted(_) => Ok(()),
                 Answer::Failed(failure) => Err(failure),
                 _ => Err(internal(
                     "failed to record the retry of a dead letter: the internal command was rejected",

@@ -219,11 +219,8 @@ impl ReadSide {
         let mut markers = blocking::run(move || files::markers(&data_dir)).await?;
         let config = &self.deps.config;
         markers.extend(config.named.keys().filter_map(|it| config.marker(it)));
-        // Members on release 0.3.0 purge the default store but do not report it, so it would look abandoned. Check it
-        // only once the cluster accepts data format 4, which rules out such members.
         if let Some(marker) = config.marker(DEFAULT_STORE)
             && !config.hosts(DEFAULT_STORE)
-            && self.deps.router.accepts_format(4).await
         {
             markers.push(marker);
         }

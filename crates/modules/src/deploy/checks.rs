@@ -27,10 +27,6 @@ const SAMPLE_TIME: Duration = Duration::from_secs(4);
 const CONCURRENT_TRIALS: u32 = 2;
 /// The maximum reasons or warnings per response.
 pub(super) const MAX_LISTED: usize = 20;
-const PARTIAL_PLAN: &str = "the deployment plan is incomplete, because the leaders of some shards run an earlier \
-    release. It does not show whether pending commands in those shards would lose fields";
-const PARTIAL_SAMPLE: &str = "the deployment plan is incomplete, because the leaders of some shards run an earlier \
-    release. They have not tried `present`, nor counted the unique values that vanish";
 
 /// The ongoing search for stored events that the code being deployed could not read.
 #[derive(Debug)]
@@ -137,15 +133,6 @@ impl Modules {
         outbox: Option<&Outbox>,
     ) -> Result<Unreadable, DeployError> {
         let options = deployment.options;
-        let format_4 = self.router.require_format(4, "this deployment").await;
-        let is_upgraded = format_4.is_ok();
-        let is_new = versions.len() > 1
-            || options.refold
-            || options.keep_rows
-            || next.manifests().any(|(_, it)| it.format > 3);
-        if is_new {
-            format_4?;
-        }
         let is_rollback = |module: &str| compatibility::is_rollback(before, next, module);
         let (mut reasons, mut if_stored) =
             compatibility::check_events(before, next, options.accept_loss);
@@ -164,15 +151,6 @@ impl Modules {
                     ReasonCode::SchemaChanged.because(format!("{loss}, or {ACCEPT_LOSS}")),
                 ));
             }
-        }
-        if !is_upgraded {
-            let unknown =
-                "such events are assumed to exist, because older members cannot search for them";
-            reasons.extend(
-                if_stored
-                    .drain(..)
-                    .map(|(_, it)| it.code.because(format!("{it} ({unknown})"))),
-            );
         }
         let (queries, if_stored): (Vec<_>, _) = if_stored.into_iter().unzip();
         // On a rollback, search only the events stored since the restored version was last activated. That
@@ -275,11 +253,6 @@ impl Modules {
             wants_survey: true,
             readers: deployment.readers(next),
         };
-        let needs_current_leaders = next.aggregates().any(|(module, it)| {
-            deployment.candidates.contains_key(module)
-                && before.aggregate(&it.name).is_some()
-                && (it.presented.is_some() || !it.unique.is_empty())
-        });
         let call = |reply| Request::Try(Argument(trial, reply));
         let limit = Limit::Each(SAMPLE_TIME + REQUEST_TIMEOUT);
         let calls = self.router.ask_all(call, limit);
@@ -290,15 +263,7 @@ impl Modules {
             all.reasons.extend(found.reasons);
             all.warnings.extend(found.warnings);
             all.views.extend(found.views);
-            if needs_current_leaders
-                && (found.survey.as_ref()).is_some_and(|it| it.exposures.is_none())
-            {
-                all.warnings.push(PARTIAL_SAMPLE.to_owned());
-            }
-            match found.survey {
-                Some(survey) => all.survey.get_or_insert_default().add(*survey),
-                None => all.warnings.push(PARTIAL_PLAN.to_owned()),
-            }
+            all.survey.add(*found.survey);
         }
         Ok(all)
     }

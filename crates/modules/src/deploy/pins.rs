@@ -121,7 +121,7 @@ impl Modules {
         for event in retired(before, &manifest) {
             let is_settled = event.unchanged.is_empty()
                 || (event.has_same_text && event.unchanged == event.pinned);
-            if is_settled || !self.router.accepts_format(4).await {
+            if is_settled {
                 continue;
             }
             let (parts, Retired { kind, name, .. }) =

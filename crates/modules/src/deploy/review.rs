@@ -19,8 +19,6 @@ pub(super) struct Reviewer<'a> {
     pub(super) before: &'a Installed,
     pub(super) next: &'a Installed,
     pub(super) accepts_loss: bool,
-    /// Whether every member supports a refold, which recomputes states from their events under the new code.
-    pub(super) can_refold: bool,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +39,7 @@ impl Reviewer<'_> {
     pub(super) fn review(&self, mut survey: Survey, index: &mut Index) -> Review {
         survey.judge_vanished_values(self.before, self.next);
         let mut review = Review {
-            exposures: survey.exposures.unwrap_or_default().warnings(),
+            exposures: survey.exposures.warnings(),
             ..Review::default()
         };
         review.reasons.extend(survey.refusals.into_values());
@@ -73,13 +71,11 @@ impl Reviewer<'_> {
                 {
                     *changed.entry(field.path.clone()).or_default() |= field.change.is_loss();
                 }
-                match (
-                    survey.undeclared.contains(kind),
-                    states.only_adds() && self.can_refold,
-                ) {
-                    (true, true) => refold_for_additions(index, owner),
-                    (true, false) => review.reasons.push(undeclared_change(states)),
-                    (false, _) => {}
+                if survey.undeclared.contains(kind) {
+                    match states.only_adds() {
+                        true => refold_for_additions(index, owner),
+                        false => review.reasons.push(undeclared_change(states)),
+                    }
                 }
                 review.plan.states.push(states.clone());
             }

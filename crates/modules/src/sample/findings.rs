@@ -18,9 +18,9 @@ pub(crate) struct Findings {
     /// The views for which the new code produces different rows than the active code.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) views: BTreeSet<String>,
-    /// The detailed findings. Release 0.4.0 neither sends nor reads this field.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) survey: Option<Box<Survey>>,
+    /// Release 0.6.0 omits this if it has not tried the code.
+    #[serde(default)]
+    pub(crate) survey: Box<Survey>,
 }
 
 /// One shard's detailed findings. The deploying node merges the findings of all shards, and then decides whether to
@@ -38,8 +38,7 @@ pub(crate) struct Survey {
     pub(crate) pending: Vec<PendingCommands>,
     pub(crate) unique: SampledValues,
     pub(crate) vanished: VanishedValues,
-    /// `None` from a leader that runs release 0.5.0, which neither tries `present` nor fills `vanished`.
-    pub(crate) exposures: Option<Exposures>,
+    pub(crate) exposures: Exposures,
     /// Reasons to refuse the deployment, keyed by what they are about, so that each is reported once.
     pub(crate) refusals: BTreeMap<String, Reason>,
     /// Like `refusals`, but `--accept-loss` makes them warnings.
@@ -72,9 +71,7 @@ impl Survey {
         }
         self.unique.add(other.unique);
         self.vanished.add(other.vanished);
-        if let Some(exposures) = other.exposures {
-            self.exposures.get_or_insert_default().add(exposures);
-        }
+        self.exposures.add(other.exposures);
         self.undeclared.extend(other.undeclared);
         self.refusals.extend(other.refusals);
         self.losses.extend(other.losses);
@@ -94,22 +91,6 @@ impl Survey {
         } else {
             self.losses.entry(subject).or_insert(loss);
         }
-    }
-
-    /// Converts the survey into plain reasons and warnings, for a deploying node that runs release 0.4.0. That release
-    /// does not recompute states automatically, so every undeclared state change becomes a refusal. It does not send
-    /// `accept_loss` either, so losses become warnings.
-    pub(super) fn flatten_into(self, found: &mut Findings) {
-        let undeclared = self
-            .states
-            .iter()
-            .filter(|it| self.undeclared.contains(&it.aggregate_type));
-        found.reasons.extend(undeclared.map(undeclared_change));
-        found.reasons.extend(self.refusals.into_values());
-        found
-            .warnings
-            .extend(self.losses.into_values().map(|it| it.detail));
-        found.warnings.extend(self.warnings.into_values());
     }
 }
 

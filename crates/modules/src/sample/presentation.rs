@@ -212,7 +212,7 @@ impl Sampler<'_> {
                 break;
             };
             let fields = outcome.fields.into_iter().map(|path| (path, id.to_owned()));
-            let exposures = self.survey.exposures.get_or_insert_default();
+            let exposures = &mut self.survey.exposures;
             exposures.record(kind, reader.name(), fields.collect());
             let Some(error) = outcome.failure else {
                 continue;

@@ -1,4 +1,4 @@
-//! The calls about sources that the leader of shard 0 answers, and their errors. They require protocol 10.
+//! The calls about sources that the leader of shard 0 answers, and their errors.
 
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_cluster::routing::calls::{self, Json, ServiceCall};
@@ -31,7 +31,6 @@ pub(super) enum Request {
         #[serde(skip)]
         reply: Reply<()>,
     },
-    /// Requires protocol 11.
     Seek {
         name: String,
         to: SeekTarget,

@@ -119,8 +119,6 @@ impl Worker {
     }
 
     async fn refresh(&self) -> Result<(), Failure> {
-        let router = &self.deps.context.router;
-        router.require_format(5, "a source").await?;
         Box::pin(self.rewind_after_recovery()).await?;
         let described = self.describe().await;
         // Store the starting offsets before reading. Otherwise, a restart would evaluate `start = "latest"` again and
@@ -129,7 +127,15 @@ impl Worker {
         self.progress.lock().described_at = described.is_ok().then(Instant::now);
         described?;
         let inbox = &self.source.settings.inbox;
-        if router.current_types().inboxes().get(inbox).is_none() {
+        if self
+            .deps
+            .context
+            .router
+            .current_types()
+            .inboxes()
+            .get(inbox)
+            .is_none()
+        {
             return Err(not_ready(format!(
                 "there is no inbox `{inbox}`; deploy its module, or correct the source's `inbox`"
             )));
@@ -172,7 +178,6 @@ impl Worker {
 
     /// Stores the offsets and the parked and waiting messages in one record, if anything has changed.
     pub(super) async fn save(&self) -> Result<(), Failure> {
-        self.deps.context.model.require_format(5, "a source")?;
         let mut store = self.store.lock().await;
         let changes = {
             let mut progress = self.progress.lock();
@@ -339,7 +344,6 @@ impl Worker {
     }
 
     pub(super) async fn act(&self, action: Action) -> Result<(), SourceError> {
-        self.deps.context.model.require_format(5, "a source")?;
         match action {
             Action::Pause => {
                 self.progress.lock().stored.header.paused =
@@ -370,11 +374,6 @@ impl Worker {
 
     /// Moves all of the target's partitions, or none.
     pub(super) async fn seek(&self, target: &SeekTarget) -> Result<Vec<SourceMove>, SeekError> {
-        self.deps
-            .context
-            .router
-            .require_format(6, "a seek of a source")
-            .await?;
         self.require_rewound()?;
         let topic = self.describe().await?;
         self.progress.lock().check_seekable()?;

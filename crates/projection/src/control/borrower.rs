@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use phalanx_actors::replay::ports::Journal;
 use tokio::time::Instant;
 
 use super::standby::PolledMetadata;
@@ -21,7 +20,6 @@ use crate::state::loan::{Borrowed, Loan, SessionId, ViewCode};
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Borrower {
-    journal: Arc<dyn Journal>,
     /// The database session in which this node last offered to project shards.
     session: Option<SessionId>,
     next_offer: Instant,
@@ -36,9 +34,8 @@ struct Filled {
 }
 
 impl Borrower {
-    pub(super) fn new(journal: Arc<dyn Journal>) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            journal,
             session: None,
             next_offer: Instant::now(),
             filled: Vec::new(),
@@ -50,9 +47,7 @@ impl Borrower {
     pub(super) async fn offer(&mut self, shared: &Shared, node: &str) {
         let is_informed =
             shared.missing.load(Ordering::Relaxed) == 0 && shared.feed.isolated_for().is_zero();
-        // Do not offer help to a writer that runs release 0.3.0. It would neither take delegated shards back nor
-        // publish their commits.
-        if Instant::now() < self.next_offer || !is_informed || !self.journal.accepts_format_4() {
+        if Instant::now() < self.next_offer || !is_informed {
             return;
         }
         self.next_offer = Instant::now() + HEARTBEAT_INTERVAL;

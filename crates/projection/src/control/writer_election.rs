@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_actors::names::ShardId;
-use phalanx_actors::replay::ports::{Feed, FeedCursor, Journal};
+use phalanx_actors::replay::ports::{Feed, FeedCursor};
 use phalanx_base::util::Backoff;
 use sqlx::postgres::PgConnection;
 use tokio::time::Instant;
@@ -160,7 +160,6 @@ impl WriterElection {
         interval: Duration,
         node: String,
         owner: Owner,
-        journal: Arc<dyn Journal>,
     ) -> Self {
         let now = Instant::now();
         let shards = shared.shards;
@@ -173,7 +172,7 @@ impl WriterElection {
             node,
             history: HistoryCheck::default(),
             purger: Purger::new(),
-            borrower: Borrower::new(journal),
+            borrower: Borrower::new(),
             connection: None,
             narrow_encoding: None,
             streak: FailureStreak::default(),

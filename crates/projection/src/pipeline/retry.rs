@@ -45,9 +45,8 @@ pub struct Retried {
 
 /// Writes retries into the cluster's log.
 pub trait RetryRecorder: Debug + Send + Sync {
-    /// Writes `retry` to the log and returns `true`. Returns `false` without writing it if a member may run a release
-    /// that is too old to read the record.
-    fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<bool, Failure>>;
+    /// Returns once `retry` is committed.
+    fn record<'a>(&'a self, retry: &'a Retry) -> BoxFuture<'a, Result<(), Failure>>;
 }
 
 /// Some records of one aggregate.
@@ -103,8 +102,8 @@ pub(super) struct Attempt<'a> {
     /// The log position at which the retry ends. The projector has skipped the aggregate's events up to here because
     /// of the dead letter.
     until: u64,
-    /// Whether the retry is in the log; `None` until recording is tried.
-    is_recorded: Option<bool>,
+    /// Whether the retry is in the log.
+    is_recorded: bool,
     /// The next event's sequence number.
     sequence: u64,
     handled: u64,
@@ -131,14 +130,14 @@ impl<'a> Attempt<'a> {
             set,
             letter,
             until,
-            is_recorded: None,
+            is_recorded: false,
             handled: 0,
         }
     }
 
     /// Marks the retry as already in the log.
     pub(super) fn recorded(mut self) -> Self {
-        self.is_recorded = Some(true);
+        self.is_recorded = true;
         self
     }
 
@@ -241,19 +240,18 @@ impl<'a> Attempt<'a> {
         letter: Option<StoredDeadLetter>,
     ) -> Result<(), ProjectorError> {
         let has_moved = done > 0 || self.retry.is_skip || letter.is_none();
-        if has_moved && self.is_recorded.is_none() {
-            self.is_recorded = Some(match &self.set.context.recorder {
-                Some(recorder) => {
-                    (recorder.record(&self.retry).await).map_err(ProjectorError::Unrecorded)?
-                }
-                None => false,
-            });
+        if has_moved
+            && !self.is_recorded
+            && let Some(recorder) = &self.set.context.recorder
+        {
+            (recorder.record(&self.retry).await).map_err(ProjectorError::Unrecorded)?;
+            self.is_recorded = true;
         }
         // Whether the rows may differ from those of a view that never had the dead letter. In a per-aggregate view,
         // the order across aggregates does not matter, so only skipping an event makes a difference.
         let differs = self.retry.is_skip || !self.set.definition.is_scoped();
         let update = &mut self.set.update;
-        if has_moved && differs && self.is_recorded == Some(true) {
+        if has_moved && differs && self.is_recorded {
             update.notes.push(Note::HasRetries);
         }
         update.letters.push((self.retry.stream.clone(), letter));

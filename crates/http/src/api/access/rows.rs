@@ -82,9 +82,8 @@ pub(super) fn restrict(
         (true, true) => return Ok(()),
         (true, false) => {
             let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
-            // `GRANTED_PREFIX` marks a filter that comes from a permission. Use it only from data format 5 on,
-            // because release 0.4.0 rejects both the prefix and the cursors of queries that use it.
-            let is_marked = permission == Permission::ViewPage && app.router.accepts_format_now(5);
+            // `GRANTED_PREFIX` marks a filter that comes from a permission.
+            let is_marked = permission == Permission::ViewPage;
             let prefix = if is_marked { GRANTED_PREFIX } else { "" };
             format!("{prefix}{column}={value}&{sent}")
         }

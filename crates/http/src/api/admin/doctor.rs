@@ -21,7 +21,7 @@ use std::time::Duration;
 use axum::extract::State;
 use futures_util::future::{OptionFuture, join_all};
 use http::Uri;
-use phalanx_actors::request::{Failure, FailureKind};
+use phalanx_actors::request::Failure;
 use phalanx_base::timeline::Mode;
 use phalanx_cluster::membership::advice::too_few_shards;
 use phalanx_cluster::unique::{self, UniqueStatus};
@@ -133,12 +133,6 @@ async fn check_rest(app: &App, doctor: &Doctor) -> (Vec<Finding>, bool) {
             "the erasures",
             "the search for leftover data of erased aggregates has not finished",
         )),
-        Err(failure)
-            if failure.kind == FailureKind::Internal && !app.router.accepts_format(4).await =>
-        {
-            let why = "a leader runs release 0.3.0 or earlier";
-            findings.push(unchecked("the erasures", why));
-        }
         Err(failure) => findings.push(unchecked("the erasures", failure)),
     }
     let searching = matches!(search, Ok(None));

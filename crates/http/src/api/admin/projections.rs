@@ -216,7 +216,7 @@ async fn retry(
     let letter: i64 = letter.ok_or(OperationError::NoLetter)?;
     let retried = views.retry(&decoded(&name)?, letter, skip).await?;
     let mut answer = json!(OfNode::new(&app, retried));
-    answer["cluster_wide"] = app.router.accepts_format(4).await.into();
+    answer["cluster_wide"] = true.into();
     rendered(&answer)
 }
 
@@ -247,7 +247,7 @@ async fn retry_all(
         "failed": all.failed,
         "handled": all.handled,
         "reason": all.reason,
-        "cluster_wide": app.router.accepts_format(4).await,
+        "cluster_wide": true,
         "next_cursor": all.next.map(|cursor| cursor.to_string()),
     }))
 }

@@ -199,10 +199,6 @@ async fn erase(
     let name = ERASE_COMMAND.to_owned();
     let mut command = Command::new(stream, name, Bytes::from_static(b"{}"), headers, dry_run);
     if let Some(when) = when {
-        app.router
-            .require_format(3, "this request")
-            .await
-            .map_err(Problem::from)?;
         Box::pin(refuse_impossible(&app, &command)).await?;
         return Box::pin(command.schedule(&app, &parts, when)).await;
     }
@@ -309,9 +305,6 @@ pub(crate) fn scheduled_reply(
 /// # Errors
 /// 410 `aggregate-erased`; 503 when the shard's leader is unreachable.
 pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), Problem> {
-    if !app.router.accepts_format_3().await {
-        return Ok(());
-    }
     // The leader checks for an erasure before it decodes any record. These decoding failures therefore imply that the
     // aggregate is not erased.
     let undecodable = [

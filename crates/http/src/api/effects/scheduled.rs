@@ -141,11 +141,11 @@ pub(crate) async fn create(
     };
     let stream = stream_of(&id)?;
     let command = match authority {
-        Some(authority) if app.router.accepts_format(5).await => {
+        Some(authority) => {
             let authority = serde_json::to_string(&authority).map_err(internal)?;
             ScheduleCommand::ScheduleWithAuthority { command, authority }
         }
-        _ => ScheduleCommand::Schedule { command },
+        None => ScheduleCommand::Schedule { command },
     };
     let accepted = match send(app, &stream, &command, sender).await? {
         Answer::Accepted(accepted) => accepted,
@@ -298,7 +298,7 @@ async fn permitted(
         .await?;
     } else if !(is_own && access::may_send(app, parts, target, command, body)) {
         // Answer 404. A schedule's id is derived from its target and idempotency key, so a 403 would let callers
-        // probe for other tenants' schedules. A caller without claims still gets 403, for compatibility with 0.2.0.
+        // probe for other tenants' schedules. A caller without claims gets 403.
         if access::caller(parts).is_some_and(|caller| !caller.claims().is_empty()) {
             return Err(not_found().into());
         }

@@ -17,8 +17,6 @@ pub(super) async fn find(
     transaction: &str,
 ) -> Result<StreamName, Box<Problem>> {
     let (router, within) = (&app.router, app.limits.answer_within());
-    let gate = router.require_format(5, "a transaction from an inbox");
-    gate.await.map_err(Problem::from)?;
     let claim = sent.home_claim();
     loop {
         let (read, _) = Box::pin(router.read_fresh(&claim, within)).await;

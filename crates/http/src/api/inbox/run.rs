@@ -269,20 +269,8 @@ impl<'a> Run<'a> {
         let mut envelope = CommandEnvelope::new(request).lasting(None, None);
         envelope.is_internal = sent.command.transaction().is_some()
             || (!self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name));
-        if sent.retryable.is_empty() || self.app.router.accepts_format(4).await {
-            let envelope = envelope.with_retryable(sent.retryable.clone());
-            return self.send(&sent.target, envelope).await;
-        }
-        // A leader on release 0.3.0 would store even a retryable rejection as the final outcome. Detect such a
-        // rejection with a dry run first.
-        let mut dry_run = envelope.clone();
-        dry_run.request.dry_run = true;
-        let answer = self.send(&sent.target, dry_run).await?;
-        match &answer {
-            Answer::Rejected { code, .. } if sent.retryable.contains(code) => Ok(answer),
-            Answer::Failed(_) => Ok(answer),
-            _ => self.send(&sent.target, envelope).await,
-        }
+        let envelope = envelope.with_retryable(sent.retryable.clone());
+        self.send(&sent.target, envelope).await
     }
 
     /// Counts the command's outcome in the metrics, and logs a warning if the command was not applied. The reply

@@ -37,7 +37,6 @@ use crate::api::app::{App, unknown_names};
 use crate::api::extract::{AppState, Connection, JsonBody, NoQuery};
 use crate::api::sse::{self, StreamSlot};
 use crate::api::{Endpoint, access};
-use crate::response::code::Code;
 use crate::response::problem::Problem;
 use crate::routes::operation::{Response, Tag, header, string};
 use crate::routes::{NodeRole, Permission};
@@ -105,20 +104,14 @@ async fn open(
     Ok(sse::respond(&parts.method, reader))
 }
 
-/// Refuses the stream in two cases: a view is unknown here and this node's modules may be outdated; or a view is hosted
-/// elsewhere and some member may be too old for live queries. The client can then fall back to ordinary queries.
+/// Refuses the stream if a view is unknown here and this node's modules may be outdated.
 async fn require_servable(app: &App, targets: &[&Target]) -> Result<(), Problem> {
     let (since, served) = (std::time::Instant::now(), app.served());
     let is_known = |target: &&Target| served.view_keys.contains_key(target.view.as_str());
     if !targets.iter().all(is_known) && unknown_names::may_be_behind(app, since).await {
         return Err(unknown_names::not_ready());
     }
-    let is_local = targets.iter().all(|it| source::is_local(app, &it.view));
-    if is_local || app.queries.is_none() || app.router.accepts_format(4).await {
-        return Ok(());
-    }
-    let detail = "live queries of a view hosted on another member require release 0.4.0 or later on every member";
-    Err(Problem::new(Code::NotFound, detail))
+    Ok(())
 }
 
 struct Reader {

@@ -132,8 +132,7 @@ fn add_projections(components: &mut Components) {
     components.add("DeadLetter", described(letter, waits));
     let cluster_wide = json!({
         "type": "boolean",
-        "description": "Whether the result of the retry or skip applies to all nodes and to later rebuilds. True \
-            once all nodes run 0.4.0 or later.",
+        "description": "Always true: the result of the retry or skip applies to all nodes and to later rebuilds.",
     });
     let retried = json!({
         "cluster_wide": cluster_wide,

@@ -86,17 +86,14 @@ async fn deposit(world: &mut World, node: &Projections, balance: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_shard_is_lent_beside_an_older_release_to_another_program_or_to_a_namesake() {
+async fn no_shard_is_lent_to_another_program_or_to_a_namesake() {
     let Some(mut world) = World::on_postgres("who gets shards") else {
         return;
     };
-    world.journal.gate_formats();
     let (writer, same) = (start(&world, "1", 1).await, start(&world, "2", 1).await);
     let other = start(&world, "3", 2).await;
     deposit(&mut world, &same, 1).await;
     let offers = |world: &World| world.sql("SELECT count(*) FROM phalanx.phalanx_offers");
-    assert_eq!(offers(&world), "0");
-    world.journal.raise_format(4).unwrap();
     until("both offers", async || offers(&world) == "2").await;
     until_holders(&writer, &["1", "2"]).await;
     let namesake = start(&world, "1", 1).await;

@@ -8,7 +8,7 @@
 use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_actors::format::{idempotency, schedule_id};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, Precondition};
 use phalanx_actors::runtime::envelope::CommandEnvelope;
 use ring::digest::{SHA256, digest};
 
@@ -34,12 +34,6 @@ pub(super) async fn schedule_id(
         Some(key) => digest_of(target, key),
         None => uuid::Uuid::new_v4().simple().to_string(),
     };
-    if target.partition().is_some() {
-        // A target id with a partition needs data format 3. Check that here: the schedule's own id has no
-        // partition, so the leader of the schedule's shard would not check it.
-        app.router.require_format(3, "this request").await?;
-    }
-    let is_format_3 = app.router.accepts_format_3().await;
     if key.is_some() && exists(app, &format_2_id).await? {
         return match refuse_erased(app, target).await {
             Err(problem) if problem.code() == Code::AggregateErased => {
@@ -48,15 +42,12 @@ pub(super) async fn schedule_id(
             checked => checked.map(|()| format_2_id),
         };
     }
-    let id = match is_format_3 {
-        true => schedule_id::beside(target, &format_2_id),
-        false => format_2_id,
-    };
+    let id = schedule_id::beside(target, &format_2_id);
     // If the schedule is in another shard than its target, store a reservation at the target even if the request has
     // no idempotency key. Otherwise a target without events could not be erased, because an erasure needs a record in
     // the target's own shard.
     if key.is_some() || schedule_id::separate_shard(target, app.router.layout()).is_some() {
-        return reserve(app, target, request, id, is_format_3).await;
+        return reserve(app, target, request, id).await;
     }
     refuse_erased(app, target).await.map(|()| id)
 }
@@ -95,7 +86,6 @@ async fn reserve(
     target: &StreamName,
     request: &CommandRequest,
     id: String,
-    is_format_3: bool,
 ) -> Result<String, Problem> {
     let reservation = Refusal::rejection(RESERVED, &id).command();
     let envelope = CommandEnvelope::new(CommandRequest {
@@ -104,24 +94,16 @@ async fn reserve(
         precondition: Precondition::Any,
         representation: false,
         traceparent: None,
-        idempotency_key: request.idempotency_key.clone().or_else(|| Some(id.clone())),
+        idempotency_key: request.idempotency_key.clone().or(Some(id)),
         ..request.clone()
     });
     let (envelope, within) = (envelope.lasting(None, None), app.limits.answer_within());
-    let is_older_leader = |kind| {
-        let unknown = [
-            FailureKind::UnknownCommand,
-            FailureKind::UnknownAggregateType,
-        ];
-        !is_format_3 && unknown.contains(&kind)
-    };
     match Box::pin(app.router.submit(target, &envelope, within)).await {
         Ok(Answer::Accepted(reply)) => match Outcome::of(&reply)?.refusal {
             Some(Refusal::Rejected { code, detail, .. }) if code == RESERVED => Ok(detail),
             _ => Err(refusal(Answer::KeyReused)),
         },
         Ok(other) => Err(refusal(other)),
-        Err(error) if is_older_leader(error.kind()) => Ok(id),
         Err(error) => Err(error.into()),
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::StatusCode;
 use phalanx_cluster::protocol::{QueryRequest, QueryResponse};
 use phalanx_cluster::remote::queries::{Query, QueryTarget};
-use phalanx_projection::{LiveQuery, LiveResult, Mark, StoreRole, ViewError, ViewUpdate};
+use phalanx_projection::{LiveQuery, LiveResult, Mark, ViewError, ViewUpdate};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
@@ -20,12 +20,12 @@ use crate::response::answers::timed_out;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
 
-/// Takes the place of the URI in a live-query request to another member. It is not a valid URI, so releases without
-/// live queries refuse the request.
+/// Takes the place of the URI in a live-query request to another member.
 pub(crate) const TARGET: &str = "<live>";
 /// The header that carries the JSON of a `MemberRequest`, or of the member's answer.
 const MESSAGE: &str = "phalanx-live";
-/// The header by which the asking member says that it screens the text of a failure, which older releases do not.
+/// The header by which the asking member says that it screens the text of a failure, as every member does. Release
+/// 0.6.0 withholds that text from a request without it.
 const SCREENS: &str = "phalanx-screens";
 /// The long-poll timeout, which also bounds how stale the reported lag is.
 const POLL_WAIT: Duration = Duration::from_millis(500);
@@ -47,12 +47,6 @@ enum MemberRequest {
         wants_whole: bool,
     },
     Run(LiveQuery),
-}
-
-/// Whether this node can serve the view's live queries by itself.
-pub(super) fn is_local(app: &App, view: &str) -> bool {
-    let store = app.views.of(view);
-    store.is_ok_and(|it| it.standing().state == StoreRole::Writing) && !needs_member(app, view)
 }
 
 /// Long-polls for updates to `views`, and returns the update with the node that supplied it. As for a GET, if the local
@@ -176,13 +170,7 @@ pub(crate) async fn answer_member(app: &App, request: &QueryRequest) -> Option<Q
         Ok((message, body)) => (StatusCode::OK, vec![message], body.into()),
         Err(problem) if problem.code() == Code::UnknownView => return None,
         Err(problem) => {
-            let screens = request.headers.iter().any(|(name, _)| name == SCREENS);
-            let problem = if screens {
-                problem.disclosed()
-            } else {
-                *problem
-            };
-            let (head, body) = problem.render("", "", "");
+            let (head, body) = problem.disclosed().render("", "", "");
             (head.status(), Vec::new(), body)
         }
     };
