@@ -16,8 +16,7 @@
 //! Invariant: results go to standard output and messages to standard error; a broken pipe is not an error.
 
 mod backup;
-#[doc(hidden)]
-pub mod bench;
+mod bench;
 mod build_info;
 mod check_config;
 mod client;

@@ -69,6 +69,7 @@ pub mod client;
 mod facade;
 pub mod node;
 pub mod testkit;
+#[doc(hidden)]
 pub mod verify;
 
 pub use axum;

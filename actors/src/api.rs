@@ -1,6 +1,6 @@
 //! The API that domain code uses: aggregates, effects, upcasters, projections, names and requests.
 
-pub mod aggregate;
+pub(crate) mod aggregate;
 pub mod effects;
 pub mod evolution;
 pub mod inbox;

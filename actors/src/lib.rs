@@ -76,10 +76,13 @@ pub mod runtime;
 pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
+#[doc(hidden)]
+pub use crate::api::layout;
 pub use crate::api::{
-    aggregate, effects, evolution, inbox, layout, names, presentation, projection, publication,
-    request, transaction, unique,
+    effects, evolution, inbox, names, presentation, projection, publication, request, transaction,
+    unique,
 };
+#[doc(hidden)]
 pub use crate::runtime::model::CommandModel;
 pub use {jiff, schemars};
 

@@ -37,11 +37,10 @@ use std::time::Duration;
 
 use phalanx_cluster::membership::advice::ClusterStatus;
 
-pub use self::args::{Args, Distribution, KeyMode, Mode, Route};
+use self::args::Args;
 use self::choice::Pairs;
 use self::plan::Plan;
-pub use self::report::Report;
-pub use self::run::{BenchError, measure};
+use self::run::BenchError;
 use super::client::{NodeUrl, get};
 use super::{build_info, settings};
 
@@ -95,7 +94,7 @@ impl Arguments {
             return run_plan(Plan::transfers(self.args, pairs));
         }
         if !self.effects {
-            return run(self.args);
+            return run_plan(Plan::new(self.args));
         }
         match effects::measure(&self.args, self.idle_timers) {
             Ok(report) => super::output::result(report.as_bytes()),
@@ -125,11 +124,6 @@ fn warn_of_unoptimised_builds(urls: &[String]) {
 ///
 /// The exit code is 0 when every answer was an expected one, 1 when something unexpected happened
 /// (it is named on standard error) and 2 when the arguments make no sense.
-#[must_use]
-pub fn run(args: Args) -> ExitCode {
-    run_plan(Plan::new(args))
-}
-
 fn run_plan(plan: Result<Plan, BenchError>) -> ExitCode {
     let plan = match plan {
         Ok(plan) => plan,
@@ -139,7 +133,7 @@ fn run_plan(plan: Result<Plan, BenchError>) -> ExitCode {
         }
     };
     let json = plan.args.json;
-    let report = match run::measure_plan(plan) {
+    let report = match run::measure(plan) {
         Ok(report) => report,
         Err(error) => {
             eprintln!("phalanx bench: {error}");

@@ -3,7 +3,6 @@
 mod cost;
 
 use harness::client::expect_success;
-use harness::cluster::SOON;
 use harness::http::{Client as Http, Request};
 use harness::unique::{set, set_together};
 use phalanx::client::SendError;

@@ -145,6 +145,7 @@ pub trait Aggregate: Debug + Send + Sync + Sized + 'static {
 
 /// The inputs of `decide` besides the state and the command.
 #[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
 pub struct Context<'a> {
     /// The aggregate's id, as in the URL.
     pub aggregate_id: &'a str,
@@ -158,6 +159,21 @@ pub struct Context<'a> {
     /// When the command happened in the real world, if the client says so. It is not checked and may be later than
     /// `now`, so the domain must validate it. For the command of a cron timer, it is the timer's due time.
     pub occurred_at: Option<Timestamp>,
+}
+
+impl<'a> Context<'a> {
+    /// The context of a command that has neither a principal nor `occurred_at`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(aggregate_id: &'a str, sequence_number: u64, now: Timestamp) -> Self {
+        Self {
+            aggregate_id,
+            sequence_number,
+            now,
+            principal: None,
+            occurred_at: None,
+        }
+    }
 }
 
 /// A declared reason for a fresh read.

@@ -227,6 +227,7 @@ impl<'de> Deserialize<'de> for Retired {
 }
 
 /// Why an aggregate's upcasters are invalid.
+#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UpcasterError {
     /// There is no such event type.

@@ -192,7 +192,6 @@ impl Attributes {
 
 /// Collects the commands that one event maps to. If any has an error, such as an invalid id, none is sent.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Commands {
     /// Target, command and retryable rejection codes.
     pub(crate) list: Vec<(StreamName, JsonCommand, Vec<String>)>,

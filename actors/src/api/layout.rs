@@ -16,7 +16,6 @@ pub type Boundaries = BTreeMap<String, BTreeSet<String>>;
 /// All aggregates of a boundary's types lie in one shard, whatever their ids. Boundaries are assigned to shards
 /// round-robin, in name order. Other streams lie where [`StreamName::shard`] says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Layout {
     shards: u32,
     /// `None` without boundaries, to skip the lookup.
@@ -130,7 +129,6 @@ impl Layout {
 }
 
 /// Boundaries as an inline TOML table, for messages.
-#[doc(hidden)]
 #[must_use]
 pub fn describe(boundaries: &Boundaries) -> String {
     let entries: Vec<String> = boundaries

@@ -1,4 +1,4 @@
-//! Identifiers for shards, streams and positions.
+//! Aggregates' ids, shards and positions.
 //!
 //! A stream name is validated once, on entry; all later code relies on its form.
 
@@ -25,6 +25,7 @@ pub(crate) const PARTITION_END: u8 = b'!';
 ///
 /// Neither part can contain a NUL. So sorting by bytes groups a type's streams together, and a name followed by a NUL
 /// is never a prefix of another name.
+#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StreamName(Arc<str>);
 
@@ -32,8 +33,7 @@ impl StreamName {
     /// Joins a type name and an id.
     ///
     /// # Errors
-    /// [`InvalidId`] when the id does not match `[A-Za-z0-9._~:@+|=-]{1,200}` or is `.` or `..`. One `!` may
-    /// stand between two of those characters, and ends the [partition](Self::partition).
+    /// [`InvalidId`] when the id is not [valid](is_valid_id).
     pub fn new(aggregate_type: &str, id: &str) -> Result<Self, InvalidId> {
         if !is_valid_name(aggregate_type, id) {
             return Err(InvalidId);
@@ -50,7 +50,6 @@ impl StreamName {
     ///
     /// # Errors
     /// [`InvalidId`] when the prefix does not form a valid id, or there is no such shard.
-    #[doc(hidden)]
     pub fn in_shard(
         aggregate_type: &str,
         id_prefix: &str,
@@ -117,7 +116,6 @@ impl StreamName {
     }
 
     /// The hash that determines the stream's [shard](Self::shard): `hash % shards`.
-    #[doc(hidden)]
     #[must_use]
     pub fn shard_hash(&self) -> u64 {
         shard_hash(self.0.as_bytes())
@@ -133,6 +131,7 @@ fn split(name: &str) -> Option<(&str, &str)> {
 
 /// Like [`StreamName::shard`], for the raw bytes `type NUL id`. It does not validate the name, which suits
 /// bulk lookups.
+#[doc(hidden)]
 #[must_use]
 pub fn shard_of(name: &[u8], shards: u32) -> ShardId {
     u32::try_from(shard_hash(name) % u64::from(shards.max(1))).unwrap_or(0)
@@ -196,7 +195,8 @@ impl fmt::Debug for StreamName {
     }
 }
 
-/// Whether an id (already percent-decoded) is allowed.
+/// Whether `id` can name an aggregate: it matches `[A-Za-z0-9._~:@+|=-]{1,200}` and is neither `.` nor `..`. One `!`
+/// may stand between two of those characters, and ends the id's partition.
 #[must_use]
 pub fn is_valid_id(id: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"._~:@+|=-".contains(&b);
@@ -211,6 +211,7 @@ fn is_valid_name(aggregate_type: &str, id: &str) -> bool {
 }
 
 /// The id does not have the allowed form.
+#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "an id must have 1 to 200 characters out of A-Z a-z 0-9 . _ ~ : @ + | = - and must not be `.` or `..`; it may \

@@ -40,7 +40,9 @@ pub use self::compiled::CompiledSources;
 pub use self::ddl::{Dialect, SUM_COLUMN, create_table, index_name, quoted};
 #[doc(hidden)]
 pub use self::encoding::{float_from_stored, float_to_stored};
+#[doc(hidden)]
 pub use self::error::ProjectionError;
+#[doc(hidden)]
 pub use self::event::DecodedEvent;
 pub(crate) use self::event::{Batcher, Body, DifferenceReporter, Handler, Origin};
 #[doc(hidden)]
@@ -50,20 +52,23 @@ pub use self::extras::{
 #[doc(hidden)]
 pub use self::matches::Scan;
 #[doc(hidden)]
-pub use self::registry::{DEFAULT_STORE, STORE_NAME_RULE, is_store_name};
-pub use self::registry::{ProjectionDefinition, ProjectionRegistry};
-pub use self::row::{Key, Row, Value, moment};
+pub use self::registry::{
+    DEFAULT_STORE, ProjectionDefinition, ProjectionRegistry, STORE_NAME_RULE, is_store_name,
+};
+#[doc(hidden)]
+pub use self::row::moment;
+pub use self::row::{Key, Row, Value};
 pub use self::rows::Rows;
 pub(crate) use self::scope::Scope;
 #[doc(hidden)]
 pub use self::scope::owner_of;
 pub(crate) use self::state_rows::{RowOfState, StateHandler, missing_field, state_identity};
 pub use self::subscriptions::Subscriptions;
-pub use self::table::{Column, ColumnType, Table};
+pub use self::table::Table;
 #[doc(hidden)]
-pub use self::workspace::{
-    Change, Halt, Loaded, Preview, Run, Slice, Stored, StoredForm, Workspace,
-};
+pub use self::table::{Column, ColumnType};
+#[doc(hidden)]
+pub use self::workspace::{Change, Halt, Loaded, Preview, Slice, Stored, StoredForm, Workspace};
 
 /// A read model's definition: one view, the tables behind it, and how events change them.
 ///
@@ -129,6 +134,7 @@ pub trait Projection: Debug + Send + Sync + 'static {
 
 /// The metadata of an event, as handlers see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct EventMeta<'a> {
     /// The aggregate's type.
     pub aggregate_type: &'a str,

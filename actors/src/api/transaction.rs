@@ -1,7 +1,7 @@
 //! Transactions: one decision over several aggregates of a partition, stored atomically.
 //!
 //! In the id `acme!a-1`, `acme` is the partition. Aggregates of one partition share a shard, whatever their types. The
-//! aggregates of a [boundary](super::layout::Layout) also count as one partition, and so do all aggregates of a cluster
+//! aggregates of a boundary also count as one partition, and so do all aggregates of a cluster
 //! with one shard.
 
 pub(crate) mod members;

@@ -7,6 +7,7 @@ use super::request::Answer;
 
 /// The rejection code used when another aggregate already has a unique value. The rejection's `unique` field names the
 /// function that returned the value.
+#[doc(hidden)]
 pub const VALUE_TAKEN: &str = "value-taken";
 
 /// The maximum number of values that one function may return for a state.

@@ -251,24 +251,13 @@ impl InboxDefinition {
         self.keyed_event(attributes, commands)
     }
 
-    /// Maps a request to a [plain](Self::is_plain) JSON inbox, and returns the event's id and its commands.
-    ///
-    /// # Errors
-    /// See [`MappingError`].
-    pub fn plain_commands(
-        &self,
-        body: &[u8],
-        headers: &Headers,
-    ) -> Result<(String, Vec<InboxCommand>), MappingError> {
-        self.plain_commands_or(body, headers, None)
-    }
-
-    /// Like [`Self::plain_commands`], but uses `default_id` if the inbox finds no id.
+    /// Maps a request to a [plain](Self::is_plain) JSON inbox, and returns the event's id and its commands. The id is
+    /// `default_id` if the inbox finds none.
     ///
     /// # Errors
     /// See [`MappingError`].
     #[doc(hidden)]
-    pub fn plain_commands_or(
+    pub fn plain_commands(
         &self,
         body: &[u8],
         headers: &Headers,

@@ -313,30 +313,13 @@ impl Publisher {
         self.older.clear();
     }
 
-    /// The public events of a committed record, in order. An erased aggregate publishes only its erasure.
-    ///
-    /// # Errors
-    /// [`LoadError::Fold`] when the record cannot be decoded or the domain's code panics;
-    /// [`LoadError::Journal`] when earlier events cannot be read.
-    pub async fn publish(
-        &mut self,
-        journal: &dyn Journal,
-        record: &Record,
-    ) -> Result<Vec<PublicEvent>, LoadError> {
-        let events = self.publish_each(journal, record).await?;
-        let events: Result<_, UnmappedEvent> = events.into_iter().collect();
-        events.map_err(|unmapped| LoadError::Fold {
-            sequence: unmapped.sequence_number,
-            reason: unmapped.reason,
-        })
-    }
-
-    /// Like [`Self::publish`], but a failed mapping affects only its own event.
+    /// The public events of a committed record, in order. An erased aggregate publishes only its erasure. A failed
+    /// mapping affects only its own event.
     ///
     /// # Errors
     /// [`LoadError::Fold`] when the record cannot be decoded or `evolve` panics;
     /// [`LoadError::Journal`] when earlier events cannot be read.
-    pub async fn publish_each(
+    pub async fn publish(
         &mut self,
         journal: &dyn Journal,
         record: &Record,

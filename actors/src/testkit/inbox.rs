@@ -36,7 +36,6 @@ pub fn receiving_json<I: JsonInbox>() -> Receiving {
 
 /// An inbox under test, with the attributes that the next events sent to it will have.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Receiving {
     inbox: InboxDefinition,
     attributes: Attributes,
@@ -88,7 +87,7 @@ impl Receiving {
         let header = |(name, value): &(&str, &str)| (name.to_lowercase(), (*value).to_owned());
         let headers: Headers = headers.iter().map(header).collect();
         self.map_twice(|test| {
-            let mapped = test.inbox.plain_commands(body.as_bytes(), &headers);
+            let mapped = test.inbox.plain_commands(body.as_bytes(), &headers, None);
             mapped
                 .map(|(_, commands)| Some(commands).filter(|it| !it.is_empty()))
                 .transpose()
@@ -137,7 +136,6 @@ type Mapped = Option<Result<Vec<InboxCommand>, MappingError>>;
 
 /// The result of mapping an event. Each assertion returns the `Receiving`, so that a test can send another event.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Received {
     test: Receiving,
     mapped: Mapped,

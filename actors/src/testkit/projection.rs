@@ -15,7 +15,8 @@ use crate::api::aggregate::Aggregate;
 use crate::api::evolution::schema_of;
 use crate::api::names::StreamName;
 use crate::api::projection::{
-    DecodedEvent, Key, Loaded, Projection, ProjectionDefinition, Row, Run, Scan, Value, Workspace,
+    DecodedEvent, Halt, Key, Loaded, Projection, ProjectionDefinition, Row, Scan, Slice, Value,
+    Workspace,
 };
 use crate::format::codec::CodecError;
 use crate::format::erasure;
@@ -315,13 +316,14 @@ impl<P: Projection> Projecting<P> {
             let mut workspace = Workspace::new(self.definition.tables.clone(), 0);
             let mut rest = events;
             loop {
-                let next = match workspace.run(rest, &|_| false) {
-                    Run::Done => break,
-                    Run::Refused { at, reason } => {
+                let Slice { applied: at, halt } = workspace.run(rest, &|_| false, &|| false);
+                let next = match halt {
+                    None => break,
+                    Some(Halt::Refused(reason) | Halt::Unavailable(reason)) => {
                         refused.extend(rest.get(at).map(|event| (event.position.number, reason)));
                         at + 1
                     }
-                    Run::Wants { at, rows } => {
+                    Some(Halt::Wants(rows)) => {
                         workspace.insert(rows.into_iter().map(|(table, key)| Loaded {
                             values: stored.get(&(table, key.clone())).cloned(),
                             table,

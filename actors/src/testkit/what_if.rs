@@ -59,6 +59,7 @@ pub fn what_if<A: Aggregate>(
 
 /// The actual and the hypothetical state of an aggregate.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct WhatIf<A: Aggregate> {
     /// The state after the recorded events.
     pub actual: A::State,

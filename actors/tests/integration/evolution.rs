@@ -8,7 +8,7 @@ use crate::support::*;
 use phalanx_actors::evolution::{Upcasters, first, schema_of};
 use phalanx_actors::format::record::{Draft, MIXED, Record, RecordHead, RecordView};
 use phalanx_actors::projection::{
-    Projection, ProjectionDefinition, Row, Run, Subscriptions, Table, Workspace,
+    Halt, Projection, ProjectionDefinition, Row, Subscriptions, Table, Workspace,
 };
 use phalanx_actors::replay::history::{Comparison, MAX_EVENTS_BETWEEN, parts};
 use phalanx_actors::request::{Answer, FailureKind};
@@ -324,8 +324,8 @@ async fn a_projection_sees_todays_events_and_those_of_one_split_together() {
         "one step for each stored event of which anything is left"
     );
     let mut workspace = Workspace::new(definition.tables.clone(), 10);
-    let mut ran = workspace.run(&events, &|_| false);
-    if let Run::Wants { rows, .. } = ran {
+    let mut ran = workspace.run(&events, &|_| false, &|| false).halt;
+    if let Some(Halt::Wants(rows)) = ran {
         workspace.insert(
             rows.into_iter()
                 .map(|(table, key)| phalanx_actors::projection::Loaded {
@@ -334,9 +334,9 @@ async fn a_projection_sees_todays_events_and_those_of_one_split_together() {
                     values: None,
                 }),
         );
-        ran = workspace.run(&events, &|_| false);
+        ran = workspace.run(&events, &|_| false, &|| false).halt;
     }
-    assert!(matches!(ran, Run::Done), "{ran:?}");
+    assert!(ran.is_none(), "{ran:?}");
     let change = workspace.changes().next().unwrap();
     let values = format!("{:?}", change.values.unwrap());
     assert!(values.contains("+100 -1 +50 -2"), "{values}");
@@ -348,8 +348,8 @@ async fn a_projection_sees_todays_events_and_those_of_one_split_together() {
         1,
         &mut events,
     );
-    match workspace.run(&events, &|_| false) {
-        Run::Refused { reason, .. } => {
+    match workspace.run(&events, &|_| false, &|| false).halt {
+        Some(Halt::Refused(reason)) => {
             assert!(
                 reason.contains("`Welcomed` is stored in version 9"),
                 "{reason}"

@@ -58,13 +58,8 @@ where
     A: Aggregate,
     A::Command: Clone + Debug,
 {
-    let context = Context {
-        aggregate_id: "random-1",
-        sequence_number: u64::try_from(events_so_far).unwrap(),
-        now: Timestamp::UNIX_EPOCH,
-        principal: None,
-        occurred_at: None,
-    };
+    let sequence_number = u64::try_from(events_so_far).unwrap();
+    let context = Context::new("random-1", sequence_number, Timestamp::UNIX_EPOCH);
     A::decide(state, command.clone(), &context)
 }
 

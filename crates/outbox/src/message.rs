@@ -189,7 +189,7 @@ impl Mapper {
             self.count_erased(record, from);
         }
         let unmappable = |reason| Ok(vec![unmappable(record, from.0, reason)]);
-        let mut events = match self.publisher.publish_each(journal, record).await {
+        let mut events = match self.publisher.publish(journal, record).await {
             Ok(events) => events,
             // The aggregate was erased between reading this record and replaying its earlier events.
             Err(error) if error.is_erased() => {

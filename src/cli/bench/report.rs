@@ -31,128 +31,128 @@ pub(crate) struct Measured {
 
 /// The outcome of a run.
 #[derive(Debug, Clone, Serialize)]
-pub struct Report {
+pub(super) struct Report {
     /// The measured nodes.
-    pub nodes: Vec<Node>,
+    pub(super) nodes: Vec<Node>,
     /// How requests were spread over the nodes: `any`, `leader` or `other`.
-    pub route: &'static str,
+    pub(super) route: &'static str,
     /// How many shards changed leader during the run. `None` for the route `any`.
-    pub leaders_moved: Option<u64>,
+    pub(super) leaders_moved: Option<u64>,
     /// The aggregate type that was driven.
-    pub aggregate_type: String,
+    pub(super) aggregate_type: String,
     /// Each event's stored size without metadata, if the workload fixes it.
-    pub event_bytes: Option<usize>,
+    pub(super) event_bytes: Option<usize>,
     /// `closed` or `open`.
-    pub mode: &'static str,
+    pub(super) mode: &'static str,
     /// The number of concurrent clients, each with at most one request in flight.
-    pub clients: usize,
+    pub(super) clients: usize,
     /// The scheduled rate of an open loop.
-    pub rate_per_second: Option<f64>,
+    pub(super) rate_per_second: Option<f64>,
     /// Aggregates that the requests were spread over.
-    pub aggregates: u64,
+    pub(super) aggregates: u64,
     /// From the start of the measurement to the last reply.
-    pub measured_seconds: f64,
+    pub(super) measured_seconds: f64,
     /// Request counts by outcome.
-    pub requests: Requests,
+    pub(super) requests: Requests,
     /// Successful commands.
-    pub commands: Part,
+    pub(super) commands: Part,
     /// Successful reads.
-    pub reads: Part,
+    pub(super) reads: Part,
     /// Unsuccessful replies.
-    pub refusals: Part,
+    pub(super) refusals: Part,
     /// Replies by status.
-    pub statuses: BTreeMap<u16, u64>,
+    pub(super) statuses: BTreeMap<u16, u64>,
     /// Domain rejections by code. These are not errors.
-    pub rejections: BTreeMap<String, u64>,
+    pub(super) rejections: BTreeMap<String, u64>,
     /// Error replies, keyed by status and problem code.
-    pub errors: BTreeMap<String, u64>,
+    pub(super) errors: BTreeMap<String, u64>,
     /// Requests without a reply, by what went wrong.
-    pub connection_errors: BTreeMap<String, u64>,
+    pub(super) connection_errors: BTreeMap<String, u64>,
     /// Explains how the latencies account for coordinated omission.
-    pub coordinated_omission: String,
+    pub(super) coordinated_omission: String,
     /// Closed loop: the request interval assumed when correcting for coordinated omission.
-    pub expected_interval_us: Option<f64>,
+    pub(super) expected_interval_us: Option<f64>,
     /// Open loop: late and unsent requests.
-    pub schedule: Option<Schedule>,
+    pub(super) schedule: Option<Schedule>,
     /// The generator's resource usage.
-    pub generator: Generator,
+    pub(super) generator: Generator,
     /// One message per kind of unexpected outcome, such as an error status. The run has failed unless this is empty.
-    pub unexpected: Vec<String>,
+    pub(super) unexpected: Vec<String>,
 }
 
 /// A measured node.
 #[derive(Debug, Clone, Serialize)]
-pub struct Node {
+pub(super) struct Node {
     /// The node's URL.
-    pub url: String,
+    pub(super) url: String,
     /// The number of requests sent to this node, excluding the warm-up.
-    pub sent: u64,
+    pub(super) sent: u64,
 }
 
 /// What became of the requests of the measured window: each is answered, unanswered or not sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Requests {
+pub(super) struct Requests {
     /// Sent to a node: `answered` and `unanswered` together.
-    pub sent: u64,
+    pub(super) sent: u64,
     /// Replies with any status.
-    pub answered: u64,
+    pub(super) answered: u64,
     /// Sent, and no reply came; `connection_errors` says why.
-    pub unanswered: u64,
+    pub(super) unanswered: u64,
     /// Not sent because connecting failed. Also counted in `connection_errors`.
-    pub not_sent: u64,
+    pub(super) not_sent: u64,
     /// Sent during the warm-up, and excluded from the other counts.
-    pub sent_in_warmup: u64,
+    pub(super) sent_in_warmup: u64,
 }
 
 /// Throughput and latency of one kind of request.
 #[derive(Debug, Clone, Serialize)]
-pub struct Part {
+pub(super) struct Part {
     /// The number of requests.
-    pub count: u64,
+    pub(super) count: u64,
     /// The number of requests per second.
-    pub per_second: f64,
+    pub(super) per_second: f64,
     /// The latency until the reply: from the actual send time in a closed loop, and from the scheduled start in an
     /// open loop.
-    pub latency: Latency,
+    pub(super) latency: Latency,
     /// Closed loop only: corrected for coordinated omission.
-    pub latency_corrected: Option<Latency>,
+    pub(super) latency_corrected: Option<Latency>,
 }
 
 /// Percentiles in microseconds; all 0 when nothing was counted.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-pub struct Latency {
+pub(super) struct Latency {
     /// The mean.
-    pub mean_us: f64,
+    pub(super) mean_us: f64,
     /// The median.
-    pub p50_us: f64,
+    pub(super) p50_us: f64,
     /// The 90th percentile.
-    pub p90_us: f64,
+    pub(super) p90_us: f64,
     /// The 99th percentile.
-    pub p99_us: f64,
+    pub(super) p99_us: f64,
     /// The 99.9th percentile.
-    pub p99_9_us: f64,
+    pub(super) p99_9_us: f64,
     /// The slowest.
-    pub max_us: f64,
+    pub(super) max_us: f64,
 }
 
 /// How closely an open loop followed its schedule.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct Schedule {
+pub(super) struct Schedule {
     /// Requests that were due but never sent, because no client was free.
-    pub unsent: u64,
+    pub(super) unsent: u64,
     /// How long after their scheduled start requests were sent. The reported latencies include this delay.
-    pub lateness: Latency,
+    pub(super) lateness: Latency,
 }
 
 /// The generator's own cost.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct Generator {
+pub(super) struct Generator {
     /// The number of threads that ran clients.
-    pub threads: usize,
+    pub(super) threads: usize,
     /// CPU time, warm-up included, if the OS reports it.
-    pub cpu_seconds: Option<f64>,
+    pub(super) cpu_seconds: Option<f64>,
     /// CPU time per request.
-    pub cpu_us_per_request: Option<f64>,
+    pub(super) cpu_us_per_request: Option<f64>,
 }
 
 impl Report {

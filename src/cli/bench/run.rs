@@ -13,7 +13,6 @@ use thiserror::Error;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::args::Args;
 use super::client::{Client, Window};
 use super::pacer::Schedule;
 use super::plan::Plan;
@@ -28,7 +27,7 @@ const START_DELAY: Duration = Duration::from_millis(20);
 
 /// Why a run could not be made.
 #[derive(Debug, Error)]
-pub enum BenchError {
+pub(super) enum BenchError {
     /// The arguments contradict each other or are out of range.
     #[error("{0}")]
     Arguments(String),
@@ -62,13 +61,8 @@ pub enum BenchError {
 /// Measures a server.
 ///
 /// # Errors
-/// When the arguments are invalid, the aggregates cannot be prepared or a thread cannot be spawned. The server's
-/// errors go in the report instead.
-pub fn measure(args: Args) -> Result<Report, BenchError> {
-    measure_plan(Plan::new(args)?)
-}
-
-pub(crate) fn measure_plan(plan: Plan) -> Result<Report, BenchError> {
+/// When the aggregates cannot be prepared or a thread cannot be spawned. The server's errors go in the report instead.
+pub(super) fn measure(plan: Plan) -> Result<Report, BenchError> {
     let plan = Arc::new(plan);
     let live = Arc::new(Live::default());
     if !plan.args.skip_setup {

@@ -9,7 +9,14 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use phalanx_actors::names::StreamName;
 
-use super::{Args, Report, measure};
+use super::args::Args;
+use super::plan::Plan;
+use super::report::Report;
+use super::run::BenchError;
+
+fn measure(args: Args) -> Result<Report, BenchError> {
+    super::run::measure(Plan::new(args)?)
+}
 
 /// A closed port that no other test can be assigned.
 const NOBODY: ([u8; 4], u16) = ([127, 0, 0, 1], 1);

@@ -29,7 +29,6 @@ pub struct ClaimState {
 
 impl ClaimState {
     /// The aggregate that holds the value.
-    #[doc(hidden)]
     #[must_use]
     pub fn owner(&self) -> Option<StreamName> {
         let (aggregate_type, id) = self.owner.as_ref()?.split_once('/')?;

@@ -100,11 +100,12 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     ///
     /// # Errors
     /// See [`UpcasterError`].
-    pub fn check(&self) -> Result<(), UpcasterError> {
+    pub(crate) fn check(&self) -> Result<(), UpcasterError> {
         self.problem.clone().map_or(Ok(()), Err)
     }
 
     /// The current version of this event type.
+    #[doc(hidden)]
     #[must_use]
     pub fn version(&self, name: &str) -> u16 {
         let known = self.types.iter().find(|known| known.name == name);
@@ -113,7 +114,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
 
     /// The version in which an event is stored.
     #[must_use]
-    pub fn version_of(&self, event: &E) -> u16 {
+    pub(crate) fn version_of(&self, event: &E) -> u16 {
         if self.has_no_upcasters {
             return 1;
         }
@@ -280,6 +281,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     }
 
     /// A stored event's name and version; `None` for an unknown type.
+    #[doc(hidden)]
     #[must_use]
     pub fn identify(&self, stored: &StoredEvent<'_>) -> Option<(&'static str, u16)> {
         let translation = self.translation.for_events();
@@ -291,6 +293,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     ///
     /// # Errors
     /// The event cannot be decoded.
+    #[doc(hidden)]
     pub fn as_stored(
         &self,
         stored: &StoredEvent<'_>,
@@ -313,6 +316,7 @@ impl<E: DeserializeOwned + Serialize + 'static> EventSchema<E> {
     ///
     /// # Errors
     /// An event cannot be decoded.
+    #[doc(hidden)]
     pub fn decode_all(&self, view: &RecordView<'_>) -> Result<Vec<Upcast<E>>, CodecError> {
         view.events().map(|event| self.decode(&event?)).collect()
     }

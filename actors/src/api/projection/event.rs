@@ -191,7 +191,6 @@ impl DecodedEvent {
     }
 
     /// Whether this event erases its aggregate.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_erasure(&self) -> bool {
         self.body.as_ref().is_ok_and(|body| body.is_erasure())
@@ -199,7 +198,6 @@ impl DecodedEvent {
 
     /// Whether the event is handled even if its aggregate has a dead letter, which it then replaces or resolves. True
     /// for erasures, and for all events of views whose rows are derived from states.
-    #[doc(hidden)]
     #[must_use]
     pub fn supersedes_letter(&self) -> bool {
         self.is_erasure() || self.body::<StateEvent>().is_some()
@@ -215,7 +213,6 @@ impl DecodedEvent {
     }
 
     /// Whether decoding the event needs a newer binary.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_too_new(&self) -> bool {
         matches!(self.body, Err(RuleError::TooNew(_)))

@@ -1,9 +1,8 @@
 //! What a table declares beyond plain columns and indexes: lists, JSON, floats, searchable columns,
 //! links and the scope.
 //!
-//! Users may write [`Table`] as a struct literal, so it cannot gain fields. Instead, each declaration is an entry of
-//! `Table::indexes` that starts with a marker such as `#list`, which is never a valid column name. Declarations are
-//! thus stored with each build of a view, in a form that earlier releases can parse. Only this file knows the markers.
+//! Each declaration is an entry of `Table::indexes` that starts with a marker such as `#list`, which is never a valid
+//! column name. They are stored in that form with each build of a view. Only this file knows the markers.
 //!
 //! Invariant: the names of derived columns and tables start with `_`, which no declared name does.
 

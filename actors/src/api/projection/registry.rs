@@ -69,70 +69,60 @@ impl ProjectionDefinition {
 
     /// Whether the view always delays an event until this node's replicas have received all older events. If false, it
     /// does so only while catching up.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_replicas(&self) -> bool {
         self.in_time_order || self.is_of_module
     }
 
     /// Whether each row belongs to one aggregate. If not, the projector merges the events of all shards by event time.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_scoped(&self) -> bool {
         self.scope.is_some()
     }
 
     /// The name of the view's store.
-    #[doc(hidden)]
     #[must_use]
     pub fn store(&self) -> &'static str {
         self.store
     }
 
     /// Whether a module declares the view.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_of_module(&self) -> bool {
         self.is_of_module
     }
 
     /// Whether the view's code can read the binary's time zone database.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_zones(&self) -> bool {
         self.has_zones
     }
 
     /// The Rust aggregate types whose events the view handles.
-    #[doc(hidden)]
     #[must_use]
     pub fn compiled_sources(&self) -> &CompiledSources {
         &self.compiled_sources
     }
 
     /// Whether rows are computed on each read, not stored.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_on_demand(&self) -> bool {
         self.scope.as_ref().is_some_and(|it| it.is_on_demand)
     }
 
     /// Whether its rows derive from states instead of event handlers.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_of_state(&self) -> bool {
         self.scope.as_ref().is_some_and(|it| it.state.is_some())
     }
 
     /// A fingerprint of the view's code. For Rust views, `None` until the read side sets it with `with_code`.
-    #[doc(hidden)]
     #[must_use]
     pub fn code(&self) -> Option<u64> {
         self.code
     }
 
     /// Sets [`Self::code`].
-    #[doc(hidden)]
     #[must_use]
     pub fn with_code(mut self, code: u64) -> Self {
         self.code = Some(code);
@@ -140,21 +130,18 @@ impl ProjectionDefinition {
     }
 
     /// The last module revision that changed the view's code but kept its rows instead of rebuilding them.
-    #[doc(hidden)]
     #[must_use]
     pub fn kept_rows(&self) -> Option<u64> {
         self.kept_rows
     }
 
     /// The definition of an earlier version of a module's view; `None` if its code is gone.
-    #[doc(hidden)]
     #[must_use]
     pub fn former(&self, version: u32) -> Option<Arc<Self>> {
         self.handlers.values().next()?.former(version)
     }
 
     /// The revision of the modules whose code [`Self::decode`] would use now.
-    #[doc(hidden)]
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         self.handlers.values().next()?.revision()
@@ -167,7 +154,6 @@ impl ProjectionDefinition {
 
     /// If rows are derived from states, merges each aggregate's events into its last one. The caller must then store
     /// the changes of all `events` atomically.
-    #[doc(hidden)]
     pub fn coalesce(&self, events: &mut Vec<DecodedEvent>) {
         if self.is_of_state() {
             state_rows::coalesce(events);
@@ -203,7 +189,6 @@ impl ProjectionDefinition {
 
     /// Whether the view neither handles erasures of this aggregate type, nor declares that it keeps the rows of erased
     /// aggregates. If so, an erased aggregate's rows stay until a purge.
-    #[doc(hidden)]
     #[must_use]
     pub fn ignores_erasures_of(&self, aggregate_type: &str) -> bool {
         let handler = self.handlers.get(aggregate_type);
@@ -214,7 +199,6 @@ impl ProjectionDefinition {
 
     /// Creates a synthetic event that deletes an erased aggregate's rows. It is for scoped views that have not reached
     /// the real erasure in the log yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn erasure_of(&self, stream: StreamName, position: Position) -> Option<DecodedEvent> {
         let is_concerned = self.is_scoped() && self.handlers.contains_key(stream.aggregate_type());
@@ -427,7 +411,6 @@ impl ProjectionRegistry {
     }
 
     /// The projections that `keep` accepts.
-    #[doc(hidden)]
     #[must_use]
     pub fn filtered(&self, keep: impl Fn(&ProjectionDefinition) -> bool) -> Self {
         let mut kept = self.clone();
@@ -470,7 +453,6 @@ impl ProjectionRegistry {
     ///
     /// # Errors
     /// The first link that cannot be followed.
-    #[doc(hidden)]
     pub fn check_links(&self, definition: &ProjectionDefinition) -> Result<(), ProjectionError> {
         let Some(table) = definition.tables.first() else {
             return Ok(());

@@ -43,15 +43,20 @@ pub struct Column {
 
 /// A table definition: columns, key and indexes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Table {
     /// The table's name within the projection.
+    #[doc(hidden)]
     pub name: Cow<'static, str>,
     /// Its columns, in the order in which they are shown.
+    #[doc(hidden)]
     pub columns: Vec<Column>,
     /// The name of the key column.
+    #[doc(hidden)]
     pub key: Cow<'static, str>,
     /// The indexes, each as a list of columns. Entries that start with a name such as `#list` are not
     /// indexes: they hold what [`list`](Self::list), [`link`](Self::link) and the like declare.
+    #[doc(hidden)]
     pub indexes: Vec<Vec<Cow<'static, str>>>,
 }
 
@@ -137,11 +142,13 @@ impl Table {
     }
 
     /// The columns that are visible to queries.
+    #[doc(hidden)]
     pub fn shown(&self) -> impl Iterator<Item = &Column> {
         self.columns.iter().filter(|column| !column.hidden)
     }
 
     /// Whether any of these columns is visible.
+    #[doc(hidden)]
     #[must_use]
     pub fn shows(&self, columns: Columns) -> bool {
         let mut places = self.columns.iter().enumerate();
@@ -149,12 +156,14 @@ impl Table {
     }
 
     /// The column of this name.
+    #[doc(hidden)]
     #[must_use]
     pub fn find(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|column| column.name == name)
     }
 
     /// The index of the key column.
+    #[doc(hidden)]
     #[must_use]
     pub fn key_at(&self) -> usize {
         let at = self.columns.iter().position(|c| c.name == self.key);

@@ -136,31 +136,24 @@ fn paid(cents: i64) -> PurseEvent {
     PurseEvent::Paid { cents }
 }
 
-const fn none(_: &DecodedEvent) -> bool {
-    false
+fn run(workspace: &mut Workspace, events: &[DecodedEvent]) -> Slice {
+    workspace.run(events, &|_| false, &|| false)
 }
 
-/// Runs to the end, loading every requested row as absent.
-fn finish(workspace: &mut Workspace, events: &[DecodedEvent]) -> Run {
+/// Runs to the end or the first refusal, loading every requested row as absent.
+fn finish(workspace: &mut Workspace, events: &[DecodedEvent]) -> Slice {
     let mut from = 0;
     loop {
-        match workspace.run(&events[from..], &none) {
-            Run::Wants { at, rows } => {
-                from += at;
-                workspace.insert(rows.into_iter().map(|(table, key)| Loaded {
-                    table,
-                    key,
-                    values: None,
-                }));
-            }
-            Run::Refused { at, reason } => {
-                return Run::Refused {
-                    at: from + at,
-                    reason,
-                };
-            }
-            Run::Done => return Run::Done,
-        }
+        let Slice { applied, halt } = run(workspace, &events[from..]);
+        from += applied;
+        let Some(Halt::Wants(rows)) = halt else {
+            return Slice::new(from, halt);
+        };
+        workspace.insert(rows.into_iter().map(|(table, key)| Loaded {
+            table,
+            key,
+            values: None,
+        }));
     }
 }
 
@@ -179,12 +172,13 @@ fn a_run_asks_for_all_rows_of_a_batch_at_once_and_gives_the_sums() {
         record("p-1", 2, 4, &[paid(1), paid(2)]),
     ]);
     let mut workspace = Workspace::new(Owners::tables(), 100);
-    let Run::Wants { at, rows } = workspace.run(&events, &none) else {
+    let Slice { applied: at, halt } = run(&mut workspace, &events);
+    let Some(Halt::Wants(rows)) = halt else {
         panic!("nothing is in memory yet");
     };
     // Lookahead covers later events too: p-1 was opened in this run, so it is cached.
     assert_eq!((at, rows), (2, vec![(0, "ada".into()), (0, "bob".into())]));
-    assert_eq!(finish(&mut workspace, &events[2..]), Run::Done);
+    assert!(finish(&mut workspace, &events[2..]).halt.is_none());
     let since = Value::time(Timestamp::from_second(5).unwrap());
     let owner = |name: &str, cents: i64| {
         let values = vec![name.into(), cents.into(), since.clone()];
@@ -209,14 +203,15 @@ fn what_an_event_changed_before_it_failed_is_undone() {
         record("cursed", 1, 1, &[opened("ada"), PurseEvent::Burnt {}]),
         record("p-1", 1, 3, &[paid(1)]),
     ]);
-    let Run::Refused { at, reason } = finish(&mut workspace, &events) else {
+    let Slice { applied: at, halt } = finish(&mut workspace, &events);
+    let Some(Halt::Refused(reason)) = halt else {
         panic!("the handler panics");
     };
     assert_eq!(at, 1);
     assert!(reason.contains("boo"), "{reason}");
     assert_eq!(stored(&workspace).len(), 1, "the purse is still there");
-    let run = finish(&mut workspace, &events[2..]);
-    assert!(matches!(run, Run::Refused { at: 0, .. }), "{run:?}");
+    let Slice { applied, halt } = finish(&mut workspace, &events[2..]);
+    assert!(matches!((applied, halt), (0, Some(Halt::Refused(_)))));
 }
 
 #[test]
@@ -226,10 +221,8 @@ fn an_event_that_cannot_be_decoded_is_refused() {
     let events = decoded(&[broken]);
     assert_eq!(events[0].event_type(), None);
     let mut workspace = Workspace::new(Owners::tables(), 100);
-    assert!(matches!(
-        workspace.run(&events, &none),
-        Run::Refused { at: 0, .. }
-    ));
+    let Slice { applied, halt } = run(&mut workspace, &events);
+    assert!(matches!((applied, halt), (0, Some(Halt::Refused(_)))));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 pub use self::preview::Preview;
-pub use self::run::{Halt, Run, Slice};
+pub use self::run::{Halt, Slice};
 use super::columns::Columns;
 use super::matches::{Matches, Scan, scanned_value};
 use super::row::{Key, Value};

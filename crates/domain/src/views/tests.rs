@@ -231,13 +231,7 @@ mod folds {
         let mut events = Vec::new();
         for (at, command) in commands {
             let (sequence_number, state) = &mut states[at];
-            let context = Context {
-                aggregate_id: IDS[at],
-                sequence_number: *sequence_number,
-                now: Timestamp::UNIX_EPOCH,
-                principal: None,
-                occurred_at: None,
-            };
+            let context = Context::new(IDS[at], *sequence_number, Timestamp::UNIX_EPOCH);
             for event in A::decide(state, command, &context).into_iter().flatten() {
                 A::evolve(state, &event);
                 *sequence_number += 1;

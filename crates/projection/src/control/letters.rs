@@ -63,6 +63,7 @@ impl From<StoredDeadLetter> for DeadLetter {
     }
 }
 
+#[doc(hidden)]
 impl Views {
     /// The dead letters with ids greater than `after`, from the version of the view that serves queries.
     ///
@@ -91,7 +92,6 @@ impl Views {
     }
 
     /// The number of a view's dead letters.
-    #[doc(hidden)]
     pub fn count_letters(&self, name: &str) -> u64 {
         let entry = self.0.entries.get(name);
         entry.map_or(0, |it| {

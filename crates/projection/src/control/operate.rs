@@ -30,6 +30,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 /// How often the rebuild of a paused view checks whether it has reached the live build's offsets.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+#[doc(hidden)]
 impl Views {
     pub(super) fn find_projection(&self, name: &str) -> Result<Arc<Entry>, OperationError> {
         self.0.entries.get(name).ok_or(OperationError::Unknown)

@@ -89,6 +89,7 @@ pub struct ShardStatus {
     pub failure: Option<String>,
 }
 
+#[doc(hidden)]
 impl Views {
     /// Counts a status request as a read. Views update less often without readers, so the status would otherwise
     /// overstate the lag.
@@ -114,7 +115,6 @@ impl Views {
     }
 
     /// Whether a view still has rows written by older code, because a deployment skipped the rebuild.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_kept_rows(&self, name: &str) -> bool {
         self.0.entries.get(name).is_some_and(|entry| {
@@ -125,7 +125,6 @@ impl Views {
 
     /// Returns the name of the node that projects `shard` into the view, or that last did so. Applies only to a shared
     /// database.
-    #[doc(hidden)]
     #[must_use]
     pub fn holder(&self, name: &str, shard: ShardId) -> Option<String> {
         let loan = self.0.entries.get(name)?.live().sharing.loan();

@@ -115,7 +115,7 @@ impl Job {
             !parked.is_empty() && parked.contains(&it.stream) && !it.supersedes_letter()
         };
         let events = self.events.get(self.next..).unwrap_or_default();
-        let slice = (self.workspace).run_until(events, &skip, &|| Instant::now() >= until);
+        let slice = (self.workspace).run(events, &skip, &|| Instant::now() >= until);
         self.next += slice.applied;
         self.busy += began.elapsed();
         slice

@@ -150,19 +150,10 @@ impl ChangeId {
     }
 }
 
+#[doc(hidden)]
 impl Views {
-    /// Subscribes to a view's changes after `from`. The query parameters `pairs` may restrict it to certain row keys.
-    pub fn follow(
-        &self,
-        view: &str,
-        pairs: &Pairs<'_>,
-        from: Option<ChangeId>,
-    ) -> Result<ChangeSubscription, ViewError> {
-        self.follow_within(view, pairs, from, None)
-    }
-
-    /// Like [`Self::follow`], but reports only the rows that `filter` lets the reader see.
-    #[doc(hidden)]
+    /// Subscribes to a view's changes after `from`, in the rows that `filter` lets the reader see. The query parameters
+    /// `pairs` may restrict it to certain row keys.
     pub fn follow_within(
         &self,
         view: &str,
@@ -201,6 +192,7 @@ impl Views {
     }
 }
 
+#[doc(hidden)]
 impl Views {
     /// Fails unless this node writes the views, because only the writing node knows which rows change.
     pub(super) fn require_writer(&self) -> Result<(), ViewError> {

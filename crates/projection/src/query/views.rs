@@ -112,6 +112,7 @@ pub(super) struct Deadlines {
 
 /// A page of rows.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct Page {
     /// A JSON array of objects.
     pub rows: Vec<u8>,
@@ -123,6 +124,7 @@ pub struct Page {
 
 /// A row.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct FoundRow {
     /// The row as the members of a JSON object, without the enclosing braces.
     pub members: Vec<u8>,
@@ -322,12 +324,14 @@ impl Views {
     }
 
     /// This node's role in the read-model database, and the current database error, if any.
+    #[doc(hidden)]
     #[must_use]
     pub fn standing(&self) -> StoreStatus {
         self.0.standing.now()
     }
 
     /// Whether the store is a database that nodes share.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_shared(&self) -> bool {
         self.0.lock_demand.is_some()

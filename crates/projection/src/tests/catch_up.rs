@@ -53,12 +53,12 @@ async fn no_read_is_answered_before_the_ends_of_all_shards_are_in_the_rows(mut w
     catching_up(views, ends, async {
         assert_refused(views.row("counts", "a-1", &at_once()).await);
         assert_refused(views.list("counts", &[], &at_once()).await);
-        assert_refused(views.follow("counts", &[], None));
+        assert_refused(views.follow_within("counts", &[], None, None));
         world.deposit("a-1", 5);
         assert_eq!(all(views, "counts", &world).await[0]["events"], 2);
         let absent = views.row("counts", "a-2", &at_once()).await;
         assert!(matches!(absent, Err(ViewError::NoRow { .. })), "{absent:?}");
-        assert!(views.follow("counts", &[], None).is_ok());
+        assert!(views.follow_within("counts", &[], None, None).is_ok());
     })
     .await;
     projections.stop().await;

@@ -432,7 +432,7 @@ async fn while_a_file_is_checked_no_rows_are_shown_and_changes_are_told() {
         matches!(refused, Err(ViewError::Away { .. })),
         "{refused:?}"
     );
-    let mut follower = views.follow("accounts", &[], None).unwrap();
+    let mut follower = views.follow_within("accounts", &[], None, None).unwrap();
     assert!(matches!(follower.told(9), ChangeNotification::Reset { .. }));
     world.deposit("a-0", 5);
     until(
@@ -441,7 +441,7 @@ async fn while_a_file_is_checked_no_rows_are_shown_and_changes_are_told() {
     )
     .await;
     entry.withhold(Withheld::Rebuilt);
-    assert!(views.follow("accounts", &[], None).is_err());
+    assert!(views.follow_within("accounts", &[], None, None).is_err());
     assert!(matches!(follower.told(9), ChangeNotification::Incomplete));
     projections.stop().await;
 }

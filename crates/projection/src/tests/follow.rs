@@ -59,7 +59,7 @@ async fn rows_that_come_and_go_are_told_with_the_event_that_did_it() {
     registry.register::<Filled>().unwrap();
     let projections = world.start(&registry).await;
     let views = projections.views();
-    let mut follower = views.follow("filled", &[], None).unwrap();
+    let mut follower = views.follow_within("filled", &[], None, None).unwrap();
     let begin = follower.told(100);
     assert!(
         matches!(&begin, ChangeNotification::Reset { reason: Reset::Begin, positions, .. } if positions == "0:0"),
@@ -84,7 +84,7 @@ async fn rows_that_come_and_go_are_told_with_the_event_that_did_it() {
     assert_eq!(json, expected);
     // The id resumes the subscription at this point.
     let id = ChangeId::parse(&follower.id(), super::kit::SHARDS).unwrap();
-    let mut resumed = views.follow("filled", &[], Some(id)).unwrap();
+    let mut resumed = views.follow_within("filled", &[], Some(id), None).unwrap();
     assert!(matches!(resumed.told(100), ChangeNotification::Nothing));
     let back = world.deposit("a", 1);
     assert_eq!(told(&mut resumed).await, [row(back, false)]);

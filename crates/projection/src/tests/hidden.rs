@@ -57,7 +57,7 @@ async fn hidden_columns_are_kept_and_never_shown(mut world: World) {
     // The hidden column survives a restart.
     let projections = world.start(&registry).await;
     let views = projections.views();
-    let mut follower = views.follow("rich", &[], None).unwrap();
+    let mut follower = views.follow_within("rich", &[], None, None).unwrap();
     assert!(matches!(follower.told(9), ChangeNotification::Reset { .. }));
     world.deposit("a", 30);
     let turned = world.deposit("a", 10);

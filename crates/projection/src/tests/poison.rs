@@ -75,7 +75,10 @@ fn row(id: &str, amounts: &str) -> serde_json::Value {
 /// The first notification after resuming from `id`.
 fn first(views: &Views, id: &str) -> ChangeNotification {
     let id = ChangeId::parse(id, super::kit::SHARDS).unwrap();
-    views.follow("deposits", &[], Some(id)).unwrap().told(9)
+    views
+        .follow_within("deposits", &[], Some(id), None)
+        .unwrap()
+        .told(9)
 }
 
 async fn what_an_attempt_has_changed_is_not_passed_over_after_a_restart(mut world: World) {
@@ -88,7 +91,7 @@ async fn what_an_attempt_has_changed_is_not_passed_over_after_a_restart(mut worl
         world.deposit("a-1", cents);
     }
     assert_eq!(all(views, "deposits", &world).await, [row("a-1", " 1")]);
-    let mut follower = views.follow("deposits", &[], None).unwrap();
+    let mut follower = views.follow_within("deposits", &[], None, None).unwrap();
     assert!(matches!(follower.told(9), ChangeNotification::Reset { .. }));
     let before = follower.id();
     BROKEN.store(false, Ordering::SeqCst);

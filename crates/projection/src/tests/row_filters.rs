@@ -219,7 +219,7 @@ async fn a_row_that_leaves_the_filter_is_removed(mut world: World) {
 async fn changes_from_before_a_column_was_tracked_are_a_reset(mut world: World) {
     let projections = start(&world).await;
     let views = projections.views();
-    let before = views.follow("owners", &[], None).unwrap().id();
+    let before = views.follow_within("owners", &[], None, None).unwrap().id();
     world.open("a", "ada", "1");
     world.open("b", "bob", "1");
     all(views, "owners", &world).await;

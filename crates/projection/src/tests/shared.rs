@@ -534,7 +534,10 @@ async fn what_postgres_cannot_keep_holds_nothing_up() {
     let jobs = all(node.views(), "maintenance_jobs", &world).await;
     assert_eq!(jobs[0]["actual_end"], "2026-11-21T09:30:00Z", "{jobs:?}");
     // Change subscribers are notified again after the writer loses its session and reconnects.
-    let mut follower = node.views().follow("accounts", &[], None).unwrap();
+    let mut follower = node
+        .views()
+        .follow_within("accounts", &[], None, None)
+        .unwrap();
     assert!(matches!(follower.told(9), ChangeNotification::Reset { .. }));
     let cut = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                WHERE pid <> pg_backend_pid() AND datname = current_database()";

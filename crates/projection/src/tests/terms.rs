@@ -121,7 +121,10 @@ async fn terms_follow_their_rows(mut world: World) {
 
     let projections = start::<true>(&world).await;
     all(projections.views(), "notes", &world).await;
-    let mut follower = projections.views().follow("notes", &[], None).unwrap();
+    let mut follower = projections
+        .views()
+        .follow_within("notes", &[], None, None)
+        .unwrap();
     assert!(matches!(follower.told(9), ChangeNotification::Reset { .. }));
     world.open("a", "ada", "EUR");
     assert_eq!(terms(&projections, &world, "title").await, ["b1:tea"]);

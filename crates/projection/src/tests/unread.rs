@@ -67,7 +67,7 @@ async fn who_follows_changes_is_told_at_once() {
     let mut world = World::new();
     let projections = start(&world).await;
     let views = projections.views();
-    let mut follower = views.follow("accounts", &[], None).unwrap();
+    let mut follower = views.follow_within("accounts", &[], None, None).unwrap();
     assert!(matches!(
         follower.told(10),
         ChangeNotification::Reset { .. }

@@ -64,7 +64,7 @@ impl Preview {
             let skip = |it: &DecodedEvent| {
                 self.letters.contains_key(&it.stream) && !it.supersedes_letter()
             };
-            let slice = self.workspace.run_until(rest, &skip, &|| false);
+            let slice = self.workspace.run(rest, &skip, &|| false);
             let applied;
             (applied, rest) = rest.split_at(slice.applied);
             for event in applied.iter().filter(|it| it.supersedes_letter()) {

@@ -24,31 +24,8 @@ const CREDIT_PER_EVENT: usize = 8;
 /// The most events that are passed to one call of a [`Batcher`].
 const MAX_BATCH_EVENTS: usize = 256;
 
-/// How a run over events ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Run {
-    /// All events are done.
-    Done,
-    /// An event was refused. Earlier events are applied, and its own changes are rolled back.
-    Refused {
-        /// The event's index.
-        at: usize,
-        /// The reason.
-        reason: String,
-    },
-    /// An event needs rows that are not loaded. Load `rows` and the scans from [`Workspace::take_scans`]. Earlier
-    /// events are applied.
-    Wants {
-        /// The event's index.
-        at: usize,
-        /// The table indexes and keys to load, without duplicates.
-        rows: Vec<(usize, Key)>,
-    },
-}
-
 /// The progress of a run over events.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Slice {
     /// The number of events applied or skipped.
     pub applied: usize,
@@ -85,19 +62,8 @@ impl From<HandlerError> for Halt {
 type Skip<'a> = &'a dyn Fn(&DecodedEvent) -> bool;
 
 impl Workspace {
-    /// Applies the events in order, except those for which `skip` is true.
-    pub fn run(&mut self, events: &[DecodedEvent], skip: &dyn Fn(&DecodedEvent) -> bool) -> Run {
-        let Slice { applied: at, halt } = self.run_until(events, skip, &|| false);
-        match halt {
-            None => Run::Done,
-            Some(Halt::Wants(rows)) => Run::Wants { at, rows },
-            Some(Halt::Refused(reason) | Halt::Unavailable(reason)) => Run::Refused { at, reason },
-        }
-    }
-
-    /// Like [`Self::run`], but stops once `is_late` returns true.
-    #[doc(hidden)]
-    pub fn run_until(
+    /// Applies the events in order, except those for which `skip` is true. Stops once `is_late` returns true.
+    pub fn run(
         &mut self,
         events: &[DecodedEvent],
         skip: Skip<'_>,

@@ -78,12 +78,8 @@ impl Following {
 }
 
 impl ClusterFeed {
-    /// Follows every shard without a healthy local voter. Runs until dropped.
-    pub async fn run(self) {
-        self.follow_shards(true).await;
-    }
-
-    /// Like [`Self::run`], but unless `needs_all` is set, follows only the shards in use.
+    /// Follows every shard without a healthy local voter, or only those in use unless `needs_all` is set. Runs until
+    /// dropped.
     pub async fn follow_shards(self, needs_all: bool) {
         let inner = &self.0;
         let mut rounds = AlignedInterval::every(REPLICA_POLL_INTERVAL);

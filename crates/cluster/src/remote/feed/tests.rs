@@ -224,7 +224,7 @@ struct World {
 impl World {
     fn new(records: usize, committed: usize, own: ReplicaState) -> Self {
         let world = Self::unstarted(records, committed, own);
-        tokio::spawn(world.feed.clone().run());
+        tokio::spawn(world.feed.clone().follow_shards(true));
         world
     }
 

@@ -83,7 +83,7 @@ impl Mapper<'_> {
         let default_id = message.map(SourceMessage::default_id);
         let mapped = self
             .inbox
-            .plain_commands_or(body, &visible, default_id.as_deref());
+            .plain_commands(body, &visible, default_id.as_deref());
         let (id, commands) = mapped.map_err(|error| self.unmapped(&event, error))?;
         event.attributes.id = id;
         let mut all = Vec::new();

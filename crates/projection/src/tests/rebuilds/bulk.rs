@@ -372,7 +372,7 @@ async fn a_first_fill_is_a_bulk_load_that_survives_a_stop(mut world: World) {
     buffered(views, 50).await;
     assert!(views.status("entries").unwrap().rebuild.unwrap().percent > 0.0);
     assert!(views.list("entries", &[], &at_once()).await.is_err());
-    assert!(views.follow("entries", &[], None).is_err());
+    assert!(views.follow_within("entries", &[], None, None).is_err());
     let rebuild = next(views, "entries").id;
     projections.stop().await;
 

@@ -11,7 +11,7 @@ const CACHED: usize = 10;
 async fn cached_before(last: Record) -> World {
     let all = history(CACHED).iter().cloned().chain([last]).collect();
     let world = World::with_history(all, CACHED, ReplicaState::None);
-    tokio::spawn(world.feed.clone().run());
+    tokio::spawn(world.feed.clone().follow_shards(true));
     read_all(world.feed.clone(), end(), Arc::default()).await;
     assert!(is_cached(&world));
     for id in MEMBERS {
