@@ -19,15 +19,13 @@ use uuid::Uuid;
 use self::duplicate_nodes::{DuplicateDetector, PresenceGuard};
 use self::frame::{Frame, Tag};
 use self::known_peers::{KnownPeers, KnownPeersError};
-pub(crate) use self::refusal::DUPLICATE_NODE;
 pub use self::refusal::Refusal;
+pub(crate) use self::refusal::{DUPLICATE_NODE, UPGRADE_REMEDY, is_from_outdated_release};
 pub(crate) use self::versions::protocol_range;
 pub use self::versions::{
-    FORMAT_PROTOCOLS, PROTOCOL_MAX, PROTOCOL_MIN, PROTOCOL_WITH_ECHO, PROTOCOL_WITH_FEEDS,
-    PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3, PROTOCOL_WITH_FORMAT_4, PROTOCOL_WITH_FORMAT_5,
-    PROTOCOL_WITH_FORMAT_6, PROTOCOL_WITH_GO_AWAY, PROTOCOL_WITH_PINGS,
-    PROTOCOL_WITH_PRIVATE_FAILURES, PROTOCOL_WITH_REACH, PROTOCOL_WITH_RELAY, PROTOCOL_WITH_SPACE,
-    PROTOCOL_WITH_TIME, PROTOCOL_WITH_UNDRAIN, PROTOCOL_WITH_WIDE_IDS,
+    FORMAT_PROTOCOLS, PROTOCOL_MAX, PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3,
+    PROTOCOL_WITH_FORMAT_4, PROTOCOL_WITH_FORMAT_5, PROTOCOL_WITH_PRIVATE_FAILURES,
+    PROTOCOL_WITH_WIDE_IDS,
 };
 use phalanx_base::timeline::{self, Timeline};
 
@@ -44,11 +42,11 @@ pub(super) mod unauthenticated;
 mod versions;
 
 /// The request header that carries the number of nodes that bootstrapped the caller's cluster; see
-/// [`peer_addresses::PeerAddresses::founders`]. Older releases neither send nor read it.
+/// [`peer_addresses::PeerAddresses::founders`].
 pub(crate) const FOUNDERS: &str = "phalanx-founders";
 
 /// The `kind` of a refusal frame if the refusing node already belongs to a cluster and the caller is not a member of
-/// that cluster. Older releases send 0.
+/// that cluster.
 pub(crate) const FROM_OTHER_CLUSTER: u8 = 1;
 
 /// The value of `Hello::lane` that marks a connection as a probe. A node probes a peer only to learn whether the peer
@@ -93,7 +91,7 @@ pub(crate) struct Caller {
     pub(crate) presence: PresenceGuard,
 }
 
-/// A node's settings that peers depend on, sent in the handshake frame's header. Older releases leave them at 0.
+/// A node's settings that peers depend on, sent in the handshake frame's header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct AnnouncedSettings {
     /// The duration of the leases that the node grants.
@@ -122,8 +120,7 @@ impl AnnouncedSettings {
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) me: Introduction,
-    /// The cluster name, followed by `+` and a checksum of `cluster.boundaries` if there are any. Older releases do not
-    /// know boundaries, but they compare names, so they too refuse a peer whose boundaries differ.
+    /// The cluster name, followed by `+` and a checksum of `cluster.boundaries` if there are any.
     cluster: String,
     timeline: Timeline,
     pub(crate) security: Security,
@@ -140,6 +137,8 @@ pub(crate) struct Identity {
     emptied: RwLock<BTreeSet<NodeId>>,
     /// Peers that have ever refused this node as unknown.
     refused_as_unknown_by: RwLock<BTreeSet<NodeId>>,
+    /// Peers that have refused this node because their release is too old, and have not been accepted since.
+    pub(crate) outdated: RwLock<BTreeSet<NodeId>>,
     /// Whether this node knows that the cluster is bootstrapped.
     founded: AtomicBool,
     /// Whether this node already had a Raft log when it started.
@@ -174,8 +173,6 @@ impl Identity {
 
     fn introduce(&self) -> Introduction {
         Introduction {
-            // Append the timeline to the cluster name. Older releases do not know timelines, but they compare
-            // names, so they too refuse a peer on another timeline.
             cluster: self.timeline.qualify(&self.cluster),
             protocol_min: self.protocol_min(),
             ..self.me.clone()
@@ -204,6 +201,7 @@ impl Identity {
             reported_removed: AtomicBool::new(false),
             emptied: RwLock::default(),
             refused_as_unknown_by: RwLock::default(),
+            outdated: RwLock::default(),
             founders: AtomicUsize::new(0),
             founded: AtomicBool::new(false),
             has_history: AtomicBool::new(false),
@@ -245,16 +243,16 @@ impl Identity {
         self.others.write().insert(node, announced);
     }
 
-    /// A peer's lease duration, if announced.
+    /// A peer's lease duration; `None` before the first handshake.
     pub(crate) fn lease_of(&self, node: NodeId) -> Option<Duration> {
         let lease_ms = self.others.read().get(&node)?.lease_ms;
-        (lease_ms > 0).then(|| Duration::from_millis(u64::from(lease_ms)))
+        Some(Duration::from_millis(u64::from(lease_ms)))
     }
 
-    /// A peer's replication factor, if announced.
+    /// A peer's replication factor; `None` before the first handshake.
     pub(crate) fn copies_wanted_by(&self, node: NodeId) -> Option<usize> {
         let copies = self.others.read().get(&node)?.copies;
-        (copies > 0).then_some(usize::from(copies))
+        Some(usize::from(copies))
     }
 
     /// Checks that `node` is still a member whose calls may be answered.
@@ -537,6 +535,7 @@ impl Identity {
             },
         })?;
         self.emptied.write().remove(&node);
+        self.outdated.write().remove(&node);
         let presence = self.duplicates.register(node, process);
         presence.ok_or(Refusal::Twin { node, me })
     }

@@ -183,8 +183,8 @@ impl PeerLink {
             AppendEntriesResponse::Success
             | AppendEntriesResponse::PartialSuccess(_)
             | AppendEntriesResponse::Conflict => {
-                // A peer on an older release does not announce its lease duration. With `Duration::MAX`, this
-                // node's own duration applies, because the lease check takes the shorter of the two.
+                // If the peer's lease duration is unknown, this node's own applies, because the lease check takes
+                // the shorter of the two.
                 let lease = self.peers.lease(self.target).unwrap_or(Duration::MAX);
                 let promise = LeaseGrant { sent, lease };
                 self.leader_lease.record_grant(term, self.target, promise);

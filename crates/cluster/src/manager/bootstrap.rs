@@ -88,7 +88,7 @@ struct Poll {
     orphan: Option<ShardId>,
     /// The cluster exists: this node knows its membership, or some node has a log.
     is_founded: bool,
-    /// Members whose last response showed a cluster without this node.
+    /// Members whose last response showed a cluster without this node, or a release that is too old.
     awaited: BTreeSet<NodeId>,
     /// Members that refuse to lead, for example because their backup already holds a cluster's history.
     unwilling: BTreeSet<NodeId>,
@@ -278,7 +278,9 @@ impl Bootstrap {
                     let is_strange = self.node.peers.is_strange_to(*founder);
                     poll.is_unknown_to_peer |= is_strange;
                     let knows_another = is_emptied && self.is_refused_by(*founder);
-                    if is_strange || knows_another || remembered.contains(founder) {
+                    // An outdated member cannot say whether it belongs to a cluster.
+                    let is_outdated = self.node.peers.is_outdated(*founder);
+                    if is_strange || knows_another || is_outdated || remembered.contains(founder) {
                         poll.awaited.insert(*founder);
                     }
                 }

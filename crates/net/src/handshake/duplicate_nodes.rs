@@ -22,9 +22,6 @@ use tokio::sync::watch;
 
 use crate::NodeId;
 
-/// The process number assumed for older releases, which do not send one.
-const UNKNOWN: u64 = 0;
-
 /// Tracks which process of each peer is connected, and whether peers report a second process with this node's id.
 #[derive(Debug)]
 pub(crate) struct DuplicateDetector {
@@ -37,7 +34,7 @@ pub(crate) struct DuplicateDetector {
 /// Marks a peer's process as connected until dropped.
 #[derive(Debug)]
 pub(crate) struct PresenceGuard {
-    _present: Option<Arc<()>>,
+    _present: Arc<()>,
 }
 
 impl DuplicateDetector {
@@ -56,9 +53,6 @@ impl DuplicateDetector {
 
     /// Registers a peer's process; `None` if another process with that node id is connected.
     pub(crate) fn register(&self, node: NodeId, process: u64) -> Option<PresenceGuard> {
-        if process == UNKNOWN {
-            return Some(PresenceGuard { _present: None });
-        }
         let mut connected = self.connected.lock();
         let now = connected.get(&node).and_then(|(other, present)| {
             let present = present.upgrade()?;
@@ -73,9 +67,7 @@ impl DuplicateDetector {
                 present
             }
         };
-        Some(PresenceGuard {
-            _present: Some(present),
-        })
+        Some(PresenceGuard { _present: present })
     }
 
     /// Creates a `DuplicateFlag` for one peer connection. It starts unset.
@@ -149,10 +141,6 @@ mod tests {
         drop(second);
         let other = duplicates.register(2, 8).unwrap();
         assert!(duplicates.register(2, 7).is_none());
-        assert!(
-            duplicates.register(2, UNKNOWN).is_some(),
-            "an older release"
-        );
         drop(other);
     }
 

@@ -12,7 +12,7 @@
 //! factor in `kind`.
 //!
 //! The checksum does not cover the tag, so responses repeat their tag in `kind`. Otherwise one flipped bit could turn
-//! an `Answer` into `Busy`, which says that the call had no effect. Older releases send zero there, and ignore it.
+//! an `Answer` into `Busy`, which says that the call had no effect.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
@@ -107,7 +107,7 @@ impl Frame {
     }
 
     /// Whether `tag` differs from the redundant copy in `kind`. Valid only for frames that the server sends after its
-    /// `Welcome`.
+    /// `Welcome`. A refusal has no such copy.
     pub(crate) fn has_corrupt_tag(&self) -> bool {
         self.kind != 0 && self.kind != self.tag as u8
     }
@@ -198,17 +198,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_altered_tag_of_a_response_is_detected_and_older_responses_pass() {
+    fn an_altered_tag_of_a_response_is_detected() {
         for tag in [Tag::Answer, Tag::Failure, Tag::Busy, Tag::GoAway, Tag::Echo] {
-            let mut frame = Frame::plain(tag, 1, "payload").with_repeated_tag();
+            let frame = Frame::plain(tag, 1, "payload").with_repeated_tag();
             let mut bytes = encoded(&frame);
             for byte in 0..=u8::MAX {
                 bytes[0] = byte;
                 let passes = decode(&mut &bytes[..]).is_ok_and(|it| !it.has_corrupt_tag());
                 assert_eq!(passes, byte == tag as u8, "{tag:?} as {byte}");
             }
-            frame.kind = 0;
-            assert!(!frame.has_corrupt_tag());
         }
     }
 

@@ -5,6 +5,7 @@
 
 use uuid::Uuid;
 
+use super::PROTOCOL_MIN;
 use crate::NodeId;
 use crate::tls::lacks;
 
@@ -17,8 +18,8 @@ pub enum Refusal {
     /// The two nodes have no protocol version in common.
     #[error(
         "node {node} speaks versions {theirs_min} to {theirs_max} of the protocol between nodes, \
-         but node {me} speaks versions {ours_min} to {ours_max}; upgrade via a release that \
-         speaks both"
+         but node {me} speaks versions {ours_min} to {ours_max}; {}",
+        protocol_remedy(*theirs_max)
     )]
     Protocol {
         /// The other node.
@@ -186,6 +187,23 @@ pub enum Refusal {
     },
 }
 
+/// What to do about a member whose release is too old for this one.
+pub(crate) const UPGRADE_REMEDY: &str = "to upgrade a cluster from a release before 0.6.0, stop all its nodes and start \
+    them on the new release, or first upgrade it to 0.6.0 node by node";
+
+fn protocol_remedy(theirs_max: u32) -> &'static str {
+    match theirs_max < PROTOCOL_MIN {
+        true => UPGRADE_REMEDY,
+        false => "upgrade via a release that speaks both",
+    }
+}
+
+/// Whether a peer's refusal says that its release is too old for this node. Releases before 0.6.0 send that refusal
+/// without a code, so only its text tells it from their other refusals.
+pub(crate) fn is_from_outdated_release(code: u64, text: &str) -> bool {
+    code == 0 && text.ends_with("a release that speaks both")
+}
+
 fn boundaries_hint(theirs: &str, ours: &str) -> &'static str {
     if !theirs.contains('+') && !ours.contains('+') {
         return "";
@@ -211,6 +229,7 @@ impl Refusal {
             Self::Incarnation { .. } => EMPTIED,
             Self::Twin { .. } => DUPLICATE_NODE,
             Self::Stranger { .. } => UNKNOWN_NODE,
+            Self::Protocol { ours_max, .. } if *ours_max >= PROTOCOL_MIN => NO_COMMON_PROTOCOL,
             _ => 0,
         }
     }
@@ -224,3 +243,5 @@ pub(crate) const EMPTIED: u64 = 2;
 pub(crate) const DUPLICATE_NODE: u64 = 3;
 /// The code of [`Refusal::Stranger`].
 pub(crate) const UNKNOWN_NODE: u64 = 4;
+/// The code of [`Refusal::Protocol`], unless the refusing node is [outdated](is_from_outdated_release).
+const NO_COMMON_PROTOCOL: u64 = 5;

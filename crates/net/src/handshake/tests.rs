@@ -206,3 +206,40 @@ fn a_peer_must_have_the_same_boundaries() {
         }
     }
 }
+
+#[test]
+fn a_caller_before_the_last_release_is_told_the_remedy() {
+    let dir = tempfile::tempdir().unwrap();
+    let identity = identity(dir.path());
+    for range in [(1, 5), (5, 10)] {
+        let hello = hello(|h| (h.from.protocol_min, h.from.protocol_max) = range);
+        let refusal = identity.receive(&hello, 2, &Proof::NotNeeded).unwrap_err();
+        let text = refusal.to_string();
+        assert!(
+            text.contains("stop all") && text.contains("0.6.0"),
+            "{text}"
+        );
+        assert_eq!(identity.pins.of(2), None);
+    }
+}
+
+#[test]
+fn the_refusals_of_outdated_releases_are_told_from_all_others() {
+    let start = "node 1 speaks versions 11 to 11 of the protocol between nodes";
+    for end in [
+        "and node 2 versions 1 to 5; upgrade over a release that speaks both",
+        "but node 2 speaks versions 10 to 10; upgrade via a release that speaks both",
+    ] {
+        assert!(is_from_outdated_release(0, &format!("{start}, {end}")));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let identity = identity(dir.path());
+    let newer = hello(|h| (h.from.protocol_min, h.from.protocol_max) = (98, 99));
+    for hello in [newer, hello(|h| h.from.shards = 9)] {
+        let refusal = identity.receive(&hello, 2, &Proof::NotNeeded).unwrap_err();
+        assert!(!is_from_outdated_release(
+            refusal.code(),
+            &refusal.to_string()
+        ));
+    }
+}

@@ -30,6 +30,7 @@ use crate::handshake::duplicate_nodes::{DuplicateFlag, PresenceGuard};
 use crate::handshake::frame::{Frame, FrameDecoder, FrameEncoder, Tag};
 use crate::handshake::{
     AnnouncedSettings, DUPLICATE_NODE, FOUNDERS, FROM_OTHER_CLUSTER, Identity, PROBE_LANE,
+    UPGRADE_REMEDY, is_from_outdated_release,
 };
 use crate::tls::{Proof, SecurityError};
 
@@ -427,6 +428,11 @@ impl LaneLink {
                 identity.refused(self.to, frame.id);
                 let is_other = frame.kind == FROM_OTHER_CLUSTER;
                 self.met_other_cluster.store(is_other, Ordering::Relaxed);
+                let reason = text(&frame.payload);
+                if is_from_outdated_release(frame.id, &reason) {
+                    identity.outdated.write().insert(self.to);
+                    return Err(LaneError::Refused(format!("{reason}: {UPGRADE_REMEDY}")));
+                }
                 Err(LaneError::refused(&frame))
             }
             Some(_) => Err(LaneError::Refused(

@@ -31,12 +31,12 @@ pub trait Peers: Debug + Send + Sync + 'static {
         self.is_connected(peer).then(|| self.protocol(peer))
     }
 
-    /// A peer's lease duration, if announced.
+    /// A peer's lease duration; `None` before the first handshake.
     fn lease(&self, _peer: NodeId) -> Option<Duration> {
         None
     }
 
-    /// A peer's replication factor, if announced.
+    /// A peer's replication factor; `None` before the first handshake.
     fn copies_wanted_by(&self, _peer: NodeId) -> Option<usize> {
         None
     }
@@ -83,6 +83,11 @@ pub trait Peers: Debug + Send + Sync + 'static {
 
     /// Whether the given peer has ever refused this node for not being a known member.
     fn is_strange_to(&self, _peer: NodeId) -> bool {
+        false
+    }
+
+    /// Whether a peer has refused this node because the peer's release is too old, and has not connected since.
+    fn is_outdated(&self, _peer: NodeId) -> bool {
         false
     }
 
@@ -152,6 +157,10 @@ impl Peers for Transport {
 
     fn is_strange_to(&self, peer: NodeId) -> bool {
         Self::is_strange_to(self, peer)
+    }
+
+    fn is_outdated(&self, peer: NodeId) -> bool {
+        Self::is_outdated(self, peer)
     }
 
     fn is_emptied(&self, node: NodeId) -> bool {

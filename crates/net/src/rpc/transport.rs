@@ -399,6 +399,12 @@ impl Transport {
         self.0.identity.is_strange_to(peer)
     }
 
+    /// Whether a peer has refused this node because the peer's release is too old, and has not connected since.
+    #[must_use]
+    pub fn is_outdated(&self, peer: NodeId) -> bool {
+        self.0.identity.outdated.read().contains(&peer)
+    }
+
     /// Asks a non-member whether it belongs to a cluster that excludes this node.
     pub async fn has_other_cluster(&self, node: NodeId, address: &str) -> bool {
         let identity = &self.0.identity;
