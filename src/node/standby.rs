@@ -14,9 +14,6 @@ use phalanx_base::timeline::{self, STANDBY_GAP, Timeline};
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
 use phalanx_modules::Modules;
-use phalanx_net::NodeId;
-use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_5;
-use phalanx_net::rpc::peers::Peers;
 use phalanx_projection::{Activity, Coverage, StoreRole, ViewsHandle};
 
 use super::{NodeError, members};
@@ -47,15 +44,14 @@ pub(super) async fn prepare(
     let source_store = Store::configured(&standby.store()).map_err(StandbyError::Store)?;
     let is_blank = journal.blank_check(settings.cluster.shards)();
     let mut timeline = members::timeline(settings, journal)?;
-    if is_blank && let Some(store) = &source_store {
-        if settings.cluster.bootstrap && timeline.start() == 0 {
-            let start = Box::pin(switch::register(store, standby, journal.layout())).await?;
-            timeline::store(data_dir, start.into()).map_err(StandbyError::Directory)?;
-            timeline = members::timeline(settings, journal)?;
-        }
-        // Raise the data format now. `format_gate` cannot do it, because it waits for the membership, which
-        // a standby stores only after it has written a format 5 record.
-        journal.raise_format(5).map_err(StandbyError::Directory)?;
+    if is_blank
+        && settings.cluster.bootstrap
+        && timeline.start() == 0
+        && let Some(store) = &source_store
+    {
+        let start = Box::pin(switch::register(store, standby, journal.layout())).await?;
+        timeline::store(data_dir, start.into()).map_err(StandbyError::Directory)?;
+        timeline = members::timeline(settings, journal)?;
     }
     let may_be_standby = standby.is_on() && (is_blank || timeline.start() >= STANDBY_GAP);
     switch::load_role(data_dir, &timeline, may_be_standby);
@@ -100,7 +96,6 @@ pub(super) fn facts(settings: &Settings) -> Facts {
 pub(super) struct NodeHost {
     pub(super) router: Router,
     pub(super) model: CommandModel,
-    pub(super) peers: Arc<dyn Peers>,
     pub(super) views: ViewsHandle,
     pub(super) modules: Arc<Modules>,
     pub(super) facts: Facts,
@@ -167,13 +162,5 @@ impl Host for NodeHost {
             }
         }
         blockers
-    }
-
-    fn old_member(&self) -> Option<NodeId> {
-        let is_old = |node: &NodeId| {
-            let protocol = self.peers.last_protocol(*node);
-            protocol.is_some_and(|it| it < PROTOCOL_WITH_FORMAT_5)
-        };
-        self.peers.peers().into_iter().find(is_old)
     }
 }

@@ -10,10 +10,6 @@ use super::error::BackupError;
 use super::objects::{self, ShardFolder, TIMELINE_PREFIX};
 use super::store::Store;
 
-/// The backup format in which a new timeline starts. Every release can read it. A timeline moves to a later format
-/// when it first contains merged segments (a pack), a partition, a transaction, an erasure or a compressed object.
-pub(super) const FORMAT: u32 = 1;
-
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub(super) format: u32,
@@ -34,7 +30,7 @@ impl Manifest {
         Self {
             format: match layout.has_boundaries() {
                 true => objects::BOUNDARIES_FORMAT,
-                false => FORMAT,
+                false => objects::COMPRESSED_FORMAT,
             },
             cluster: cluster.to_owned(),
             shards: layout.shards(),

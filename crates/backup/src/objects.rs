@@ -35,7 +35,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(super) use self::compression::Encoding;
 pub(super) use self::listing::{Object, parse_position};
 pub(super) use self::stretch::{RawSegment, Segment, Span};
 use super::error::BackupError;
@@ -43,8 +42,8 @@ use super::manifest::Manifest;
 use super::store::Store;
 
 /// The format of a timeline that may have packs, partitions, transactions and erasures.
-pub(super) const PACKS_FORMAT: u32 = 2;
-/// The format of a timeline that may have compressed objects.
+const PACKS_FORMAT: u32 = 2;
+/// The format of a timeline that may have compressed objects. A new timeline starts in it.
 pub(super) const COMPRESSED_FORMAT: u32 = 3;
 /// The backup format for clusters with `cluster.boundaries`. It is the newest format that this release reads.
 pub(super) const BOUNDARIES_FORMAT: u32 = 4;
@@ -157,16 +156,12 @@ impl ShardFolder {
         BackupError::Missing { object }
     }
 
-    /// Raises the manifest's format version to one that allows packs and objects in `encoding`, so that releases
-    /// that cannot read them refuse the timeline with a clear error.
-    pub(super) async fn raise_format(&self, encoding: Encoding) -> Result<(), BackupError> {
-        let format = match encoding {
-            Encoding::Plain => PACKS_FORMAT,
-            Encoding::Compressed => COMPRESSED_FORMAT,
-        };
+    /// Raises an old manifest's format to one that allows compressed objects, so that releases that cannot read them
+    /// refuse the timeline with a clear error. Must precede the first write of such an object.
+    pub(super) async fn raise_format(&self) -> Result<(), BackupError> {
         let mut manifest = Manifest::read(&self.store, self.timeline).await?;
-        if manifest.format < format {
-            manifest.format = format;
+        if manifest.format < COMPRESSED_FORMAT {
+            manifest.format = COMPRESSED_FORMAT;
             let name = Manifest::name(self.timeline);
             self.store.replace(&name, seal(&manifest)).await?;
         }

@@ -14,7 +14,7 @@ mod used_directory;
 mod worker;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -70,15 +70,14 @@ fn is_backed_up(phase: &Phase) -> bool {
 }
 
 impl Backup {
-    /// Starts the service and, if there is a `store`, its background tasks, which run until aborted. `feed` and
-    /// `data_format` belong to the local journal; `feed` must not hide erased aggregates.
+    /// Starts the service and, if there is a `store`, its background tasks, which run until aborted. `feed` belongs
+    /// to the local journal, and must not hide erased aggregates.
     pub fn start(
         settings: &Settings,
         store: Option<Store>,
         router: Router,
         feed: Arc<dyn Feed>,
         timeline: Timeline,
-        data_format: Arc<AtomicU32>,
         purge_bytes_per_second: u64,
     ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let interval = Duration::from_secs(settings.backup.interval_s);
@@ -89,8 +88,6 @@ impl Backup {
             interval,
             cluster: settings.cluster.name.clone(),
             timeline: timeline.clone(),
-            data_format,
-            compresses_early: false.into(),
             purge_bytes_per_second,
             purge_lock: Mutex::new(()),
             log_throttle: LogThrottle::default(),

@@ -9,8 +9,8 @@
 
 use std::sync::Arc;
 
+use phalanx_actors::format::erasure;
 use phalanx_actors::format::record::Record;
-use phalanx_actors::format::{erasure, group};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::replay::ports::{Feed, FeedCursor, JournalError};
 use phalanx_base::timeline;
@@ -20,7 +20,7 @@ use phalanx_base::util::failpoints::crash_point;
 use super::erasure::{Marker, write_erasure_index};
 use super::error::BackupError;
 use super::manifest::claim;
-use super::objects::{self, Encoding, Head, ShardFolder};
+use super::objects::{self, Head, ShardFolder};
 
 /// Bytes of segments written.
 pub(crate) const BYTES_TOTAL: &str = "phalanx_backup_bytes_total";
@@ -39,8 +39,7 @@ pub(super) struct Shipper {
     /// The name of the newest segment or pack. If there is none, the name of the `head` object.
     end: String,
     cursor: FeedCursor,
-    /// The encoding last passed to `raise_format`.
-    raised_for: Option<Encoding>,
+    has_raised_format: bool,
 }
 
 impl Shipper {
@@ -89,7 +88,7 @@ impl Shipper {
             head,
             checksum,
             end,
-            raised_for: None,
+            has_raised_format: false,
         };
         // If the stored `head` object names a later position than the segments reach, it is evidence of a lost segment.
         // Do not overwrite it until new segments are uploaded.
@@ -111,25 +110,19 @@ impl Shipper {
 
     /// Writes the next segment, and updates the `head` object on reaching `goal`. Returns whether the segment has a
     /// tombstone or purge record.
-    pub(super) async fn ship(
-        &mut self,
-        goal: u64,
-        encoding: Encoding,
-    ) -> Result<bool, BackupError> {
+    pub(super) async fn ship(&mut self, goal: u64) -> Result<bool, BackupError> {
         let mut cursor = self.cursor.clone();
         let records = read(&*self.feed, &mut cursor, goal).await?;
-        if self.raised_for != Some(encoding)
-            && (encoding == Encoding::Compressed || records.iter().any(needs_format_2))
-        {
-            Box::pin(self.folder.raise_format(encoding)).await?;
-            self.raised_for = Some(encoding);
+        if !self.has_raised_format {
+            Box::pin(self.folder.raise_format()).await?;
+            self.has_raised_format = true;
         }
         let has_erasures = Box::pin(write_erasure_index(&self.folder, &records)).await?;
         if has_erasures {
             crash_point!("backup::erasures_noted");
         }
         let (folder, previous) = (self.folder.clone(), self.checksum);
-        let sealed = blocking::run(move || folder.seal(previous, &records, encoding));
+        let sealed = blocking::run(move || folder.seal(previous, &records));
         let (bytes, checksum) = sealed.await;
         let (segment, length) = (self.head.position + 1, bytes.len());
         let name = self.folder.segment_name(segment);
@@ -156,12 +149,6 @@ impl Shipper {
 /// A key for comparing a record in the log with its copy in the backup. Purging the record does not change it.
 fn identity(record: &Record) -> (u64, u32) {
     (record.first_position, erasure::original_checksum(record))
-}
-
-/// Whether a restore by release 0.2.0 would mishandle the record: mistake it for damage, split its transaction, or
-/// revive an erased aggregate.
-fn needs_format_2(record: &Record) -> bool {
-    record.stream.partition().is_some() || group::members(record) > 0 || erasure::is_erased(record)
 }
 
 /// Reads the records of the next segment, and advances `cursor`. Returns at least one if `cursor` is before `goal`.

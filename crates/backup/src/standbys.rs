@@ -137,7 +137,6 @@ pub(crate) struct Shipped {
 }
 
 /// A sign that the source serves. Unlike a shard's heartbeat, it is also written between uploads, and while they fail.
-/// Release 0.5.0 writes none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pulse {
     pub(crate) time_us: i64,

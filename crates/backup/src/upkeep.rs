@@ -11,7 +11,7 @@ mod tests;
 use self::compactor::Compactor;
 use self::inventory::Inventory;
 use super::error::BackupError;
-use super::objects::{self, Encoding, ShardFolder};
+use super::objects::{self, ShardFolder};
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
@@ -82,9 +82,9 @@ impl Upkeep {
     }
 
     /// Writes a pack or deletes merged segments, using the listing from [`Self::check`]. Returns whether there was
-    /// work. Call it only if all members can read packs.
-    pub(super) async fn compact(&mut self, encoding: Encoding) -> Result<bool, BackupError> {
-        match self.compactor.step(&mut self.inventory, encoding).await {
+    /// work.
+    pub(super) async fn compact(&mut self) -> Result<bool, BackupError> {
+        match self.compactor.step(&mut self.inventory).await {
             Err(error) => self.confirm(Err(error), 0).await.map(|()| false),
             done => done,
         }

@@ -23,7 +23,7 @@ pub struct ShardPhase {
     pub head: u64,
 }
 
-/// Sent as bincode since protocol 10. Add new variants only at the end.
+/// Sent as bincode. Add new variants only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 enum Call {
     Read(Reply<ShardPhase>),

@@ -37,7 +37,7 @@ const CONCURRENT_CLAIMS: usize = 32;
 /// aggregates that already exist.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Sent as bincode since protocol 10. Add new variants only at the end.
+/// Sent as bincode. Add new variants only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 enum Call {
     /// Whether an aggregate's state still has a claimed value.
@@ -174,8 +174,6 @@ impl Claims for Service {
         is_dry_run: bool,
     ) -> BoxFuture<'a, Result<Verdict, Failure>> {
         Box::pin(async move {
-            let gate = self.router.require_format(5, "a unique value").await;
-            gate.map_err(|failure| unavailable(&failure.detail))?;
             let mut reason = BACKFILL_IN_PROGRESS;
             let taking = Box::pin(async {
                 for gain in gains {

@@ -20,7 +20,7 @@ use super::{Cut, Reason};
 use crate::catalog::Target;
 use crate::manifest::Manifest;
 use crate::new_directory::{DirectoryError, NewDirectory};
-use crate::objects::{self, Encoding, Head, Point, ShardFolder};
+use crate::objects::{self, Head, Point, ShardFolder};
 use crate::restore::{RestoreOptions, restore};
 use crate::rewrite;
 use crate::store::Store;
@@ -152,7 +152,7 @@ impl Backup {
         for records in segments {
             head.segment = records[0].first_position;
             head.position = records[records.len() - 1].last_position();
-            let (bytes, checksum) = self.folder.seal(previous, records, Encoding::Compressed);
+            let (bytes, checksum) = self.folder.seal(previous, records);
             self.put(&self.folder.segment_name(head.segment), bytes)
                 .await;
             previous = checksum;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::notes::{Purges, purge_index_name, write_erasure_index};
 use super::{retained, versions};
 use crate::error::BackupError;
-use crate::objects::{self, Encoding, Object, Segment, ShardFolder};
+use crate::objects::{self, Object, Segment, ShardFolder};
 
 /// How many bytes a scan reads before it saves its progress.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
@@ -103,12 +103,12 @@ impl Purger {
 
     /// Resumes the unfinished scan, or starts one up to the newest purge record. This node must not merge segments
     /// meanwhile.
-    pub(crate) async fn scan(&mut self, encoding: Encoding) -> Result<(), BackupError> {
+    pub(crate) async fn scan(&mut self) -> Result<(), BackupError> {
         if self.marker.goal <= self.marker.scanned {
             (self.marker.goal, self.marker.cursor) = (self.newest, 0);
         }
         let (goal, resumed_at) = (self.marker.goal, self.marker.cursor);
-        self.folder.raise_format(encoding).await?;
+        self.folder.raise_format().await?;
         self.is_versioned = self.marker.write(&self.folder).await?;
         let purges = Arc::new(Purges::read(&self.folder, goal).await?);
         let mut listed = self.folder.list_all(goal).await?;
@@ -121,7 +121,7 @@ impl Purger {
                 (self.marker.cursor, unsaved) = (object.first - 1, 0);
                 self.marker.write(&self.folder).await?;
             }
-            Box::pin(self.purge(&purges, object, encoding)).await?;
+            Box::pin(self.purge(&purges, object)).await?;
             unsaved += object.size;
         }
         // A former leader may have written packs during the scan, so repeat until no new objects appear.
@@ -133,7 +133,7 @@ impl Purger {
                 let known = before.binary_search_by_key(&object.range(), |it| it.range());
                 if known.is_err() {
                     has_changed = true;
-                    Box::pin(self.purge(&purges, object, encoding)).await?;
+                    Box::pin(self.purge(&purges, object)).await?;
                 }
             }
         }
@@ -174,12 +174,7 @@ impl Purger {
         Ok(())
     }
 
-    async fn purge(
-        &mut self,
-        purges: &Arc<Purges>,
-        object: Object,
-        encoding: Encoding,
-    ) -> Result<(), BackupError> {
+    async fn purge(&mut self, purges: &Arc<Purges>, object: Object) -> Result<(), BackupError> {
         let segment = match self.folder.read(object).await {
             // The segment was merged into a pack, which the next listing will include.
             Err(BackupError::Missing { .. }) => return Ok(()),
@@ -193,7 +188,7 @@ impl Purger {
                 versions::record_replaced(&self.folder, name, scanned, self.is_versioned).await?;
             }
             crash_point!("backup::purge_before_replace");
-            self.folder.replace(object, redacted, encoding).await?;
+            self.folder.replace(object, redacted).await?;
             crash_point!("backup::purge_replaced");
         }
         tokio::time::sleep(pace(bytes, self.bytes_per_second)).await;

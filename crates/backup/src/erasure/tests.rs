@@ -19,7 +19,7 @@ use super::{
     ErasedAggregates, Erasures, Marker, Purger, erased_beyond, find_unpurged, write_erasure_index,
 };
 use crate::manifest::Manifest;
-use crate::objects::{self, Encoding, Head, Object, RawSegment, ShardFolder};
+use crate::objects::{self, Head, Object, RawSegment, ShardFolder};
 use crate::reader::{ReadAhead, ShardReader};
 use crate::store::Store;
 
@@ -93,9 +93,7 @@ impl Shard {
     async fn ship(&mut self, draft: Draft) {
         let records = [sealed(draft, self.next())];
         write_erasure_index(&self.folder, &records).await.unwrap();
-        let (bytes, checksum) = self
-            .folder
-            .seal(self.checksum, &records, Encoding::Compressed);
+        let (bytes, checksum) = self.folder.seal(self.checksum, &records);
         fs::write(self.segment(self.next()), bytes).unwrap();
         self.checksum = checksum;
         self.records.extend(records);
@@ -150,10 +148,7 @@ impl Shard {
         (span.last, span.checksum) = (2, second.span.checksum);
         let records = [first.records, second.records].concat().into();
         let raw_segment = RawSegment { span, records };
-        self.folder
-            .write_pack(&raw_segment, Encoding::Compressed)
-            .await
-            .unwrap();
+        self.folder.write_pack(&raw_segment).await.unwrap();
     }
 
     async fn purger(&self) -> Purger {
@@ -165,7 +160,7 @@ impl Shard {
     async fn purge(&self) -> u64 {
         let mut purger = self.purger().await;
         while purger.needs_scan() {
-            Box::pin(purger.scan(Encoding::Compressed)).await.unwrap();
+            Box::pin(purger.scan()).await.unwrap();
         }
         purger.confirm().await.unwrap();
         Marker::read(&self.folder).await.unwrap().through
@@ -246,10 +241,7 @@ async fn a_damaged_object_holds_the_purge_up_until_it_is_put_back() {
     let whole = fs::read(shard.segment(3)).unwrap();
     fs::write(shard.segment(3), &whole[..whole.len() - 1]).unwrap();
     let mut purger = shard.purger().await;
-    let refused = Box::pin(purger.scan(Encoding::Compressed))
-        .await
-        .unwrap_err()
-        .to_string();
+    let refused = Box::pin(purger.scan()).await.unwrap_err().to_string();
     assert!(refused.contains("03.segment is damaged"), "{refused}");
     purger.confirm().await.unwrap();
     assert_eq!(Marker::read(&shard.folder).await.unwrap().through, 0);
@@ -265,10 +257,7 @@ async fn a_purge_record_whose_note_is_lost_is_not_passed_over() {
     shard.erase("bob").await;
     shard.list("bob").await;
     let mut purger = shard.purger().await;
-    let refused = Box::pin(purger.scan(Encoding::Compressed))
-        .await
-        .unwrap_err()
-        .to_string();
+    let refused = Box::pin(purger.scan()).await.unwrap_err().to_string();
     assert!(refused.contains("06 is missing"), "{refused}");
     assert_eq!((shard.purge().await, shard.files_of("ada")), (8, 0));
 }

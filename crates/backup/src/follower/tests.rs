@@ -21,7 +21,7 @@ use super::rounds::Rounds;
 use super::service::Records;
 use crate::erasure::write_erasure_index;
 use crate::manifest::Manifest;
-use crate::objects::{self, Encoding, Head, RawSegment, Span};
+use crate::objects::{self, Head, RawSegment, Span};
 use crate::rewrite;
 use crate::store::Store;
 
@@ -137,7 +137,7 @@ impl Pair {
         let mut source = std::mem::take(&mut self.source[parent as usize]);
         let records = std::mem::take(&mut source.unshipped);
         if let Some(first) = records.first() {
-            let (bytes, checksum) = folder.seal(source.checksum, &records, Encoding::Plain);
+            let (bytes, checksum) = folder.seal_plain(source.checksum, &records);
             source.checksum = checksum;
             source.head.segment = first.first_position;
             source.head.position = source.position;
@@ -284,9 +284,7 @@ async fn a_pack_may_replace_read_and_unread_segments() {
     pair.deposit(0);
     pair.ship(0).await;
     let folder = pair.plan.folder(0);
-    Box::pin(folder.write_pack(&raw_segment, Encoding::Plain))
-        .await
-        .unwrap();
+    Box::pin(folder.write_pack(&raw_segment)).await.unwrap();
     for first in 1..=2 {
         assert!(
             folder

@@ -13,30 +13,17 @@ const HEADER_LEN: usize = MAGIC.len() + 8 + 8;
 const LEVEL: i32 = 3;
 const MAX_RATIO: usize = 8;
 
-/// How a node writes segments and packs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Encoding {
-    Plain,
-    /// Requires that all members can read compressed objects.
-    Compressed,
-}
-
-impl Encoding {
-    /// The stored form of a plain object.
-    pub(super) fn apply(self, plain: Vec<u8>) -> Vec<u8> {
-        if self == Self::Plain {
-            return plain;
-        }
-        // Compression fails only when out of memory, and the plain form is always valid.
-        let Ok(frame) = zstd::bulk::compress(&plain, LEVEL) else {
-            return plain;
-        };
-        let [plain_len, frame_len] = [plain.len(), frame.len()].map(|n| (n as u64).to_le_bytes());
-        let mut bytes = [MAGIC, &plain_len, &frame_len, &frame].concat();
-        bytes.resize(bytes.len().max(plain.len().div_ceil(MAX_RATIO)), 0);
-        bytes.extend(xxh3_64(&bytes).to_le_bytes());
-        bytes
-    }
+/// The stored form of a plain object.
+pub(super) fn compress(plain: Vec<u8>) -> Vec<u8> {
+    // Compression fails only when out of memory, and the plain form is always valid.
+    let Ok(frame) = zstd::bulk::compress(&plain, LEVEL) else {
+        return plain;
+    };
+    let [plain_len, frame_len] = [plain.len(), frame.len()].map(|n| (n as u64).to_le_bytes());
+    let mut bytes = [MAGIC, &plain_len, &frame_len, &frame].concat();
+    bytes.resize(bytes.len().max(plain.len().div_ceil(MAX_RATIO)), 0);
+    bytes.extend(xxh3_64(&bytes).to_le_bytes());
+    bytes
 }
 
 /// The plain form of a stored object.
@@ -66,7 +53,7 @@ mod tests {
     #[test]
     fn no_object_expands_beyond_the_ratio() {
         let plain = vec![7; 80_000];
-        let stored = Encoding::Compressed.apply(plain.clone());
+        let stored = compress(plain.clone());
         assert_eq!(stored.len(), 10_008);
         let claiming = |length: u64| {
             let mut bytes = stored[..10_000].to_vec();

@@ -9,7 +9,8 @@ use phalanx_actors::format::record::Record;
 use phalanx_base::util::blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Encoding, Object, ShardFolder, compression};
+use super::compression::{self, compress};
+use super::{Object, ShardFolder};
 use crate::error::BackupError;
 
 const SEGMENT_MAGIC: &[u8] = b"PHXSEG1\n";
@@ -59,34 +60,30 @@ pub(crate) struct RawSegment {
 impl ShardFolder {
     /// Encodes `records` as a segment that follows the one with the checksum `previous`. Returns the bytes to store,
     /// and the new segment's checksum.
-    pub(crate) fn seal(
-        &self,
-        previous: u64,
-        records: &[Record],
-        encoding: Encoding,
-    ) -> (Vec<u8>, u64) {
+    pub(crate) fn seal(&self, previous: u64, records: &[Record]) -> (Vec<u8>, u64) {
+        let (plain, checksum) = self.seal_plain(previous, records);
+        (compress(plain), checksum)
+    }
+
+    /// Like [`Self::seal`], without compression. Backups of formats 1 and 2 hold segments in this form.
+    pub(crate) fn seal_plain(&self, previous: u64, records: &[Record]) -> (Vec<u8>, u64) {
         let records = records.iter().map(|record| &record.bytes);
-        let (plain, checksum) = self.encode(SEGMENT_MAGIC, &[previous], records);
-        (encoding.apply(plain), checksum)
+        self.encode(SEGMENT_MAGIC, &[previous], records)
     }
 
     /// Writes a pack unless it exists, and verifies it by reading it back. The objects that the pack replaces may be
     /// deleted only after this has succeeded.
-    pub(crate) async fn write_pack(
-        &self,
-        raw_segment: &RawSegment,
-        encoding: Encoding,
-    ) -> Result<Object, BackupError> {
+    pub(crate) async fn write_pack(&self, raw_segment: &RawSegment) -> Result<Object, BackupError> {
         let RawSegment { span, records } = raw_segment;
         let links = [span.previous, span.checksum];
         let (plain, _) = self.encode(PACK_MAGIC, &links, std::iter::once(records));
-        let bytes = blocking::run(move || encoding.apply(plain)).await;
+        let bytes = blocking::run(move || compress(plain)).await;
         let pack = Object {
             first: span.first,
             last: Some(span.last),
             size: bytes.len() as u64,
         };
-        self.raise_format(encoding).await?;
+        self.raise_format().await?;
         self.store.create(&self.object_name(pack), bytes).await?;
         if self.raw_segment(pack).await? != *raw_segment {
             return Err(self.damaged(
@@ -102,26 +99,20 @@ impl ShardFolder {
         &self,
         object: Object,
         content: Segment,
-        encoding: Encoding,
     ) -> Result<(), BackupError> {
         let folder = self.clone();
-        let sealed = blocking::run(move || folder.reseal(object, &content, encoding)).await;
+        let sealed = blocking::run(move || folder.reseal(object, &content)).await;
         let bytes = sealed.map_err(|reason| self.damaged(object, reason))?;
         self.store.replace(&self.object_name(object), bytes).await
     }
 
     /// Encodes an object's redacted content, keeping its links in the checksum chain. The result will overwrite the
     /// only copy, so this also checks that it decodes to the same records.
-    fn reseal(
-        &self,
-        object: Object,
-        content: &Segment,
-        encoding: Encoding,
-    ) -> Result<Vec<u8>, &'static str> {
+    fn reseal(&self, object: Object, content: &Segment) -> Result<Vec<u8>, &'static str> {
         let magic = object.last.map_or(PURGED_MAGIC, |_| PACK_MAGIC);
         let records = content.records.iter().map(|record| &record.bytes);
         let (plain, _) = self.encode(magic, &[content.previous, content.checksum], records);
-        let bytes = encoding.apply(plain);
+        let bytes = compress(plain);
         let read = self.open(object, Bytes::copy_from_slice(&bytes))?;
         if decode(read.span.first, read.records)? != content.records {
             return Err(

@@ -1,7 +1,4 @@
-//! Backup RPCs to a shard's leader.
-//!
-//! They are encoded as JSON. For compatibility with release 0.2.0, fields added since then have defaults, and that
-//! release ignores them.
+//! Backup RPCs to a shard's leader, encoded as JSON.
 
 use std::time::Duration;
 
@@ -29,9 +26,10 @@ pub(super) enum Call {
         #[serde(skip)]
         reply: Reply<Report, Json>,
     },
-    /// Answered with the [`hash`] of the shard's first record, if it has one.
+    /// Answered with the [`hash`] of the shard's first record, if it has one. Only a member of 0.6.0 asks, while
+    /// its directory is below format 3.
     FirstRecord(#[serde(skip)] Reply<Option<u64>, Json>),
-    /// Returns the first record's original checksum, which survives a purge. Requires data format 3.
+    /// Returns the first record's original checksum, which survives a purge.
     FirstChecksum(#[serde(skip)] Reply<Option<u32>, Json>),
 }
 
@@ -45,10 +43,8 @@ pub(super) struct StatusRequest {
     /// If the backup lacks this position, the leader uploads its new records immediately.
     pub(super) needed: u64,
     /// Whether the leader should check the backup before replying, once the backup has reached position `needed`.
-    #[serde(default)]
     pub(super) check: bool,
     /// The last position in the caller's store, for a leader whose `backup.url` differs.
-    #[serde(default)]
     pub(super) stored: Option<u64>,
 }
 
@@ -57,7 +53,6 @@ pub(super) struct Report {
     #[serde(flatten)]
     pub(super) status: ShardStatus,
     /// The leader's `backup.url` differs or is unset.
-    #[serde(default)]
     pub(super) is_elsewhere: bool,
 }
 
@@ -88,12 +83,6 @@ impl Leaders {
         self.router.ask(shard, call, within).await
     }
 
-    pub(super) async fn first_record(&self, shard: ShardId) -> Result<Option<u64>, Failure> {
-        self.router
-            .ask(shard, Call::FirstRecord, CALL_TIMEOUT)
-            .await
-    }
-
     pub(super) async fn first_checksum(&self, shard: ShardId) -> Result<Option<u32>, Failure> {
         self.router
             .ask(shard, Call::FirstChecksum, CALL_TIMEOUT)
@@ -118,22 +107,5 @@ mod tests {
         );
         let messages: (Vec<Call>, Report) = serde_json::from_str(json).unwrap();
         assert_eq!(serde_json::to_string(&messages).unwrap(), json);
-    }
-
-    #[test]
-    fn calls_and_reports_keep_the_released_form() {
-        let call = r#"{"Status":{"needed":7,"url":"file:///b"}}"#;
-        let call: Call = serde_json::from_str(call).unwrap();
-        let sent = serde_json::to_value(&call).unwrap();
-        assert_eq!(sent["Status"]["needed"], 7);
-        assert_eq!(sent["Status"]["url"], "file:///b");
-        assert_eq!(sent["Status"]["check"], false);
-
-        let report = r#"{"shard":1,"leader":2,"committed":9,"stored":7,"lag":{"events":2,"seconds":0.5},"error":null}"#;
-        let report: Report = serde_json::from_str(report).unwrap();
-        assert!(!report.is_elsewhere);
-        let sent = serde_json::to_string(&report).unwrap();
-        let read: ShardStatus = serde_json::from_str(&sent).unwrap();
-        assert_eq!((read.stored, read.lag.events), (Some(7), 2));
     }
 }

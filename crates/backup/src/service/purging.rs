@@ -2,7 +2,6 @@
 //!
 //! A failed purge does not mark the backup as `failing`, because restores and new restore points still work.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_base::util::Backoff;
@@ -21,8 +20,6 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// How often a shard with a purge record polls for expired object versions or a deleted `Marker`.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
-/// The first data format in which all members answer a `Probe`.
-const FORMAT_WITH_PROBES: u32 = 4;
 
 /// A shard's backup purge progress.
 #[derive(Debug)]
@@ -91,7 +88,7 @@ async fn purge(worker: &Worker, slot: &Slot, merging: &Mutex<()>) -> Result<bool
     while purger.needs_scan() {
         let _turn = worker.purge_lock.lock().await;
         let _merging = merging.lock().await;
-        Box::pin(purger.scan(worker.encoding())).await?;
+        Box::pin(purger.scan()).await?;
         purger.confirm().await?;
     }
     Ok(true)
@@ -149,9 +146,7 @@ pub(super) async fn is_shared(
         return false;
     };
     agreeing.push(router.node_id());
-    if let Some(&node) = members.iter().find(|it| !agreeing.contains(it))
-        && worker.data_format.load(Ordering::Acquire) >= FORMAT_WITH_PROBES
-    {
+    if let Some(&node) = members.iter().find(|it| !agreeing.contains(it)) {
         if worker.log_throttle.should_log("unanswered probe") {
             phalanx_base::warn!(
                 node,

@@ -38,7 +38,7 @@ impl ServiceCall for Probe {
     type Codec = Json;
 }
 
-/// Replies to one probe. Members that do not reply, such as those running release 0.3.0, are in neither list.
+/// Replies to one probe. Members that do not reply are in neither list.
 #[derive(Debug, Clone, Default)]
 struct Answers {
     agreeing: Vec<NodeId>,

@@ -4,7 +4,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -17,14 +17,14 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::gauges::ERRORS_TOTAL;
-use super::leaders::{Leaders, hash};
+use super::leaders::Leaders;
 use super::purging;
 use super::sharing::Sharing;
 use super::slot::Slot;
 use super::used_directory::UsedDirectory;
 use crate::error::BackupError;
 use crate::manifest::Manifest;
-use crate::objects::{COMPRESSED_FORMAT, Encoding, ShardFolder};
+use crate::objects::ShardFolder;
 use crate::shipper::Shipper;
 use crate::standbys::{Shipped, SourceFolder};
 use crate::store::Store;
@@ -40,10 +40,6 @@ const CHECK_INTERVALS: u32 = 6;
 const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// Maximum pause after a failed check.
 const MAX_RECHECK_PAUSE: Duration = Duration::from_secs(10);
-/// The first data format in which all members can read packs, and in which records may be purged.
-const FORMAT_WITH_PACKS: u32 = 3;
-/// The first data format in which all members can read compressed objects.
-const FORMAT_WITH_COMPRESSION: u32 = 4;
 
 /// Backup state shared by a node's shards.
 #[derive(Debug)]
@@ -54,9 +50,6 @@ pub(super) struct Worker {
     pub(super) cluster: String,
     pub(super) timeline: Timeline,
     pub(super) leaders: Leaders,
-    pub(super) data_format: Arc<AtomicU32>,
-    /// Whether to compress objects before the cluster's data format is raised. See [`Self::choose_encoding`].
-    pub(super) compresses_early: AtomicBool,
     pub(super) purge_bytes_per_second: u64,
     /// Lets only one shard be purged at a time, so that `purge_bytes_per_second` limits the whole node.
     pub(super) purge_lock: Mutex<()>,
@@ -173,9 +166,7 @@ impl Worker {
                 .await?;
         }
         while shipper.position() < goal {
-            let has_erasures = self
-                .watch_for_stall(slot, shipper.ship(goal, self.encoding()))
-                .await?;
+            let has_erasures = self.watch_for_stall(slot, shipper.ship(goal)).await?;
             slot.update(|progress| {
                 progress.stored = Some(shipper.position());
                 progress.error = None;
@@ -202,7 +193,6 @@ impl Worker {
                 url: self.store.url().to_owned(),
             });
         }
-        self.choose_encoding().await;
         let (folder, feed) = (self.folder(slot.shard), Arc::clone(&slot.feed));
         let layout = self.leaders.router.layout();
         let promoted_us = self.promoted_us.load(Ordering::Relaxed);
@@ -264,17 +254,12 @@ impl Worker {
             // Try the local replica before asking the leader: a local read works even after the other members have
             // stopped.
             let own = timeline::record_at(&*slot.feed, shard, 1).await;
-            let stored = oldest.records.first();
-            let checksum = stored.map(original_checksum);
+            let checksum = oldest.records.first().map(original_checksum);
             let is_same = match own {
                 Ok(Some(first)) => Ok(Some(original_checksum(&first)) == checksum),
-                _ if self.has_format_3() => {
+                _ => {
                     let first = self.leaders.first_checksum(shard).await;
                     first.map(|first| first == checksum)
-                }
-                _ => {
-                    let first = self.leaders.first_record(shard).await;
-                    first.map(|first| first == stored.map(hash))
                 }
             };
             let is_same = is_same.map_err(|failure| BackupError::Leader {
@@ -288,41 +273,6 @@ impl Worker {
             break;
         }
         Ok(())
-    }
-
-    /// Enables compression before the cluster's data format is raised, if no older release has written this timeline
-    /// and all members can read compressed objects. Otherwise, compression waits until the format is raised, so that a
-    /// single node can still be downgraded and read its backup.
-    async fn choose_encoding(&self) {
-        if self.encoding() == Encoding::Compressed {
-            return;
-        }
-        let may_compress = match Manifest::read(&self.store, self.timeline.start()).await {
-            Ok(manifest) => manifest.format >= COMPRESSED_FORMAT,
-            // The shipper will hit and report any other error.
-            Err(error) => matches!(error, BackupError::Missing { .. }),
-        };
-        if may_compress
-            && self
-                .leaders
-                .router
-                .accepts_format(FORMAT_WITH_COMPRESSION)
-                .await
-        {
-            self.compresses_early.store(true, Ordering::Relaxed);
-        }
-    }
-
-    pub(super) fn encoding(&self) -> Encoding {
-        match self.data_format.load(Ordering::Acquire) {
-            FORMAT_WITH_COMPRESSION.. => Encoding::Compressed,
-            _ if self.compresses_early.load(Ordering::Relaxed) => Encoding::Compressed,
-            _ => Encoding::Plain,
-        }
-    }
-
-    fn has_format_3(&self) -> bool {
-        self.data_format.load(Ordering::Acquire) >= FORMAT_WITH_PACKS
     }
 
     async fn keep_checking(&self, slot: &Slot, must_resume: &AtomicBool, merging: &Mutex<()>) {
@@ -370,11 +320,8 @@ impl Worker {
         since: Instant,
     ) -> Result<(), BackupError> {
         let (folder, stored) = (self.folder(slot.shard), slot.progress().stored);
-        match self.encoding() {
-            Encoding::Plain => drop(Manifest::read(&self.store, folder.timeline).await?),
-            // Raise the manifest's format again: if the manifest was recreated or restored, its format may be too old.
-            encoding @ Encoding::Compressed => Box::pin(folder.raise_format(encoding)).await?,
-        }
+        // The manifest may have been put back from an old copy, with a format that is too low for its objects.
+        Box::pin(folder.raise_format()).await?;
         let noted = folder.required_head().await?.position;
         let end = noted.max(stored.unwrap_or(0));
         upkeep.check(end).await?;
@@ -409,9 +356,8 @@ impl Worker {
     /// a restore point is waiting for a check or damage was found.
     async fn maintain(&self, slot: &Slot, upkeep: &mut Upkeep, merging: &Mutex<()>) -> bool {
         let work = async {
-            while self.has_format_3()
-                && let Ok(_merging) = merging.try_lock()
-                && upkeep.compact(self.encoding()).await?
+            while let Ok(_merging) = merging.try_lock()
+                && upkeep.compact().await?
             {
                 if slot.check.notified().now_or_never().is_some() {
                     return Ok(true);

@@ -2,7 +2,6 @@
 
 use jiff::Timestamp;
 use phalanx_actors::request::{Failure, FailureKind};
-use phalanx_net::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -151,10 +150,6 @@ pub(super) enum Refusal {
         "no such standby is registered in this cluster's backup; `phalanx standby status` lists them"
     )]
     UnknownStandby,
-    #[error(
-        "node {0} runs a release that does not support switching to a standby; upgrade that node"
-    )]
-    OldMember(NodeId),
     #[error("the standby `{}` with timeline {} was already chosen to replace the source", .0.name, .0.timeline)]
     HasSuccessor(Successor),
     #[error("a standby has taken over from this cluster, which therefore stays sealed")]
@@ -188,7 +183,6 @@ impl From<Refusal> for SwitchError {
             Refusal::BackupOff => "backup-off",
             Refusal::BackupFailing(_) => "backup-failing",
             Refusal::UnknownStandby => "unknown-standby",
-            Refusal::OldMember(_) => "old-member",
             Refusal::HasSuccessor(_) | Refusal::Retired => "has-successor",
             Refusal::BackupLost => "backup-lost",
             Refusal::NotAStandby | Refusal::Drill | Refusal::Promoted => "not-a-standby",

@@ -1,4 +1,4 @@
-//! Calls between a cluster's members during a switch to a standby cluster. They need peer protocol version 10.
+//! Calls between a cluster's members during a switch to a standby cluster.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,9 +16,6 @@ use tokio::time::Instant;
 use super::api::{PromoteRequest, Refusal};
 use crate::standbys::{StandbyState, SwitchFinding};
 
-/// The first data format in which all members support shard phases and these calls.
-pub(super) const FORMAT_WITH_PHASES: u32 = 5;
-pub(super) const FORMAT_WITH_DRILLS: u32 = 6;
 /// How long a background task waits for a shard to change its phase.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_SHARDS: usize = 32;

@@ -19,8 +19,8 @@ fn difference(code: &str, detail: String) -> SwitchFinding {
     }
 }
 
-/// Reads the source's facts, and notes the differences in the standby's progress. A source of release 0.5.0 publishes
-/// no facts.
+/// Reads the source's facts, and notes the differences in the standby's progress. The source may not have published
+/// any yet.
 pub(super) async fn refresh(context: &Context, origin: Origin) -> Result<(), BackupError> {
     let source = match context.folder(origin).facts().await {
         Err(error) if error.is_damage() => None,

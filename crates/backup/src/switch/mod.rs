@@ -44,7 +44,6 @@ use phalanx_cluster::manager::ClusterManager;
 use phalanx_cluster::routing::calls::{Replying, ServiceCall as _};
 use phalanx_cluster::routing::{LeaderService, Router};
 use phalanx_journal::Journal;
-use phalanx_net::NodeId;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -53,10 +52,7 @@ pub use self::api::{
     NodeFacts, PromoteRequest, Registered, Seal, SealRequest, SwitchError, SwitchStatus,
 };
 use self::api::{Refusal, not_ready};
-use self::calls::{
-    Call, FORMAT_WITH_DRILLS, FORMAT_WITH_PHASES, MemberCall, Summary, left, push_role, source_of,
-    tell_members,
-};
+use self::calls::{Call, MemberCall, Summary, left, push_role, source_of, tell_members};
 use self::context::{Context, IDLE_INTERVAL};
 pub use self::differences::{BOUNDARIES, missing_settings};
 use self::lag::seconds_since;
@@ -99,9 +95,6 @@ pub trait Host: Debug + Send + Sync {
 
     /// The reasons why this node's code or views are not ready for the standby to be promoted.
     fn blockers(&self) -> Vec<String>;
-
-    /// A member that is known to run a release too old to support sealing.
-    fn old_member(&self) -> Option<NodeId>;
 }
 
 #[derive(Debug)]
@@ -177,8 +170,7 @@ impl Switch {
     /// Returns this cluster's standby status. Fails only if shard 0 has no reachable leader.
     pub async fn status(&self, within: Duration) -> Result<SwitchStatus, Failure> {
         let deadline = Instant::now() + within;
-        let has_phases =
-            self.may_be_source_or_standby() && self.router.accepts_format_now(FORMAT_WITH_PHASES);
+        let has_phases = self.may_be_source_or_standby();
         let mut summary = Summary::default();
         if has_phases {
             let is_fresh = true;
@@ -261,12 +253,6 @@ impl Switch {
         request: PromoteRequest,
         within: Duration,
     ) -> Result<(), SwitchError> {
-        if !self.router.accepts_format(FORMAT_WITH_PHASES).await {
-            return Err(Refusal::NotAStandby.into());
-        }
-        if request.drill {
-            (self.router.require_format(FORMAT_WITH_DRILLS, "a drill")).await?;
-        }
         let (deadline, is_dry_run) = (Instant::now() + within, request.dry_run);
         let precedes_seal = !request.positions.is_empty();
         let call = |reply| Call::Promote {
@@ -359,10 +345,8 @@ impl Switch {
                 let lag_seconds = self.lag_seconds(&summary);
                 gauges::show_standby(summary.state(), lag_seconds, summary.cause.is_some());
             }
-            if self.router.accepts_format_now(FORMAT_WITH_PHASES) {
-                // Ignore a failure: while shard 0 has no reachable leader, the cached role stays as it is.
-                let _refreshed = Box::pin(self.role.refresh(false)).await;
-            }
+            // Ignore a failure: while shard 0 has no reachable leader, the cached role stays as it is.
+            let _refreshed = Box::pin(self.role.refresh(false)).await;
         }
     }
 

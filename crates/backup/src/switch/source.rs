@@ -20,7 +20,7 @@ use phalanx_cluster::routing::Router;
 use tokio::time::{Instant, timeout};
 
 use super::api::{Refusal, Registered, Seal, SealRequest, SwitchError};
-use super::calls::{CHANGE_TIMEOUT, FORMAT_WITH_PHASES, for_shards, left, push_role};
+use super::calls::{CHANGE_TIMEOUT, for_shards, left, push_role};
 use super::lag::seconds_since;
 use super::retirement::{due_change, is_retired, next_seal, seal_of};
 use super::{Host, TICK_INTERVAL, gauges};
@@ -67,13 +67,7 @@ impl Source {
         request: SealRequest,
         deadline: Instant,
     ) -> Result<Seal, SwitchError> {
-        let (router, folder) = (&self.router, self.folder()?);
-        if let Err(failure) = router.require_format(FORMAT_WITH_PHASES, "a seal").await {
-            return Err(match self.host.old_member() {
-                Some(node) => Refusal::OldMember(node).into(),
-                None => failure.into(),
-            });
-        }
+        let folder = self.folder()?;
         let mut shards = self.phases(deadline).await?;
         // Refuse to begin sealing if the backup is failing. If a shard is already sealed, skip this check and seal
         // the rest.
@@ -119,12 +113,6 @@ impl Source {
         is_standby_lost: bool,
         deadline: Instant,
     ) -> Result<(), SwitchError> {
-        let gate = self.router.require_format(FORMAT_WITH_PHASES, "an unseal");
-        if let Err(failure) = gate.await {
-            // If a member runs an old release, the cluster cannot have been sealed, so there is nothing to undo.
-            // Otherwise fail: the cluster may be sealed, and this node may not have learned the current data format.
-            return self.host.old_member().map(drop).ok_or(failure.into());
-        }
         let shards = self.phases(deadline).await?;
         let Some(seal) = highest_seal(&shards) else {
             return Ok(());

@@ -14,13 +14,12 @@ use tokio::time::Instant;
 use super::inventory::{CONCURRENT_REQUESTS, Inventory};
 use super::is_loss;
 use crate::error::BackupError;
-use crate::objects::{Encoding, Object, RawSegment, ShardFolder};
+use crate::objects::{Object, RawSegment, ShardFolder};
 
 /// A pack is complete once it reaches this many segments, or `PACK_BYTES`.
 const PACK_SEGMENTS: usize = 256;
-const PACK_BYTES: u64 = 2 << 20;
-/// The size limit for compressed packs. Such a pack holds about as many records as a plain one of `PACK_BYTES`.
-const COMPRESSED_PACK_BYTES: u64 = 512 << 10;
+/// In stored bytes. A pack of this size holds about 2 MiB of records.
+const PACK_BYTES: u64 = 512 << 10;
 /// Segments of at least this size are not merged. Their transfer time already outweighs the overhead of a request.
 const LARGE_SEGMENT_BYTES: u64 = 256 << 10;
 /// How long deletes pause after the store refuses one.
@@ -33,16 +32,12 @@ pub(super) struct Compactor {
 
 impl Compactor {
     /// Returns whether there was something to do.
-    pub(super) async fn step(
-        &mut self,
-        inventory: &mut Inventory,
-        encoding: Encoding,
-    ) -> Result<bool, BackupError> {
+    pub(super) async fn step(&mut self, inventory: &mut Inventory) -> Result<bool, BackupError> {
         if inventory.has_suspects() {
             return Ok(false);
         }
-        match next_run(inventory.objects(), encoding).map(<[Object]>::to_vec) {
-            Some(run) => self.merge(inventory, run, encoding).await,
+        match next_run(inventory.objects()).map(<[Object]>::to_vec) {
+            Some(run) => self.merge(inventory, run).await,
             None => self.sweep(inventory).await,
         }
     }
@@ -51,7 +46,6 @@ impl Compactor {
         &mut self,
         inventory: &mut Inventory,
         run: Vec<Object>,
-        encoding: Encoding,
     ) -> Result<bool, BackupError> {
         let mut segments: Vec<u64> = run.iter().map(|segment| segment.first).collect();
         let raw_segments = inventory.read(run).await?;
@@ -61,7 +55,7 @@ impl Compactor {
             return Ok(false);
         };
         let span = joined.span;
-        let written = inventory.folder.write_pack(&joined, encoding).await;
+        let written = inventory.folder.write_pack(&joined).await;
         if written.as_ref().is_err_and(is_loss) {
             inventory.suspect(span.first);
         }
@@ -126,16 +120,12 @@ impl Compactor {
 
 /// Finds the oldest run of two or more small segments that is ready to merge, because no more segments can join it. The
 /// run never includes the last object.
-fn next_run(objects: &[Object], encoding: Encoding) -> Option<&[Object]> {
-    let pack_bytes = match encoding {
-        Encoding::Plain => PACK_BYTES,
-        Encoding::Compressed => COMPRESSED_PACK_BYTES,
-    };
+fn next_run(objects: &[Object]) -> Option<&[Object]> {
     let (mut start, mut bytes) = (0, 0);
     for (index, object) in objects.iter().enumerate() {
         let is_small = object.last.is_none() && object.size < LARGE_SEGMENT_BYTES;
         let length = index - start;
-        if length >= PACK_SEGMENTS || bytes >= pack_bytes || (!is_small && length >= 2) {
+        if length >= PACK_SEGMENTS || bytes >= PACK_BYTES || (!is_small && length >= 2) {
             return objects.get(start..index);
         }
         if is_small {

@@ -1,17 +1,22 @@
-//! Tests `Upkeep` and `ShardReader` in states caused by races or lost objects.
+//! Tests `Upkeep`, `Shipper` and `ShardReader` on old backups, and in states caused by races or lost objects.
 
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use phalanx_actors::format::record::{Draft, Record, RecordHead};
+use phalanx_actors::layout::Layout;
+use phalanx_actors::names::ShardId;
+use phalanx_actors::replay::ports::{BoxFuture, Feed, FeedCursor, JournalError};
 use phalanx_base::settings::BackupSettings;
 
 use super::Upkeep;
 use crate::error::BackupError;
-use crate::manifest::{FORMAT, Manifest};
-use crate::objects::{self, Encoding, Object, RawSegment, ShardFolder, Span};
+use crate::manifest::Manifest;
+use crate::objects::{self, Object, RawSegment, ShardFolder, Span};
 use crate::reader::{ReadAhead, ShardReader};
+use crate::shipper::Shipper;
 use crate::store::Store;
 
 struct Shard {
@@ -19,11 +24,11 @@ struct Shard {
     folder: ShardFolder,
     last: u64,
     checksum: u64,
-    encoding: Encoding,
+    compresses: bool,
 }
 
 impl Shard {
-    /// Creates this many single-record segments.
+    /// Creates a backup of format 1 with this many single-record segments.
     fn new(segments: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut settings = BackupSettings::default();
@@ -34,8 +39,7 @@ impl Shard {
             shard: 0,
         };
         fs::create_dir_all(directory.path().join(folder.name())).unwrap();
-        let manifest =
-            serde_json::json!({"format": FORMAT, "cluster": "c", "shards": 1, "timeline": 0});
+        let manifest = serde_json::json!({"format": 1, "cluster": "c", "shards": 1, "timeline": 0});
         let path = directory.path().join(Manifest::name(0));
         fs::write(path, objects::seal(&manifest)).unwrap();
         let mut shard = Self {
@@ -43,7 +47,7 @@ impl Shard {
             folder,
             last: 0,
             checksum: 0,
-            encoding: Encoding::Plain,
+            compresses: false,
         };
         (0..segments).for_each(|_| shard.append(1));
         shard
@@ -57,7 +61,10 @@ impl Shard {
     fn write(&self, positions: RangeInclusive<u64>, previous: u64) -> u64 {
         let path = self.path(*positions.start(), None);
         let records: Vec<Record> = positions.map(record).collect();
-        let (bytes, checksum) = self.folder.seal(previous, &records, self.encoding);
+        let (bytes, checksum) = match self.compresses {
+            true => self.folder.seal(previous, &records),
+            false => self.folder.seal_plain(previous, &records),
+        };
         fs::write(path, bytes).unwrap();
         checksum
     }
@@ -87,7 +94,7 @@ impl Shard {
 
     async fn compacted(&self) -> Upkeep {
         let mut upkeep = self.checked().await;
-        while upkeep.compact(self.encoding).await.unwrap() {}
+        while upkeep.compact().await.unwrap() {}
         upkeep
     }
 
@@ -105,10 +112,7 @@ impl Shard {
         };
         let records = (first..=last).flat_map(|n| record(n).bytes).collect();
         let raw_segment = RawSegment { span, records };
-        self.folder
-            .write_pack(&raw_segment, Encoding::Plain)
-            .await
-            .unwrap();
+        self.folder.write_pack(&raw_segment).await.unwrap();
     }
 
     async fn reader(&self) -> ShardReader {
@@ -163,7 +167,7 @@ async fn the_newest_segment_and_large_ones_are_never_merged() {
         shard.append(records);
     }
     upkeep.check(shard.last).await.unwrap();
-    while upkeep.compact(Encoding::Plain).await.unwrap() {}
+    while upkeep.compact().await.unwrap() {}
     assert_eq!(shard.packs().await, [(1, 256), (257, 258)]);
     assert_eq!(shard.files(), 6);
     shard.assert_whole().await;
@@ -172,7 +176,7 @@ async fn the_newest_segment_and_large_ones_are_never_merged() {
 #[tokio::test]
 async fn plain_and_compressed_segments_merge_into_compressed_packs_of_bounded_content() {
     let mut shard = Shard::new(3);
-    shard.encoding = Encoding::Compressed;
+    shard.compresses = true;
     (0..60).for_each(|_| shard.append(1000));
     shard.compacted().await;
     let pack = shard.folder.list(0).await.unwrap().objects[0];
@@ -195,16 +199,54 @@ async fn plain_and_compressed_segments_merge_into_compressed_packs_of_bounded_co
     }
 }
 
+/// A log of this many records.
+#[derive(Debug)]
+struct Log(u64);
+
+impl Feed for Log {
+    fn committed_position(&self, _: ShardId) -> u64 {
+        self.0
+    }
+
+    fn read_committed(
+        &self,
+        cursor: &mut FeedCursor,
+        _: usize,
+    ) -> Result<Vec<Record>, JournalError> {
+        let records = (cursor.position() + 1..=self.0).map(record).collect();
+        *cursor = FeedCursor::after(0, self.0);
+        Ok(records)
+    }
+
+    fn wait_committed(&self, _: ShardId, _: u64) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+}
+
 #[tokio::test]
-async fn a_pack_ends_at_its_size() {
-    let mut shard = Shard::new(0);
-    (0..30).for_each(|_| shard.append(1000));
-    shard.compacted().await;
-    let [(1, last)] = shard.packs().await[..] else {
-        unreachable!("one pack");
-    };
-    let size = fs::metadata(shard.path(1, Some(last))).unwrap().len();
-    assert!((2_000_000..2_400_000).contains(&size), "{size}");
+async fn an_old_manifest_is_raised_before_the_first_compressed_segment() {
+    let mut shard = Shard::new(3);
+    let (folder, layout) = (shard.folder.clone(), Layout::new(1));
+    let resumed = Shipper::resume(folder, Arc::new(Log(5)), "c", &layout, 0);
+    let mut shipper = Box::pin(resumed).await.unwrap();
+
+    // While the manifest cannot be raised, no segment is written.
+    let manifest = shard.directory.path().join(Manifest::name(0));
+    let old = fs::read(&manifest).unwrap();
+    fs::write(&manifest, "rubbish").unwrap();
+    assert_says(shipper.ship(5).await, "manifest is damaged");
+    assert!(!shard.path(4, None).exists());
+
+    fs::write(&manifest, old).unwrap();
+    shipper.ship(5).await.unwrap();
+    assert!(
+        fs::read(shard.path(4, None))
+            .unwrap()
+            .starts_with(b"PHXZST1")
+    );
+    let raised = Manifest::read(&shard.folder.store, 0).await.unwrap();
+    assert_eq!(raised.format, 3);
+    shard.last = 5;
     shard.assert_whole().await;
 }
 
@@ -215,7 +257,7 @@ async fn a_reader_and_another_leader_go_on_when_their_listing_is_merged_away() {
     reader.peek(0).await.unwrap();
     reader.take();
     shard.compacted().await;
-    assert!(!deposed.compact(Encoding::Plain).await.unwrap());
+    assert!(!deposed.compact().await.unwrap());
     deposed.scrub().await.unwrap();
     let last = read_on(&mut reader, 1).await.unwrap();
     assert_eq!((last, shard.files()), (520, 2 + 8));
@@ -226,8 +268,7 @@ async fn two_leaders_that_merge_at_once_lose_nothing() {
     let shard = Shard::new(520);
     let (mut one, mut other) = (shard.checked().await, shard.checked().await);
     for _ in 0..3 {
-        let (first, second) =
-            tokio::join!(one.compact(Encoding::Plain), other.compact(Encoding::Plain));
+        let (first, second) = tokio::join!(one.compact(), other.compact());
         first.and(second).unwrap();
     }
     shard.compacted().await;
@@ -265,17 +306,14 @@ async fn no_segment_is_deleted_for_a_pack_that_does_not_read_back() {
     shard.pack(1, 256).await;
     let mut sweeper = shard.checked().await;
     fs::write(&pack, &fs::read(&pack).unwrap()[..1000]).unwrap();
-    assert_says(upkeep.compact(Encoding::Plain).await, "256.pack is damaged");
-    assert_says(
-        sweeper.compact(Encoding::Plain).await,
-        "256.pack is damaged",
-    );
+    assert_says(upkeep.compact().await, "256.pack is damaged");
+    assert_says(sweeper.compact().await, "256.pack is damaged");
     assert_says(upkeep.check(260).await, "256.pack is damaged");
     assert_eq!(shard.files(), 261);
 
     fs::remove_file(&pack).unwrap();
     upkeep.check(260).await.unwrap();
-    assert!(upkeep.compact(Encoding::Plain).await.unwrap());
+    assert!(upkeep.compact().await.unwrap());
     shard.assert_whole().await;
 }
 
@@ -321,10 +359,7 @@ async fn losses_among_old_segments_that_were_never_read_are_found() {
     let mut watching = shard.checked().await;
     fs::remove_file(shard.path(20, None)).unwrap();
     assert_says(watching.check(600).await, "020.segment is missing");
-    assert_says(
-        watching.compact(Encoding::Plain).await,
-        "020.segment is missing",
-    );
+    assert_says(watching.compact().await, "020.segment is missing");
     assert_eq!(shard.files(), 599);
 
     // A later leader has no earlier listing to compare with.

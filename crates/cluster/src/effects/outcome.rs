@@ -15,7 +15,7 @@ use phalanx_actors::format::{erasure, group};
 use phalanx_actors::layout::Layout;
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::{Feed as _, Journal as _, JournalError};
-use phalanx_actors::request::{Accepted, Failure, FailureKind};
+use phalanx_actors::request::{Accepted, Failure};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_base::timeline::record_at;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub(super) enum Step {
     Event(StreamName, u64),
     /// The record that is stored under this idempotency key.
     Key(StreamName, String),
-    /// Like `Event`, but the record belongs to a transaction that an effect sent. Added in protocol version 10.
+    /// Like `Event`, but the record belongs to a transaction that an effect sent.
     Member(StreamName, u64),
 }
 
@@ -88,11 +88,11 @@ pub(super) enum Report {
         names: Option<Vec<String>>,
         sent: Vec<Sent>,
     },
-    /// The step was a transaction, which stored these records. Added in protocol version 10.
+    /// The step was a transaction, which stored these records.
     Transaction(Vec<Step>),
 }
 
-/// The reply to `Call::Follow`: a less detailed [`Report`], for nodes that do not support `Call::Inspect`.
+/// The reply to `Call::Follow`: a less detailed [`Report`], which a member of 0.6.0 asks for if `Call::Inspect` fails.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Course {
     /// Every command sent by this record's effects has an outcome. Lists the records that store those outcomes.
@@ -195,34 +195,29 @@ impl<'a> Walk<'a> {
     }
 
     /// Adds a leader's report to the outcome. Returns false if the step is unfinished.
-    fn add_report(&mut self, step: Sent, answer: Result<Report, Course>) -> bool {
-        let reply = match answer {
-            Ok(Report::Unsettled) | Err(Course::Unsettled) => return false,
-            Err(Course::Settled(steps)) => {
-                self.is_complete = false;
-                self.next.extend(steps.into_iter().map(Sent::without_reply));
-                step.done.or(step.rejected)
-            }
-            Ok(Report::Missing) => {
+    fn add_report(&mut self, step: Sent, report: Report) -> bool {
+        let reply = match report {
+            Report::Unsettled => return false,
+            Report::Missing => {
                 self.add_rejection(DISCARDED.to_owned());
                 None
             }
-            Ok(Report::Receipt(Some(code))) => {
+            Report::Receipt(Some(code)) => {
                 self.add_rejection(code);
                 step.rejected
             }
-            Ok(Report::Receipt(None)) => step.done,
-            Ok(Report::Transaction(members)) => {
+            Report::Receipt(None) => step.done,
+            Report::Transaction(members) => {
                 self.next
                     .extend(members.into_iter().map(Sent::without_reply));
                 step.done
             }
-            Ok(Report::Events {
+            Report::Events {
                 last_position,
                 last_sequence,
                 names,
                 sent,
-            }) => {
+            } => {
                 self.next.extend(sent);
                 if step.command.is_of_effect() {
                     self.add_events(step.command.stream(), last_position, last_sequence, names);
@@ -292,26 +287,19 @@ pub async fn settlement(client: EffectsClient<'_>, accepted: &Accepted) -> Settl
     Settlement::Settled(walk.is_complete.then_some(walk.outcome))
 }
 
-/// Asks the shard's leader for the state of `step`. If `Call::Inspect` fails with an internal error, falls back to
-/// `Call::Follow`, which release 0.2.0 understands.
+/// Asks the shard's leader for the state of `step`.
 async fn ask(
     client: EffectsClient<'_>,
     step: &Step,
     addressed: &StreamName,
     deadline: Instant,
-) -> Result<Result<Report, Course>, Failure> {
+) -> Result<Report, Failure> {
     let stream = step.stream();
     let shard = stream.shard_in(client.router.layout());
     let names_events = step.is_of_effect() && stream == addressed;
     let left = deadline.saturating_duration_since(Instant::now());
     let inspect = |reply| Call::Inspect(step.clone(), left, names_events, reply);
-    match client.router.ask(shard, inspect, left + ANSWER_TIME).await {
-        Err(failure) if failure.kind == FailureKind::Internal => {}
-        report => return report.map(Ok),
-    }
-    let left = deadline.saturating_duration_since(Instant::now());
-    let follow = |reply| Call::Follow(step.clone(), left, reply);
-    (client.router.ask(shard, follow, left + ANSWER_TIME).await).map(Err)
+    client.router.ask(shard, inspect, left + ANSWER_TIME).await
 }
 
 /// Runs on the leader of `step`'s shard. Waits up to `wait` until every command sent by the step's record has
@@ -449,13 +437,13 @@ mod tests {
         )
     }
 
-    fn events(names: Option<Vec<String>>) -> Result<Report, Course> {
-        Ok(Report::Events {
+    fn events(names: Option<Vec<String>>) -> Report {
+        Report::Events {
             last_position: 9,
             last_sequence: 2,
             names,
             sent: Vec::new(),
-        })
+        }
     }
 
     #[test]
@@ -465,7 +453,6 @@ mod tests {
         for (answer, is_complete) in [
             (events(Some(vec!["Done".to_owned()])), true),
             (events(None), false),
-            (Err(Course::Settled(Vec::new())), false),
         ] {
             let mut walk = walk(&addressed);
             let step = Sent {

@@ -13,7 +13,7 @@ use phalanx_actors::format::erasure::ERASE_COMMAND;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{Position, ShardId};
-use phalanx_actors::replay::ports::{Journal as _, JournalError};
+use phalanx_actors::replay::ports::JournalError;
 use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_journal::{EffectRange, Journal};
@@ -72,7 +72,7 @@ pub(super) async fn resolve(
     id: &EffectId,
     resolution: Resolution,
 ) -> Result<Resolved, Failure> {
-    if resolution == Resolution::Discard && is_scheduled(id) && effects.journal.accepts_format_3() {
+    if resolution == Resolution::Discard && is_scheduled(id) {
         let rejected = reject(effects, leadership, id).await?;
         return Ok(rejected.err().unwrap_or(Resolved::Done));
     }

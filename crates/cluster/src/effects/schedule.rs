@@ -99,7 +99,7 @@ pub enum ScheduleCommand {
     Finish {
         outcome: String,
     },
-    /// Schedules a command whose sender's permission is checked again when it is due. Needs data format 5.
+    /// Schedules a command whose sender's permission is checked again when it is due.
     ScheduleWithAuthority {
         command: ScheduledCommand,
         authority: String,

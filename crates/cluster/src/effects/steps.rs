@@ -30,7 +30,7 @@ pub(super) enum Stored {
         refusal: Option<Refusal>,
     },
     Events(Events),
-    /// The step was a transaction, which stored the records in `members`. Added in protocol version 10.
+    /// The step was a transaction, which stored the records in `members`.
     Transaction {
         time_us: i64,
         members: Vec<Step>,
@@ -153,7 +153,6 @@ pub async fn follow(
     stream: &StreamName,
     sequence: u64,
 ) -> Result<Option<Saga>, Failure> {
-    client.router.require_format(3, "this request").await?;
     let Stored::Events(first) = ask(client, Step::Event(stream.clone(), sequence)).await? else {
         return Ok(None);
     };

@@ -16,10 +16,6 @@ use super::rebalancer::most_common;
 use crate::routing::calls::{Bincode, Reply, Replying, ServiceCall};
 use crate::routing::{LeaderService, Router};
 
-/// Once the cluster accepts this data format, all members honor leader zones. Before that, some may ignore zones
-/// when balancing leaders.
-const FIRST_FORMAT: u32 = 4;
-
 /// Each member's rank by zone preference; 0 is best.
 #[derive(Debug, Default)]
 pub(super) struct Ranks(BTreeMap<NodeId, usize>);
@@ -59,7 +55,7 @@ impl LeaderZones {
     pub(super) async fn ranks(&self, node: &LocalNode) -> Option<Ranks> {
         let zones = node.zones();
         let distinct: BTreeSet<&String> = zones.values().collect();
-        if distinct.len() < 2 || !self.router.accepts_format(FIRST_FORMAT).await {
+        if distinct.len() < 2 {
             return Some(Ranks::default());
         }
         let mut peers = node.member_ids();

@@ -148,12 +148,7 @@ impl LocalNode {
     pub(super) async fn ask_about(&self, asked: &BTreeMap<NodeId, Vec<ShardId>>) -> Vec<NodeView> {
         let mut calls = Vec::new();
         for (peer, shards) in asked {
-            calls.push(async move {
-                let mut view = self.ask_view(*peer, protocol::about_shards(shards)).await?;
-                // Earlier releases answer with all shards.
-                view.shards.retain(|at| shards.contains(&at.shard));
-                Some(view)
-            });
+            calls.push(self.ask_view(*peer, protocol::about_shards(shards)));
         }
         join_all(calls).await.into_iter().flatten().collect()
     }

@@ -197,8 +197,7 @@ impl MembershipSync {
             address,
             zone: zone.clone(),
             incarnation: incarnation.clone(),
-            // All roles (the default) are sent as an empty set, which is not serialized, because older releases
-            // do not know this field.
+            // All roles (the default) are sent as an empty set.
             roles: if *roles == roles::all() {
                 BTreeSet::new()
             } else {

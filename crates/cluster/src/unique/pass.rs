@@ -43,8 +43,7 @@ pub(super) async fn lead(service: &Service, leadership: Leadership) {
     let revisions = service.router.revisions();
     loop {
         let revision = revisions.number();
-        let codes = leadership.unique_values().codes();
-        let (Ok(codes), true) = (codes, service.router.accepts_format_now(5)) else {
+        let Ok(codes) = leadership.unique_values().codes() else {
             sleep(RETRY_PAUSE).await;
             continue;
         };

@@ -1,5 +1,5 @@
 //! Tracks each shard's progress in claiming the unique values of existing aggregates (the backfill). The progress
-//! determines whether commands may claim new values. One hidden aggregate stores it, since storage format 5.
+//! determines whether commands may claim new values. One hidden aggregate stores it.
 //!
 //! These types are stored: never reorder their fields or variants.
 

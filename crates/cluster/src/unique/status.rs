@@ -43,12 +43,8 @@ pub struct Duplicate {
     pub ids: [String; 2],
 }
 
-/// Returns the status of each aggregate type that has unique values. The list is empty until all
-/// cluster members are known to support data format 5.
+/// Returns the status of each aggregate type that has unique values.
 pub async fn status(router: &Router, within: Duration) -> Result<Vec<UniqueStatus>, Failure> {
-    if !router.accepts_format_now(5) {
-        return Ok(Vec::new());
-    }
     router
         .ask(
             progress::stream().shard_in(router.layout()),

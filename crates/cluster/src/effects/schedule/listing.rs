@@ -74,7 +74,6 @@ pub async fn list(
     cursor: &Cursor,
     limit: usize,
 ) -> Result<(Vec<Scheduled>, Option<Cursor>), Failure> {
-    client.router.require_format(3, "this request").await?;
     let ask = |shard| {
         let mut from = cursor.key.clone();
         // Entries are ordered by key, then by shard. Shards before the cursor's have already listed this key, so
