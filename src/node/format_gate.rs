@@ -1,29 +1,37 @@
-//! Upgrades this node's data format once every other member is known to support the new one.
+//! Raises the data directory's format: to that of the last release once the node has started, and to a newer one once
+//! every other member is known to read it.
 //!
 //! Each member decides for itself. The decision is not written to the log, where older members would have to read it.
-//! A member also upgrades when it receives a record in the new format. After upgrading, it refuses peers that do not
-//! support that format.
+//! The journal also raises the format before it stores a record that needs it. A raised member refuses peers that do
+//! not read its format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use phalanx_actors::format::version;
 use phalanx_base::util::aligned_interval::{AlignedInterval, GRANULARITY};
 use phalanx_cluster::membership::cache::MembershipCache;
 use phalanx_journal::Journal;
 use phalanx_net::handshake::FORMAT_PROTOCOLS;
 use phalanx_net::rpc::peers::Peers;
 
-/// Upgrades the data directory's format version as the other members are upgraded. Returns once it is the newest
-/// version.
+/// Raises an old directory to [`version::BASE`]. Call it once the cluster has accepted this binary: a node that is
+/// refused, for its event shapes or by members of an old release, can then go back to the release that it ran.
+pub(super) fn raise_to_base(journal: &Journal) {
+    if let Err(error) = journal.raise_format(version::BASE) {
+        tracing::warn!(%error, "failed to raise the data format; the next record raises it");
+    }
+}
+
+/// Raises the directory's format as the other members are upgraded. Returns once it is the newest.
 pub(super) async fn watch(
     journal: Journal,
     peers: Arc<dyn Peers>,
     member_cache: Arc<MembershipCache>,
 ) {
-    let [.., (newest, _)] = FORMAT_PROTOCOLS;
     let mut protocols = BTreeMap::new();
     let mut rounds = AlignedInterval::every(GRANULARITY);
-    while journal.format_version() < newest {
+    while journal.format_version() < version::NEWEST {
         rounds.next().await;
         for peer in peers.peers() {
             if let Some(protocol) = peers.last_protocol(peer) {

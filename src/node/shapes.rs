@@ -4,6 +4,9 @@
 //! if the cached catalog has all of its binary's shapes. Otherwise it first checks them against the replicated catalog.
 //!
 //! Invariant: once a catalog exists, a binary's shapes are recorded in it before that binary stores an event.
+//!
+//! Invariant: an unreadable cache file is ignored only if the log has a catalog. Until then the file is the only copy,
+//! whatever the directory's format.
 
 mod file;
 mod held;
@@ -28,13 +31,9 @@ use phalanx_base::timeline::{ClusterRole, Mode, Timeline};
 use phalanx_base::util::Backoff;
 use phalanx_cluster::routing::Router;
 use phalanx_journal::Journal;
-use phalanx_net::handshake::PROTOCOL_WITH_FORMAT_3;
-use phalanx_net::rpc::peers::Peers;
 
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
-/// The first data format that can store the catalog in the log.
-const FORMAT_WITH_LOG: u32 = 3;
 const WAITING: &str = "waiting to check this binary's event shapes (fields and types) against those recorded in \
     the cluster";
 
@@ -45,6 +44,11 @@ pub enum ShapeFailure {
     Refused(#[from] ShapeError),
     #[error("failed to read the recorded event shapes: {0}")]
     File(#[from] std::io::Error),
+    #[error(
+        "failed to read the recorded event shapes: {0}. The log has no copy of them. Put the file back, or delete it \
+         and its spare and start the binary that last ran here"
+    )]
+    OnlyCopyUnreadable(Arc<std::io::Error>),
     #[error("failed to read the recorded event shapes: {0}")]
     Journal(#[from] JournalError),
     #[error("failed to read the recorded event shapes: {0}")]
@@ -62,6 +66,8 @@ pub(super) struct ShapeCheck {
     data_dir: PathBuf,
     /// The catalog read from the cache file at startup.
     cached: Catalog,
+    /// Why the cache file could not be read.
+    file_error: Option<Arc<std::io::Error>>,
     /// Whether the replicated catalog must be checked.
     is_shared: bool,
     /// The catalog in use, once the node serves.
@@ -72,9 +78,8 @@ impl ShapeCheck {
     /// Checks this binary's event shapes against the cached catalog. If the cache lacks some of them and the
     /// replicated catalog must decide, the compiled-in aggregate types are blocked until `run` has checked that.
     ///
-    /// A node with no peers and no backup keeps the catalog only in the cache file, unless its stored events need
-    /// translation to the current shapes. Writing the catalog to the log would shift the positions of later events,
-    /// and raise the data format.
+    /// A new node with no peers and no backup writes only the cache file, so that it serves at once and its first
+    /// events get the first positions. Its next start records the catalog in the log.
     pub(super) fn begin(
         settings: &Settings,
         shapes: &Shapes,
@@ -82,20 +87,21 @@ impl ShapeCheck {
         is_alone: bool,
     ) -> Result<Arc<Self>, ShapeFailure> {
         let data_dir = settings.node.data_dir.clone();
-        let may_be_logged = journal.format_version() >= FORMAT_WITH_LOG;
-        let cached = match file::read(&data_dir) {
-            Err(error) if may_be_logged => {
+        let (cached, file_error) = match file::read(&data_dir) {
+            Ok(cached) => (cached, None),
+            Err(error) => {
                 tracing::warn!(%error, "failed to read the cached event shapes; reading them from the log instead");
-                Catalog::default()
+                (Catalog::default(), Some(Arc::new(error)))
             }
-            read => read?,
         };
         let admitted = shapes.admit(&cached)?;
         let has_backup = !settings.backup.url.trim().is_empty();
+        let is_new = journal.blank_check(settings.cluster.shards)();
         let check = Self {
             data_dir,
-            is_shared: !is_alone || has_backup || may_be_logged || !admitted.is_native(),
+            is_shared: !is_alone || has_backup || !is_new,
             cached,
+            file_error,
             serving: Mutex::default(),
         };
         if check.is_shared && *admitted.catalog() != check.cached {
@@ -111,8 +117,6 @@ impl ShapeCheck {
     pub(super) async fn run(
         self: Arc<Self>,
         router: Router,
-        journal: Journal,
-        peers: Arc<dyn Peers>,
         timeline: Timeline,
     ) -> Result<(), ShapeFailure> {
         let shapes = router.compiled_types().shapes();
@@ -124,7 +128,7 @@ impl ShapeCheck {
             // Read the cluster's role before `attempt` reads the catalog. If the role says that a standby has
             // caught up, the catalog then includes what the standby copied.
             let role = timeline.role();
-            match self.attempt(&router, &journal, &*peers, &role).await {
+            match self.attempt(&router, &role).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(error)) if self.serving.lock().is_none() => {
                     shapes.hold(format!("{WAITING}: {error}"));
@@ -144,26 +148,23 @@ impl ShapeCheck {
     async fn attempt(
         &self,
         router: &Router,
-        journal: &Journal,
-        peers: &dyn Peers,
         role: &ClusterRole,
     ) -> Result<Result<(), LogError>, ShapeFailure> {
-        let is_older =
-            |peer| peers.is_connected(peer) && peers.protocol(peer) < PROTOCOL_WITH_FORMAT_3;
-        // Do not read the catalog if a member runs a release that predates it. No catalog can exist yet,
-        // and that member would not know the catalog's stream if it were the leader.
-        let has_older = !journal.accepts_format_3() && peers.peers().into_iter().any(is_older);
-        let (sequence, recorded) = match has_older {
-            true => (0, Catalog::default()),
-            false => match log::read(router).await {
-                Ok(found) => found,
-                Err(error) => return Ok(Err(error)),
-            },
+        let (sequence, recorded) = match log::read(router).await {
+            Ok(found) => found,
+            Err(error) => return Ok(Err(error)),
         };
+        let is_standby = role.mode == Mode::Standby;
+        // A standby records nothing itself, so its file holds no shapes that its source lacks.
+        if sequence == 0
+            && !is_standby
+            && let Some(error) = &self.file_error
+        {
+            return Err(ShapeFailure::OnlyCopyUnreadable(Arc::clone(error)));
+        }
         let shapes = router.compiled_types().shapes();
         let mut known = recorded.clone();
         known.extend(&self.cached);
-        let is_standby = role.mode == Mode::Standby;
         let admitted = match shapes.admit(&known) {
             // The mismatch may be temporary: the standby may not have copied the source cluster's latest event shapes
             // yet.
@@ -173,7 +174,6 @@ impl ShapeCheck {
         let written = match *admitted.catalog() == recorded {
             true => Ok(()),
             false if is_standby => Err(LogError::NotCopied),
-            false if !journal.accepts_format_3() => Err(LogError::FormatGate),
             false => (log::write(router, sequence, admitted.catalog()).await).inspect(|()| {
                 tracing::info!("recorded this binary's event shapes in the cluster's log")
             }),

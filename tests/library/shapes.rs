@@ -2,6 +2,7 @@
 //! or refuse and say what to do.
 
 mod builds;
+mod only_copy;
 mod too_old;
 
 use std::time::Duration;
@@ -162,16 +163,16 @@ fn a_changed_type_is_refused_until_it_has_an_upcaster() {
 }
 
 #[test]
-fn a_node_without_peers_or_backup_spends_no_position_on_its_shapes() {
+fn a_new_node_without_peers_or_backup_spends_no_position_on_its_shapes() {
     let directory = temp_dir();
-    let setup = filled(NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1));
-    let node = built_as(&setup, "upcast").start();
+    let setup = NodeSetup::new(directory.path()).set("CLUSTER__SHARDS", 1);
+    let node = built_as(&setup, "original").start();
     let body = json!({"event": opened()}).to_string();
     let position = client::store(
         &mut node.client(),
         &Request::command("course", "d", "Record", body),
     );
-    assert_eq!(position, "0:4");
+    assert_eq!(position, "0:1");
 }
 
 #[test]

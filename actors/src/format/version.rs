@@ -9,6 +9,11 @@ use crate::api::names::PARTITION_END;
 /// The hidden type that holds the shapes of a cluster's events.
 pub const SHAPES_TYPE: &str = "_shapes";
 
+/// The format of the last release. Every member reads it, so a new directory starts there.
+pub const BASE: u32 = 6;
+/// The newest format that this release reads and writes.
+pub const NEWEST: u32 = 6;
+
 /// The aggregate type and name of a sample domain's command whose event release 0.2.0 cannot read. Its records
 /// therefore require data format 3. Users could delay such a change in their own domain until all nodes are
 /// upgraded, but sample domains ship with the node.

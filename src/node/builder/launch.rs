@@ -51,7 +51,7 @@ use crate::node::read_side::config::StoreConfig;
 use crate::node::read_side::runner::ReadSide;
 use crate::node::shapes::ShapeCheck;
 use crate::node::standby::{self, NodeHost, Prepared};
-use crate::node::{Node, NodeError, members, open_files, outbox, read_side};
+use crate::node::{Node, NodeError, format_gate, members, open_files, outbox, read_side};
 
 impl NodeBuilder {
     /// Starts the node and returns once it listens. Shards elect their leaders soon after; `/readyz` reports
@@ -349,7 +349,6 @@ impl<'a> Launch<'a> {
             self.core.router.clone(),
             self.journal.unhidden_feed(),
             self.timeline.clone(),
-            self.journal.shared_format_version(),
             self.settings.erasure.bytes_per_second,
         );
         self.add_tasks(shippers);
@@ -366,7 +365,6 @@ impl<'a> Launch<'a> {
         let host = NodeHost {
             router: self.core.router.clone(),
             model: self.core.model.clone(),
-            peers: Arc::clone(&self.peers),
             views: read_side.handle().clone(),
             modules: Arc::clone(modules),
             facts: standby::facts(self.settings),
@@ -425,16 +423,15 @@ impl<'a> Launch<'a> {
                 let _unheard = refused.send(other.into());
             });
         }
-        let check = Arc::clone(&self.shapes).run(
-            self.core.router.clone(),
-            self.journal.clone(),
-            Arc::clone(&self.peers),
-            self.timeline.clone(),
-        );
+        let check = Arc::clone(&self.shapes).run(self.core.router.clone(), self.timeline.clone());
+        let journal = self.journal.clone();
         self.spawn("event-shapes", async move {
-            if let Err(failure) = check.await {
-                tracing::error!(%failure, "this node cannot serve aggregates");
-                let _unheard = refused.send(failure.into());
+            match check.await {
+                Ok(()) => format_gate::raise_to_base(&journal),
+                Err(failure) => {
+                    tracing::error!(%failure, "this node cannot serve aggregates");
+                    let _unheard = refused.send(failure.into());
+                }
             }
         });
         refusals

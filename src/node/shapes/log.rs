@@ -81,10 +81,6 @@ pub(super) enum LogError {
     #[error("another node has changed the catalog of event shapes")]
     Outdated,
     #[error(
-        "event shapes (field names and types) cannot be recorded until every member is known to support data format 3"
-    )]
-    FormatGate,
-    #[error(
         "this standby has not copied the event shapes (field names and types) that this binary uses; a standby \
          cannot record them itself, so its source cluster must record them first"
     )]
