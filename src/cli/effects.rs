@@ -34,13 +34,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// List pending commands and timers
-    List {
-        /// The older form of `effects parked`
-        #[arg(long, hide = true)]
-        parked: bool,
-        #[command(flatten)]
-        paging: Paging,
-    },
+    List(Paging),
     /// List the scheduled commands that have not run, by due time
     Scheduled {
         /// List only commands for aggregates of this type
@@ -68,9 +62,6 @@ enum Command {
         /// The id, from the first column of `parked`
         id: String,
     },
-    /// The older name of `skip`
-    #[command(hide = true)]
-    Discard(Selection),
     /// Pause delivery; commands still store their effects
     Pause,
     /// Resume delivery
@@ -169,10 +160,7 @@ impl Arguments {
         };
         let get = |path: String| client::get(url, &path, REQUEST_TIMEOUT);
         let answer = match &self.command {
-            Command::List { parked, paging } => {
-                let state = if *parked { "parked" } else { "pending" };
-                get(format!("/v1/effects?{}&state={state}", paging.query()))
-            }
+            Command::List(paging) => get(format!("/v1/effects?{}&state=pending", paging.query())),
             Command::Scheduled {
                 aggregate_type,
                 id,
@@ -189,7 +177,7 @@ impl Arguments {
             Command::Calls => get("/v1/calls".to_owned()),
             Command::Retry(parked) => resolve(parked, "retry"),
             Command::Reject { id } => act(id, "reject"),
-            Command::Skip(parked) | Command::Discard(parked) => resolve(parked, "discard"),
+            Command::Skip(parked) => resolve(parked, "discard"),
             Command::Pause => post("pause"),
             Command::Resume => post("resume"),
         };
@@ -199,24 +187,18 @@ impl Arguments {
         };
         match self.command {
             _ if self.json => output::result(&[&body[..], b"\n"].concat()),
-            Command::List { .. } | Command::Parked => show(&body, "list of effects", render),
+            Command::List(_) | Command::Parked => show(&body, "list of effects", render),
             Command::Scheduled { .. } => show(&body, "list of schedules", render_schedules),
             Command::Calls => show(&body, "list of calls", render_calls),
             Command::Reject { .. } => show(&body, "outcome", render_outcome),
             Command::Retry(Selection { all: true, .. }) => show(&body, "count", |it: Resolved| {
                 format!("{} parked effects are pending again\n", it.count)
             }),
-            Command::Discard(Selection { all: true, .. }) => {
-                show(&body, "count", |it: Resolved| {
-                    format!("{} parked effects are discarded\n", it.count)
-                })
-            }
             Command::Skip(Selection { all: true, .. }) => show(&body, "count", |it: Resolved| {
                 format!("{} parked effects are skipped\n", it.count)
             }),
             Command::Skip(_) => output::result(b"the effect was skipped\n"),
             Command::Retry(_) => output::result(b"the effect is pending again\n"),
-            Command::Discard(_) => output::result(b"the effect was discarded\n"),
             Command::Pause => output::result(b"effects are paused\n"),
             Command::Resume => output::result(b"effect delivery has resumed\n"),
         }

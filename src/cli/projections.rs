@@ -17,7 +17,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use self::parked::{Letter, Letters};
+use self::parked::Letter;
 use super::table::table;
 use super::{output, refusal};
 use crate::cli::client::{self, NodeUrl, RequestError};
@@ -47,9 +47,6 @@ enum Command {
     Rebuild(rebuild::Arguments),
     /// List the parked events and their reasons
     Parked(Named),
-    /// The older form of `parked`
-    #[command(hide = true)]
-    DeadLetters(Letters),
     /// Retry one or all parked events, then apply their aggregates' later events
     Retry(Letter),
     /// Skip one or all parked events, then apply their aggregates' later events
@@ -116,11 +113,11 @@ struct Projection {
     /// The generation of the served rows; grows with each rebuild.
     build: i64,
     state: String,
-    /// Whether the view has caught up. Absent in earlier releases.
-    whole: Option<bool>,
+    /// Whether the view has caught up.
+    whole: bool,
     #[serde(default)]
     kept_rows: bool,
-    store: Option<String>,
+    store: String,
     moving_to: Option<String>,
     lag: Lag,
     events_per_second: f64,
@@ -154,17 +151,14 @@ struct Shard {
 struct Projections {
     node: u64,
     projections: Vec<Projection>,
-    #[serde(default)]
     unavailable: Vec<Unavailable>,
-    #[serde(default)]
     stores: Vec<Store>,
 }
 
 impl Projections {
     /// The node that writes the projection's store, if it is not the responding node.
     fn other_writer(&self, projection: &Projection) -> Option<u64> {
-        let name = projection.store.as_deref()?;
-        let store = self.stores.iter().find(|it| it.name == name)?;
+        let store = self.stores.iter().find(|it| it.name == projection.store)?;
         let writer: u64 = store.standing["writer"].as_str()?.parse().ok()?;
         (writer != self.node).then_some(writer)
     }
@@ -190,7 +184,6 @@ impl Arguments {
             Command::Resume(named) => named.node.end(named.switch("resume")),
             Command::Rebuild(rebuild) => rebuild.named.node.end(rebuild.run()),
             Command::Parked(named) => named.node.end(named.parked()),
-            Command::DeadLetters(letters) => letters.named.node.end(letters.show()),
             Command::Retry(letter) => letter.named.node.end(letter.attempt("retry")),
             Command::Skip(letter) => letter.named.node.end(letter.attempt("skip")),
         }
@@ -324,7 +317,7 @@ fn listed(all: &Projections) -> String {
             format!("{:.0}", projection.events_per_second),
             projection.dead_letters.to_string(),
             rebuild,
-            projection.store.as_deref().unwrap_or("default").to_owned(),
+            projection.store.clone(),
         ]
     };
     let mut text = String::new();
@@ -338,7 +331,7 @@ fn listed(all: &Projections) -> String {
     }
     for projection in &all.projections {
         let name = &projection.name;
-        if projection.whole == Some(false) {
+        if !projection.whole {
             writeln!(text, "{name} has not caught up on node {}", all.node).ok();
         }
         if let Some(store) = &projection.moving_to {

@@ -76,12 +76,6 @@ enum Command {
         /// Name of the subscription
         name: String,
     },
-    /// The older form of `parked`
-    #[command(hide = true)]
-    DeadLetters {
-        /// Name of the subscription
-        name: String,
-    },
     /// Retry one or all parked messages, then deliver their aggregates' later messages
     Retry(Letters),
     /// Skip one or all parked messages, then deliver their aggregates' later messages
@@ -151,9 +145,7 @@ impl Arguments {
             Command::Pause { name } => post(&[name, "pause"], ""),
             Command::Resume { name } => post(&[name, "resume"], ""),
             Command::Seek { name, to } => post(&[name, "seek"], &json!({"to": to}).to_string()),
-            Command::Parked { name } | Command::DeadLetters { name } => {
-                get(&[name, "dead-letters"])
-            }
+            Command::Parked { name } => get(&[name, "dead-letters"]),
             Command::Retry(letters) => attempt(letters, "retry"),
             Command::Skip(letters) => attempt(letters, "skip"),
         }
@@ -164,7 +156,6 @@ impl Arguments {
         match &self.command {
             Command::List => subscriptions(&list("subscriptions")),
             Command::Delete { name } => format!("deleted {}\n", output::printable(name)),
-            Command::DeadLetters { .. } => dead_letters(&list("dead_letters")),
             Command::Retry(letters) | Command::Skip(letters) if letters.selection.all => {
                 match list("dead_letters").len() {
                     0 => "no dead letters are waiting\n".to_owned(),
@@ -240,38 +231,5 @@ fn subscriptions(all: &[Value]) -> String {
             }
         }
     }
-    text
-}
-
-fn dead_letters(all: &[Value]) -> String {
-    if all.is_empty() {
-        return "no dead letters\n".to_owned();
-    }
-    let row = |it: &Value| {
-        let state = match it["provisional"] == true {
-            true => "provisional".to_owned(),
-            false => cell(&it["state"]),
-        };
-        vec![
-            cell(&it["id"]),
-            aggregate(it),
-            cell(&it["sequence_number"]),
-            cell(&it["event_type"]),
-            state,
-            cell(&it["parked_at"]),
-            cell(&it["reason"]),
-        ]
-    };
-    let header = [
-        "LETTER",
-        "AGGREGATE",
-        "SEQUENCE",
-        "EVENT",
-        "STATE",
-        "SINCE",
-        "REASON",
-    ];
-    let mut text = String::new();
-    table(&mut text, &header, all.iter().map(row).collect());
     text
 }

@@ -1,6 +1,6 @@
-//! `phalanx projections parked`, `retry` and `skip`, and the older `dead-letters`.
+//! `phalanx projections parked`, `retry` and `skip`.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use serde::Deserialize;
 
 use super::{ENCODED, Failed, Named, read, verbatim};
 use crate::cli::parked::{Owner, Selection};
-use crate::cli::table::table;
 use crate::cli::{client, output};
 
 /// The timeout for retrying a dead letter. It is long, because the aggregate's later events are applied
@@ -32,7 +31,7 @@ pub(super) struct Letter {
 /// Identifies a parked event.
 #[derive(Debug, Clone)]
 enum LetterId {
-    /// Its number on one node, as `dead-letters` lists it.
+    /// Its number on one node, as the HTTP API lists it.
     Number(u64),
     /// Its aggregate as `TYPE/ID`, which is the same on every node.
     Aggregate(String),
@@ -53,38 +52,21 @@ impl FromStr for LetterId {
 #[error("expected an aggregate such as account/a-1, from the first column of `parked`")]
 struct InvalidLetterId;
 
-#[derive(Debug, Args)]
-pub(super) struct Letters {
-    #[command(flatten)]
-    pub(super) named: Named,
-    /// List only dead letters after this id
-    #[arg(long, value_name = "LETTER")]
-    after: Option<i64>,
-}
-
 #[derive(Debug, Deserialize)]
 struct DeadLetter {
     id: i64,
     aggregate_type: String,
     aggregate_id: String,
-    sequence_number: u64,
-    event_type: Option<String>,
-    attempts: u32,
-    parked_at: String,
-    reason: String,
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct DeadLetters {
-    #[serde(default)]
+struct DeadLetters {
     node: u64,
     dead_letters: Vec<DeadLetter>,
 }
 
 #[derive(Debug, Deserialize)]
 struct Retried {
-    /// Whether the retry applies to every node's copy of the view. Earlier releases omit this field.
-    cluster_wide: Option<bool>,
     resolved: bool,
     handled: u64,
     reason: Option<String>,
@@ -92,7 +74,6 @@ struct Retried {
 
 #[derive(Debug, Deserialize)]
 struct RetriedAll {
-    cluster_wide: Option<bool>,
     node: u64,
     attempted: u64,
     failed: u64,
@@ -137,11 +118,10 @@ impl Named {
         let path = self.path(&format!("/dead-letters/{what}?limit={RETRY_PAGE_SIZE}"));
         let mut answer = self.node.post(&path, RETRY_TIMEOUT)?;
         let (mut attempted, mut failed, mut handled) = (0, 0, 0);
-        let (mut answers, mut reason, mut is_local) = (String::new(), None, false);
+        let (mut answers, mut reason) = (String::new(), None);
         loop {
             let part: RetriedAll = read(&answer)?;
             answers += &verbatim(&answer);
-            is_local |= part.cluster_wide == Some(false) && part.attempted > 0;
             attempted += part.attempted;
             failed += part.failed;
             handled += part.handled;
@@ -155,7 +135,6 @@ impl Named {
             answer =
                 client::post(&self.node.url, &next, "", RETRY_TIMEOUT).map_err(Failed::Request)?;
         }
-        warn_if_local(is_local);
         let resolved = attempted - failed;
         let summary = format!(
             "{resolved} of {attempted} dead letters are resolved, and {handled} events were applied"
@@ -171,16 +150,6 @@ impl Named {
                 self.node.node_flags()
             ))),
         }
-    }
-}
-
-impl Letters {
-    pub(super) fn show(&self) -> Result<String, Failed> {
-        let Self { named, after } = self;
-        let answer = named.page(*after)?;
-        named
-            .node
-            .show(&answer, |letters| letter_table(letters, named))
     }
 }
 
@@ -202,7 +171,6 @@ impl Letter {
             }
         };
         let retried: Retried = read(&answer)?;
-        warn_if_local(retried.cluster_wide == Some(false));
         if !retried.resolved {
             if named.node.json {
                 return Err(Failed::Incomplete(verbatim(&answer)));
@@ -223,69 +191,4 @@ impl Letter {
             )
         })
     }
-}
-
-fn warn_if_local(is_local: bool) {
-    if is_local {
-        crate::cli::settings::warn(
-            "this retry or skip applies only to the copy of the view that this node uses, and a rebuild will not \
-             repeat it. It could not be recorded for the whole cluster, because a member may still run an older \
-             release",
-        );
-    }
-}
-
-pub(super) fn letter_table(letters: &DeadLetters, named: &Named) -> String {
-    let (name, node_flags) = (&named.name, named.node.node_flags());
-    if letters.dead_letters.is_empty() {
-        return format!("{name} has no dead letters\n");
-    }
-    let header = [
-        "LETTER",
-        "AGGREGATE",
-        "EVENT",
-        "TYPE",
-        "ATTEMPTS",
-        "SET ASIDE AT",
-        "REASON",
-    ];
-    let row = |letter: &DeadLetter| {
-        vec![
-            letter.id.to_string(),
-            format!("{}/{}", letter.aggregate_type, letter.aggregate_id),
-            letter.sequence_number.to_string(),
-            letter.event_type.clone().unwrap_or_else(|| "-".to_owned()),
-            letter.attempts.to_string(),
-            letter.parked_at.clone(),
-            // Collapse whitespace, so each reason fits on one line.
-            letter
-                .reason
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" "),
-        ]
-    };
-    let mut text = String::new();
-    table(
-        &mut text,
-        &header,
-        letters.dead_letters.iter().map(row).collect(),
-    );
-    if letters.dead_letters.len() >= DEAD_LETTER_PAGE_SIZE
-        && let Some(last) = letters.dead_letters.last()
-    {
-        let last = last.id;
-        // Writing to a string cannot fail.
-        writeln!(
-            text,
-            "\nthere may be more dead letters: phalanx projections dead-letters {name} --after {last} {node_flags}"
-        )
-        .ok();
-    }
-    let next = format!(
-        "\nonce the cause is fixed: phalanx projections retry {name} LETTER {node_flags}\n\
-         to skip the event:       phalanx projections skip {name} LETTER {node_flags}\n\
-         use --all instead of LETTER for all dead letters\n"
-    );
-    text + &next
 }

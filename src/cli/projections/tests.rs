@@ -1,6 +1,5 @@
 //! Tests of how responses and advice are rendered.
 
-use super::parked::letter_table;
 use super::*;
 
 fn named() -> Named {
@@ -14,8 +13,9 @@ fn named() -> Named {
     }
 }
 
-const LIST: &str = r#"{"node":2,"projections":[
+const LIST: &str = r#"{"node":2,"stores":[],"unavailable":[],"projections":[
     {"name":"account_totals","description":"d","version":3,"build":7,"state":"failing","kept_rows":true,
+     "store":"default","whole":true,
      "aggregate_types":["account"],"lag":{"events":12,"seconds":0.25},"events_handled":5,
      "events_per_second":1234.5,"dead_letters":1,"rebuild":{"version":4,"percent":50.0,
      "events_left":10,"events_per_second":5.0,"seconds_left":2.0,"failure":"no room"},
@@ -36,25 +36,6 @@ fn the_table_lines_up_and_names_what_fails() {
     let json = Node { json: true, ..node };
     assert_eq!(json.show(LIST.as_bytes(), listed).unwrap().trim_end(), LIST);
     assert!(named().node.show(b"<html>", listed).is_err());
-}
-
-#[test]
-fn dead_letters_come_with_what_to_do_about_them() {
-    let answer = br#"{"dead_letters":[{"id":9,"aggregate_type":"account","aggregate_id":"a-1",
-        "sequence_number":2,"position":"6:2","event_type":null,"time":"t","reason":"too\nlarge",
-        "attempts":3,"parked_at":"2026-11-21T08:30:00Z"}]}"#;
-    let node = named().node;
-    let text = node.show(answer, |letters| letter_table(letters, &named()));
-    let text = text.unwrap();
-    assert!(
-        text.contains(
-            "9       account/a-1  2      -     3         2026-11-21T08:30:00Z  too large"
-        ),
-        "{text}"
-    );
-    assert!(text.contains("phalanx projections retry accounts LETTER --url http://n:1"));
-    let none = node.show(br#"{"dead_letters":[]}"#, |l| letter_table(l, &named()));
-    assert_eq!(none.unwrap(), "accounts has no dead letters\n");
 }
 
 #[test]

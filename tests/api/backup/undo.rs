@@ -209,8 +209,8 @@ fn an_erasure_that_resuming_would_repeat_is_named_and_can_be_discarded() {
     let listed = http.send(&Request::get("/v1/effects")).json();
     for effect in listed["effects"].as_array().unwrap() {
         assert_eq!(effect["command"], "_erase", "{listed}");
-        let discard = ["effects", "discard", effect["id"].as_str().unwrap()];
-        harness::backup::Ran::asking(node.address, &discard).ok();
+        let skip = ["effects", "skip", effect["id"].as_str().unwrap()];
+        harness::backup::Ran::asking(node.address, &skip).ok();
     }
     settle(http);
     for id in ["ada", "diary", "timed", "scheduled"] {

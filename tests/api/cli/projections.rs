@@ -108,10 +108,10 @@ fn dead_letters_are_shown_and_resolved_from_the_command_line() {
     client::expect_success(http, &client::deposit("p-1", i64::MAX));
     client::expect_success(http, &client::deposit("p-2", 7));
     let (id, shown) = wait::until("a dead letter", Duration::from_secs(60), || {
-        let (_, letters, _) = phalanx(&url, &["dead-letters", "account_totals", "--json"]);
+        let (_, letters, _) = phalanx(&url, &["parked", "account_totals", "--json"]);
         let letters: Value = serde_json::from_str(&letters).expect("JSON");
-        let id = letters["dead_letters"][0]["id"].as_i64()?.to_string();
-        Some((id, phalanx(&url, &["dead-letters", "account_totals"]).1))
+        let id = letters["parked"][0]["id"].as_str()?.to_owned();
+        Some((id, phalanx(&url, &["parked", "account_totals"]).1))
     });
     assert!(
         shown.contains("MoneyDeposited") && shown.contains("64 bits"),
@@ -129,8 +129,8 @@ fn dead_letters_are_shown_and_resolved_from_the_command_line() {
         out.ends_with("has resumed processing this aggregate's events\n"),
         "{out}"
     );
-    let (_, none, _) = phalanx(&url, &["dead-letters", "account_totals"]);
-    assert_eq!(none, "account_totals has no dead letters\n");
+    let (_, none, _) = phalanx(&url, &["parked", "account_totals"]);
+    assert_eq!(none, "no parked events\n");
 }
 
 const LETTERS: &str = "/v1/projections/account_totals/dead-letters";

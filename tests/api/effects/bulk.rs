@@ -37,11 +37,11 @@ fn discarding_all_rejects_schedules_and_spares_what_is_not_parked() {
         park_transfer(&fixture, &n.to_string());
     }
     parked(&fixture, 5);
-    effects_cli(&fixture, &["discard"]).fails(2, "required");
-    effects_cli(&fixture, &["discard", "x", "--all"]).fails(2, "cannot be used with");
+    effects_cli(&fixture, &["skip"]).fails(2, "required");
+    effects_cli(&fixture, &["skip", "x", "--all"]).fails(2, "cannot be used with");
     assert_eq!(
-        effects_cli(&fixture, &["discard", "--all"]).ok(),
-        "5 parked effects are discarded\n"
+        effects_cli(&fixture, &["skip", "--all"]).ok(),
+        "5 parked effects are skipped\n"
     );
     fixture.kill_and_restart();
     wait::until("only the timer is left", SOON, || {

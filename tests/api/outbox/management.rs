@@ -155,7 +155,7 @@ fn the_command_line_operates_subscriptions() {
     );
     site.deposit("a", [1]);
     site.wait_status(|status| status["parked"] == 1);
-    run("dead-letters s", "account/a");
+    run("parked s", "account/a");
     let letter = site.letters().remove(0);
     run(
         &format!("skip s {}", letter["id"].as_str().unwrap()),
