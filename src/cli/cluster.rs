@@ -135,7 +135,7 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
         ..
     } = serde_json::from_slice(cluster)?;
     let Shards { shards } = serde_json::from_slice(shards)?;
-    let zones = zones(&serde_json::from_slice(cluster)?);
+    let zones = zones(&view);
     let mut text = format!(
         "{}{zones}\n{}",
         members(&view),
@@ -159,22 +159,17 @@ fn show(cluster: &[u8], shards: &[u8], as_json: bool) -> Result<String, serde_js
 }
 
 /// A line for each member that has set its zone.
-fn zones(cluster: &Value) -> String {
+fn zones(cluster: &ClusterView) -> String {
     let unset = NodeSettings::default().zone;
-    let line = |member: &Value| {
-        let zone = member["zone"].as_str().filter(|zone| *zone != unset)?;
+    let line = |member: &MemberView| {
+        let zone = member.zone.as_deref().filter(|zone| *zone != unset)?;
         Some(format!(
             "node {} is in zone {}\n",
-            member["id"],
+            member.id,
             output::printable(zone)
         ))
     };
-    cluster["members"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(line)
-        .collect()
+    cluster.members.iter().filter_map(line).collect()
 }
 
 fn members(cluster: &ClusterView) -> String {

@@ -112,7 +112,7 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
         }
         ("not-found", _) if matches!(subject, Subject::Sources(_)) => format!(
             "`phalanx sources list {node_flags}` shows the sources, and `phalanx sources parked NAME \
-             {node_flags}` shows their parked messages. Release 0.4.0 and earlier have no sources."
+             {node_flags}` shows their parked messages."
         ),
         ("outcome-unknown", _) if matches!(subject, Subject::Sources(_)) => {
             format!("`phalanx sources list {node_flags}` shows the outcome; retrying is safe.")
@@ -186,14 +186,8 @@ fn advice(code: &str, rejection: &str, subject: Subject<'_>) -> String {
         ("membership-refused", "leaving") => {
             "start a new node under a new id and let it join: `phalanx cluster join`.".to_owned()
         }
-        ("membership-refused", "older-release") => {
-            "restart that node; it can then lead again.".to_owned()
-        }
         ("switch-refused", "backup-off" | "backup-failing") => {
             format!("switching to a standby needs a working backup; see `phalanx backup status --url {url}`.")
-        }
-        ("switch-refused", "old-member") => {
-            "upgrade every member of the source cluster, and retry.".to_owned()
         }
         ("switch-refused", _) => {
             format!("`phalanx standby status --url {url}` shows the state of that cluster.")
@@ -311,7 +305,6 @@ mod tests {
             "last-member",
             "cluster-of-one",
             "leaving",
-            "older-release",
         ];
         let mut seen = std::collections::BTreeSet::new();
         for rejection in rejections {

@@ -151,6 +151,10 @@ pub struct MemberView {
     /// Whether the member's free disk space is below `journal.reserve_free_bytes`, so that it stores no commands.
     #[serde(default)]
     pub disk_full: bool,
+    /// The member's `node.zone`, or null until the member has announced it.
+    // Always sent, but optional in the published OpenAPI document.
+    #[schemars(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 /// How a member is reached.

@@ -56,12 +56,6 @@ pub enum UndrainError {
     /// The node is also leaving or stopping.
     #[error(transparent)]
     StaysDrained(#[from] StaysDrained),
-    /// Never returned: every supported release can undrain.
-    #[error("node {node} runs an older release, which cannot be undrained; restart it instead")]
-    Older {
-        /// The node.
-        node: NodeId,
-    },
 }
 
 /// Hands over all leaderships while the node is drained, leaving or stopping.

@@ -67,6 +67,7 @@ impl StatusReporter {
         let survey = self.rebalancer.survey(&views);
         let factor = self.rebalancer.agreed_replication_factor(&views);
         let left = pending(&survey.members, &survey.copies, factor);
+        let zones = self.node.zones();
         let member = |(id, address): &(NodeId, String)| {
             let view = views.iter().find(|view| view.node == *id);
             let (state, mut reason) = self.state_of(*id);
@@ -119,6 +120,7 @@ impl StatusReporter {
                 leads: count(true),
                 follows: count(false),
                 disk_full: view.is_some_and(|view| view.full),
+                zone: zones.get(id).cloned(),
             }
         };
         ClusterView {

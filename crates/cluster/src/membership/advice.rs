@@ -6,13 +6,12 @@ use phalanx_actors::layout::Boundaries;
 use phalanx_base::settings::values::roles::Role;
 use phalanx_net::NodeId;
 use phalanx_net::status::{ClusterView, MemberRole, MemberState, MemberView};
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 /// `GET /v1/cluster`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Cluster", transform = describe_zone)]
+#[schemars(rename = "Cluster")]
 pub struct ClusterStatus {
     #[serde(flatten)]
     pub view: ClusterView,
@@ -36,23 +35,6 @@ impl ClusterStatus {
             boundaries: Boundaries::new(),
             unoptimised: !phalanx_base::IS_OPTIMISED,
         }
-    }
-
-    /// The JSON response, with each member's `zone` added. [`MemberView`] is public API and cannot get new
-    /// fields.
-    pub fn with_zones(&self, zones: &BTreeMap<NodeId, String>) -> Value {
-        let mut answer = json!(self);
-        for (at, member) in self.view.members.iter().enumerate() {
-            answer["members"][at]["zone"] = json!(zones.get(&member.id));
-        }
-        answer
-    }
-}
-
-fn describe_zone(schema: &mut Schema) {
-    if let Some(member) = schema.pointer_mut("/properties/members/items/properties") {
-        let description = "The member's `node.zone`, or null until the member has announced it.";
-        member["zone"] = json!({"description": description, "type": ["string", "null"]});
     }
 }
 
@@ -136,6 +118,7 @@ mod tests {
             leads: 0,
             follows: 1,
             disk_full: false,
+            zone: None,
         };
         ClusterView {
             name: "phalanx".to_owned(),

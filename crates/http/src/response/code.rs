@@ -266,7 +266,7 @@ codes! {
          member has this address, and must leave first if the new node replaces it. `last-member`: no \
          member would remain. `cluster-of-one`: the node that received the request was started without \
          [[cluster.peers]] and accepts no other nodes. `leaving`: the member is leaving, which cannot be \
-         undone. `older-release`: the member's release does not support the request."
+         undone."
         "Use an id that was never used, and the new node's own address; /v1/cluster lists the members. For \
          a cluster of one, add the new node to the running node's [[cluster.peers]], restart that node, and \
          retry.";
@@ -288,8 +288,8 @@ codes! {
     SwitchRefused "switch-refused" CONFLICT false NotApplied
         "This step of a switch to a standby is refused"
         "`rejection` says why. `backup-off`, `backup-failing`: the source has no working backup. \
-         `unknown-standby`: no such standby is registered in the source's backup. `old-member`: a member of the \
-         source runs an earlier release. `has-successor`: a standby has already taken over. \
+         `unknown-standby`: no such standby is registered in the source's backup. \
+         `has-successor`: a standby has already taken over. \
          `backup-lost`: the backup that would name a successor is gone. `not-a-standby`: this \
          cluster is not a standby. `standby-not-ready`: the standby lacks events, replicas or views, or there is \
          an objection to its promotion. `unsealed`: the switch was cancelled at the source."

@@ -55,6 +55,9 @@ pub struct ProjectionStatus {
     pub rebuild: Option<RebuildStatus>,
     /// The progress of each shard.
     pub shards: Vec<ShardStatus>,
+    /// Whether the view still has rows written by older code, because a deployment skipped the rebuild.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub kept_rows: bool,
 }
 
 /// The progress of a rebuild.
@@ -84,6 +87,9 @@ pub struct ShardStatus {
     pub reached: u64,
     /// The position of this shard's last committed event.
     pub committed: u64,
+    /// The node that projects this shard into the view, or that last did so. Applies only to a shared database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<u64>,
     /// The error of this shard's projector, if its last attempt failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
@@ -114,36 +120,26 @@ impl Views {
         self.0.entries.get(name).map(|entry| self.status_of(&entry))
     }
 
-    /// Whether a view still has rows written by older code, because a deployment skipped the rebuild.
-    #[must_use]
-    pub fn has_kept_rows(&self, name: &str) -> bool {
-        self.0.entries.get(name).is_some_and(|entry| {
-            let first_code = entry.live().notes.lock().as_ref().map(|it| it.first_code);
-            first_code.is_some_and(|code| code < entry.definition().kept_rows())
-        })
-    }
-
-    /// Returns the name of the node that projects `shard` into the view, or that last did so. Applies only to a shared
-    /// database.
-    #[must_use]
-    pub fn holder(&self, name: &str, shard: ShardId) -> Option<String> {
-        let loan = self.0.entries.get(name)?.live().sharing.loan();
-        let holder = loan.and_then(|loan| Some(loan.holder(shard)?.node.clone()));
-        holder.or_else(|| self.standing().writer)
-    }
-
     fn status_of(&self, entry: &Entry) -> ProjectionStatus {
         // Read `rebuild` before `live`. Otherwise, a rebuild that finishes between the two reads would appear in
         // neither.
         let rebuild = entry.rebuild.lock().clone();
         let live = entry.live();
         let reached = Reached::now(&live);
+        let (loan, standing) = (live.sharing.loan(), self.standing());
+        let node_of = |shard| -> Option<u64> {
+            let holder = loan.as_ref().and_then(|loan| loan.holder(shard));
+            let node = holder.map(|it| &it.node).or(standing.writer.as_ref());
+            node?.parse().ok()
+        };
+        let first_code = live.notes.lock().as_ref().map(|it| it.first_code);
         let shards: Vec<ShardStatus> = live
             .by_shard()
             .map(|(shard, progress)| ShardStatus {
                 shard,
                 reached: progress.reached(),
                 committed: self.0.feed.committed_position(shard),
+                node: node_of(shard),
                 failure: progress.failure(),
             })
             .collect();
@@ -163,9 +159,7 @@ impl Views {
             Activity::Paused
         } else if live.needs_rebuild() {
             Activity::Outdated
-        } else if shards.iter().any(|shard| shard.failure.is_some())
-            || self.standing().reason.is_some()
-        {
+        } else if shards.iter().any(|shard| shard.failure.is_some()) || standing.reason.is_some() {
             Activity::Failing
         } else {
             Activity::Running
@@ -187,6 +181,7 @@ impl Views {
             dead_letters: live.letters.load(std::sync::atomic::Ordering::Relaxed),
             rebuild: rebuild.map(|rebuild| self.rebuild_status(&rebuild)),
             shards,
+            kept_rows: first_code.is_some_and(|code| code < entry.definition().kept_rows()),
         }
     }
 

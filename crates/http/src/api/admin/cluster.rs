@@ -107,7 +107,7 @@ async fn members(State(app): AppState, _: NoQuery) -> Answered {
     status
         .boundaries
         .clone_from(app.router.layout().boundaries());
-    rendered(&status.with_zones(&app.manager.zones()))
+    rendered(&status)
 }
 
 async fn shards(State(app): AppState, _: NoQuery) -> Answered {
@@ -209,16 +209,14 @@ async fn undrain(State(app): AppState, NodePath(node): NodePath, _: NoQuery) -> 
         Err(error) => error,
     };
     let detail = error.to_string();
-    let refused = |rejection: &str| {
-        Problem::new(Code::MembershipRefused, detail.clone()).with("rejection", rejection)
-    };
     Err(Box::new(match error {
         UndrainError::Move(error) => transfer_problem(&app, error),
-        UndrainError::StaysDrained(StaysDrained::Leaving { .. }) => refused("leaving"),
+        UndrainError::StaysDrained(StaysDrained::Leaving { .. }) => {
+            Problem::new(Code::MembershipRefused, detail).with("rejection", "leaving")
+        }
         UndrainError::StaysDrained(StaysDrained::Stopping { .. }) => {
             Problem::new(Code::ShuttingDown, detail)
         }
-        UndrainError::Older { .. } => refused("older-release"),
     }))
 }
 

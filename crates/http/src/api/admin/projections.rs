@@ -287,38 +287,23 @@ fn show(app: &App, views: &Views, name: &str) -> Answered {
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
-    status: Value,
+    status: ProjectionStatus,
     store: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     moving_to: Option<&'static str>,
     whole: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    kept_rows: bool,
 }
 
 impl Status {
     fn new(app: &App, views: &Views, status: ProjectionStatus) -> Self {
         let whole = views.coverage(status.name) == Some(Coverage::Whole);
-        let kept_rows = views.has_kept_rows(status.name);
-        let (name, mut status) = (status.name, json!(status));
-        // Add each shard's `node` directly to the JSON, because a new field in the public `ShardStatus` would be a
-        // breaking change.
-        for (shard, fields) in (0..).zip(status["shards"].as_array_mut().into_iter().flatten()) {
-            if let Some(node) = views
-                .holder(name, shard)
-                .and_then(|it| it.parse::<u64>().ok())
-            {
-                fields["node"] = node.into();
-            }
-        }
         let directory = app.views.directory();
-        let route = directory.routes.get(name);
+        let route = directory.routes.get(status.name);
         Self {
             store: route.map_or(DEFAULT_STORE, |it| &it.store).to_owned(),
             moving_to: route.and_then(|it| it.moving_to),
             status,
             whole,
-            kept_rows,
         }
     }
 }

@@ -7,7 +7,7 @@ use phalanx_actors::projection::{Key, Projection, ProjectionRegistry, Subscripti
 use phalanx_domain::Account;
 
 use crate::pipeline::supervisor::SupervisorMessage;
-use crate::tests::kit::{SHARDS, World, all, until, writes};
+use crate::tests::kit::{World, all, until, writes};
 use crate::{
     ChangeNotification, ColumnFilter, NodeOptions, ProjectionOptions, Projections, RowFilter,
     StoreRole,
@@ -56,9 +56,9 @@ async fn start(world: &World, node: &str, program: u64) -> Projections {
 
 async fn until_holders(node: &Projections, wanted: &[&str]) {
     until(&format!("the holders {wanted:?}"), async || {
-        let holders: BTreeSet<String> = (0..SHARDS)
-            .filter_map(|it| node.views().holder("view", it))
-            .collect();
+        let status = node.views().status("view");
+        let shards = status.into_iter().flat_map(|it| it.shards);
+        let holders = BTreeSet::from_iter(shards.filter_map(|it| Some(it.node?.to_string())));
         holders.iter().eq(wanted)
     })
     .await;
