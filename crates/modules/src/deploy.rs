@@ -99,7 +99,7 @@ pub struct Deployed {
     /// Aggregates that the check has replayed.
     sampled: u64,
     /// The views that are built again. The background check may add others.
-    // Optional for generated clients, which may talk to release 0.3.0.
+    // Always sent, but optional in the published OpenAPI document.
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     rebuilds: Vec<String>,
     warnings: Vec<String>,

@@ -1,7 +1,6 @@
 //! The index of a revision: every module with its versions, and which of them is active. It is stored as JSON.
 //!
-//! Release 0.3.0 ignores unknown fields, so an index requires data format 4 only if it links to a page of
-//! archived versions.
+//! An index requires data format 4 only if it links to a page of archived versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

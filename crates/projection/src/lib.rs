@@ -153,8 +153,7 @@ pub struct ProjectionOptions {
     pub check_interval: Duration,
 }
 
-/// Further settings of the read side. They are separate from [`ProjectionOptions`], because adding a field to that
-/// struct would break the code that constructs it.
+/// The settings of the read side that have defaults, and its optional links to the rest of the node.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// The name of the store.

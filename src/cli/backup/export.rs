@@ -107,7 +107,7 @@ impl Failed {
 /// What a finished export lacks.
 #[derive(Default)]
 struct Missing {
-    /// Counts of unexported timers, claims and the like. `None` if the node is too old to report them.
+    /// Counts of unexported timers, claims and the like. `None` if the caller may read only some ids.
     omitted: Option<Omitted>,
     left_out: Vec<LeftOut>,
     /// One line for each loss caused by damage.
@@ -131,16 +131,12 @@ impl Missing {
                  {commands} pending commands of effects; {ADVICE}"
             )),
             None => settings::warn(&format!(
-                "{DROPPED} any timers, claims and pending effects (this node is too old to count them); \
-                 {ADVICE}"
+                "{DROPPED} any timers, claims and pending effects (they are counted only for a caller who may \
+                 read all ids); {ADVICE}"
             )),
         }
         let omitted = self.omitted.unwrap_or_default();
-        if omitted.may_lack_erasures {
-            settings::warn(&format!(
-                "{DROPPED} any erasures (this node is too old to count them), {REUSABLE}; {ADVICE}"
-            ));
-        } else if omitted.erasures > 0 {
+        if omitted.erasures > 0 {
             let count = omitted.erasures;
             settings::warn(&format!("{DROPPED} {count} erasures, {REUSABLE}; {ADVICE}"));
         }

@@ -58,14 +58,8 @@ impl Arguments {
 
     fn ask(&self) -> Result<DoctorReport, ExitCode> {
         let url = &self.node.url;
-        let body = client::get(url, "/v1/doctor", REQUEST_TIMEOUT).map_err(|error| {
-            if !self.json && refusal::problem(&error).is_some_and(|it| it["code"] == "not-found") {
-                return output::failed(&format_args!(
-                    "{url} has no /v1/doctor; ask a node of release 0.4.0 or later"
-                ));
-            }
-            refusal::show(&error, refusal::Subject::Node(url), self.json)
-        })?;
+        let body = client::get(url, "/v1/doctor", REQUEST_TIMEOUT)
+            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
         serde_json::from_slice(&body).map_err(|error| {
             output::failed(&format_args!(
                 "failed to parse the response from {url}: {error}"
@@ -74,13 +68,10 @@ impl Arguments {
     }
 }
 
-/// Renders the verdict, with those of its reasons that are not findings. Empty for a node that gives no verdict.
+/// Renders the verdict, with those of its reasons that are not findings.
 fn render_verdict(report: &DoctorReport) -> String {
-    let Some(verdict) = report.verdict else {
-        return String::new();
-    };
-    let mut text = format!("verdict: {}\n", verdict.name());
-    for reason in report.reasons.iter().flatten() {
+    let mut text = format!("verdict: {}\n", report.verdict.name());
+    for reason in &report.reasons {
         if !report
             .findings
             .iter()
@@ -117,18 +108,4 @@ fn render(findings: &[Finding], ignored: usize) -> String {
         text += &format!(", {ignored} ignored");
     }
     text + "\n"
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_answer_of_an_earlier_release_gains_no_verdict() {
-        let finding = json!({"code": "no-auth", "detail": "d", "remedy": "r", "nodes": [1]});
-        let answer = json!({"findings": [finding], "searching": false});
-        let report: DoctorReport = serde_json::from_value(answer.clone()).unwrap();
-        assert_eq!(json!(report), answer);
-        assert_eq!(render_verdict(&report), "");
-    }
 }

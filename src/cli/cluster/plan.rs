@@ -20,7 +20,7 @@ use serde_json::json;
 use toml_edit::DocumentMut;
 
 use crate::cli::backup::export::get_page;
-use crate::cli::{output, standby};
+use crate::cli::{output, refusal};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -120,7 +120,8 @@ impl Arguments {
 
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ExitCode> {
         let url = &self.url;
-        let page = get_page(url, path).map_err(|error| standby::refused(url, &error, self.json))?;
+        let page = get_page(url, path)
+            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
         serde_json::from_slice(&page.body).map_err(|error| {
             output::failed(&format_args!(
                 "failed to parse the response from {url}: {error}"

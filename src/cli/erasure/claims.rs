@@ -94,14 +94,8 @@ impl Claims {
         let url = &self.node.url;
         let cursor = cursor.map(|it| format!("&cursor={it}")).unwrap_or_default();
         let target = format!("{PATH}?dry_run={dry_run}{cursor}");
-        let body = client::post(url, &target, "{}", REQUEST_TIMEOUT).map_err(|error| {
-            if !self.json && refusal::problem(&error).is_some_and(|it| it["code"] == "not-found") {
-                return output::failed(&format_args!(
-                    "{url} does not support {PATH}; upgrade the cluster"
-                ));
-            }
-            refusal::show(&error, refusal::Subject::Node(url), self.json)
-        })?;
+        let body = client::post(url, &target, "{}", REQUEST_TIMEOUT)
+            .map_err(|error| refusal::show(&error, refusal::Subject::Node(url), self.json))?;
         serde_json::from_slice(&body).map_err(|error| {
             output::failed(&format_args!(
                 "failed to parse the response from {url}: {error}"

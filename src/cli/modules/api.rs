@@ -49,7 +49,7 @@ pub(super) struct DeployFlags {
 }
 
 impl DeployFlags {
-    /// The flags as a URL query string. Unset flags are omitted, since a node of an older release may not know them.
+    /// The flags as a URL query string. Unset flags are omitted.
     fn query(self) -> String {
         let flags = [
             ("dry_run", self.dry_run),

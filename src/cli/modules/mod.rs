@@ -204,7 +204,6 @@ fn advice(code: &str, url: &str) -> Option<String> {
         "content-too-large" => {
             "make the module or its imports smaller, or raise `modules.max_source_bytes` on every node.".to_owned()
         }
-        "not-found" => "upgrade the node: its release does not support this request.".to_owned(),
         _ => return None,
     })
 }

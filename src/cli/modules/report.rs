@@ -21,10 +21,8 @@ pub(super) struct Deployment {
     load_ms: f64,
     heap_bytes: f64,
     sampled: u64,
-    #[serde(default)]
-    rebuilds: Vec<String>,
     warnings: Vec<String>,
-    /// Absent in responses from release 0.4.0.
+    /// Absent if the version was already active.
     plan: Option<DeploymentPlan>,
 }
 
@@ -38,19 +36,8 @@ impl Deployment {
     }
 
     fn changes(&self) -> String {
-        if let Some(planned) = &self.plan {
-            return plan::lines(planned)
-                .iter()
-                .flat_map(|line| ["  ", line.as_str(), "\n"])
-                .collect();
-        }
-        match self.rebuilds.is_empty() {
-            true => String::new(),
-            false => format!(
-                "  views to rebuild: {}\n",
-                printable(&joined(&self.rebuilds))
-            ),
-        }
+        let lines = self.plan.iter().flat_map(plan::lines);
+        lines.map(|line| format!("  {line}\n")).collect()
     }
 
     fn summary(&self, is_dry_run: bool) -> String {

@@ -1,5 +1,4 @@
-//! Finds the differences between two nodes that refuse a planned switch. The clocks can be compared only here, and a
-//! source of release 0.5.0 does not publish its settings in its backup.
+//! Finds the differences between two nodes that refuse a planned switch. The clocks can be compared only here.
 
 use std::time::Duration;
 

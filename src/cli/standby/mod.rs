@@ -123,17 +123,6 @@ impl Target {
 
     /// Prints the error of a request to `url`.
     fn refused(&self, url: &str, error: &RequestError) -> ExitCode {
-        refused(url, error, self.json)
+        refusal::show(error, refusal::Subject::Node(url), self.json)
     }
-}
-
-/// Prints the error of a standby-related request. A `not-found` problem is explained as a node whose release has no
-/// standby support.
-pub(super) fn refused(url: &str, error: &RequestError, as_json: bool) -> ExitCode {
-    if !as_json && refusal::problem(error).is_some_and(|it| it["code"] == "not-found") {
-        return output::failed(&format_args!(
-            "{url} runs a release without standbys; upgrade every member of its cluster first"
-        ));
-    }
-    refusal::show(error, refusal::Subject::Node(url), as_json)
 }

@@ -51,8 +51,7 @@ pub(crate) const RELAYED_RESPONSE_HEADERS: [&str; 5] = [
 ];
 
 /// Separates the target (path and query) of a forwarded request from the JSON row filter that follows it. A URI
-/// cannot contain a space, so no client can send a filter. For the same reason, a member on a release without
-/// row filters refuses the request instead of answering it unfiltered.
+/// cannot contain a space, so no client can send a filter.
 pub(crate) const FILTER_SEPARATOR: char = ' ';
 
 /// The size limit of a response to another member or to the in-process client. It leaves ample room, since a
@@ -280,9 +279,6 @@ pub(crate) async fn ask_until(
                  (`stores.{store}.nodes` = {nodes:?}); GET /v1/cluster lists the members and their roles"
             );
         }
-        if matches!(error, Unanswered::Nobody(_)) && query.target.contains(FILTER_SEPARATOR) {
-            detail.push_str("; the caller's row filter needs a member running release 0.3.0 or later (0.4.0 for a list column)");
-        }
         Box::new(match error {
             Unanswered::NoMember(_) => unknown_node(app, &detail).with("parameter", "node"),
             Unanswered::Nobody(_) => {
@@ -400,8 +396,6 @@ mod tests {
             let (head, _) = received(travels.clone()).unwrap().into_parts();
             assert_eq!(head.uri, sent.uri);
             assert_eq!(row_filter(&head), Some(&filter));
-            // Earlier releases parse the whole target as a URI.
-            assert!(Request::builder().uri(&travels).body(()).is_err());
             let newer = travels.replace(r#""values""#, r#""except":["x"],"values""#);
             assert!(received(newer).is_err());
         }

@@ -1,7 +1,7 @@
 //! Runs the SQL of the in-process client: locally, or at a member whose views have caught up.
 //!
 //! Invariant: no HTTP request reaches this module. Statements are sent only between members, with a request
-//! path (`TARGET`) that is not a valid URI, so that a member on a release without SQL rejects them.
+//! path (`TARGET`) that is not a valid URI.
 
 use std::time::Duration;
 
@@ -83,15 +83,7 @@ pub(crate) async fn run(
     let answer = match (whole.filter(is_final), fallback) {
         (Some(answer), _) => answer,
         (None, None) => return run_here(app, subject, query, fresh, deadline).await,
-        (None, Some(destination)) => match query_proxy::ask(app, &forwarded, destination).await {
-            Ok((_, answer)) => answer,
-            Err(problem) if problem.code() == Code::NotReady => {
-                let hint =
-                    "SQL needs a member running release 0.3.0 or later with the role `query`";
-                return Err(Box::new(problem.and(hint)));
-            }
-            Err(problem) => return Err(problem),
-        },
+        (None, Some(destination)) => query_proxy::ask(app, &forwarded, destination).await?.1,
     };
     if answer.status != StatusCode::OK.as_u16() {
         return Err(Box::new(Problem::parse(&answer.body)));

@@ -59,8 +59,7 @@ pub struct ViewReport {
 }
 
 impl StoreReport {
-    /// The request target (in place of a URI) with which one member asks another for this report. Earlier releases
-    /// refuse it as an invalid URI.
+    /// The request target (in place of a URI) with which one member asks another for this report.
     pub const TARGET: &str = "<stores>";
 }
 

@@ -35,8 +35,7 @@ impl LinkGrants {
         (Self::HEADER.to_owned(), json)
     }
 
-    /// Reads the grants from a forwarded request. If the header is missing, no link may be followed, because a gateway
-    /// of an earlier release forwards `page[with]` without checking permissions.
+    /// Reads the grants from a forwarded request. If the header is missing, no link may be followed.
     pub fn from_headers(headers: &[(String, Vec<u8>)]) -> Self {
         let found = headers.iter().find(|(name, _)| name == Self::HEADER);
         let grants = found.and_then(|(_, json)| serde_json::from_slice(json).ok());

@@ -9,7 +9,6 @@ mod offsets;
 mod updates;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -37,9 +36,8 @@ pub struct LiveQuery {
     pub key: Option<String>,
     pub pairs: Vec<(Cow<'static, str>, Cow<'static, str>)>,
     pub rows: Option<RowFilter>,
-    /// The linked views that the query may read, all of which the requesting node watches for changes. `None` only if
-    /// that node runs release 0.4.0 without an access policy.
-    pub links: Option<LinkGrants>,
+    /// The linked views that the query may read, all of which the requesting node watches for changes.
+    pub links: LinkGrants,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -50,8 +48,7 @@ pub struct LiveResult {
     pub body: Vec<u8>,
     pub cursor: LiveCursor,
     pub interest: Interest,
-    /// Whether the rows are outdated. Release 0.4.0 does not send this field.
-    #[serde(default)]
+    /// Whether the rows are outdated.
     pub is_outdated: bool,
 }
 
@@ -72,10 +69,6 @@ impl LiveSlots {
         }
     }
 }
-
-/// Forbids all links. Used for live grouping queries from a node that runs release 0.4.0, because such a node would not
-/// watch the linked views for changes.
-static NO_LINKS: LinkGrants = LinkGrants::Only(BTreeMap::new());
 
 fn row_body(members: &[u8]) -> Vec<u8> {
     [b"{", members, br#","lag":{}}"#].concat()
@@ -117,7 +110,7 @@ impl Views {
     async fn read_live(&self, query: &LiveQuery) -> Result<(Vec<u8>, LiveCursor, bool), ViewError> {
         let LiveQuery { view, pairs, .. } = query;
         let (fresh, rows) = (&Freshness::default(), query.rows.as_ref());
-        let links = query.links.as_ref();
+        let links = Some(&query.links);
         match (&query.key, self.0.on_demand.get(view)) {
             (Some(key), Some(definition)) => {
                 let table = definition.tables.first().ok_or(ViewError::Unknown)?;
@@ -134,7 +127,6 @@ impl Views {
             }
             (Some(key), None) => Box::pin(self.read_live_row(query, key)).await,
             (None, _) if ReportKind::of(pairs).is_some() => {
-                let links = links.or(Some(&NO_LINKS));
                 Box::pin(self.read_report(view, pairs, fresh, Access { rows, links })).await
             }
             (None, _) => {

@@ -26,8 +26,7 @@ pub struct ColumnFilter {
     /// The values, in the same text form as in a query string.
     pub values: Vec<String>,
     pub prefixes: Vec<String>,
-    /// Whether the column is a list, in which case a row matches if any item does. Release 0.3.0 refuses a filter
-    /// with this field, so it is omitted when `false`.
+    /// Whether the column is a list, in which case a row matches if any item does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_list: bool,
 }

@@ -190,7 +190,7 @@ impl Selection {
         granted.append(&mut selection.filters);
         selection.filters = granted;
         if let Some(cursor) = cursor {
-            let after = selection.parse_cursor(table, version, cursor);
+            let after = selection.parse_cursor(table, cursor);
             let after = after.ok_or_else(|| {
                 refused(
                     "cursor",
@@ -249,14 +249,11 @@ impl Selection {
         crc32c::crc32c(text.as_bytes())
     }
 
-    fn parse_cursor(&self, table: &Table, version: u32, cursor: &str) -> Option<Vec<Value>> {
+    fn parse_cursor(&self, table: &Table, cursor: &str) -> Option<Vec<Value>> {
         let json = unhex(cursor)?;
         let (fingerprint, parts): (u32, Vec<serde_json::Value>) =
             serde_json::from_slice(&json).ok()?;
-        // Release 0.4.0 included the `granted.` filter in its fingerprints, so accept that form too.
-        let is_own =
-            fingerprint == self.fingerprint || fingerprint == self.fingerprint(table, version);
-        if !is_own || parts.len() != self.sort.len() {
+        if fingerprint != self.fingerprint || parts.len() != self.sort.len() {
             return None;
         }
         let value = |((column, _), part): (&Sort, serde_json::Value)| {

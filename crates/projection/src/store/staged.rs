@@ -2,7 +2,7 @@
 //! stored in numbered batches called *slices*.
 //!
 //! During the load, the build's metadata lists the staging table as one of its tables. So checksums, scrubs and purges
-//! cover it. An older release finds that the list does not match the view's definition, and drops the build.
+//! cover it.
 //!
 //! Invariant: slices are applied only if the `SEAL` marker row exists. That row is written in the transaction that
 //! advances the view's offsets.

@@ -43,7 +43,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 #[derive(Debug, Default, Serialize, JsonSchema)]
 struct ClusterActivity {
     nodes: Vec<NodeActivity>,
-    /// Members that did not answer within a second, or run release 0.2.0.
+    /// Members that did not answer within a second.
     missing: Vec<u64>,
 }
 
@@ -90,7 +90,7 @@ async fn answer(State(app): AppState, _: NoQuery) -> Answered {
     rendered(&cluster)
 }
 
-/// Queries an internal path of another member; `None` if it is unreachable or does not know the path.
+/// Queries an internal path of another member; `None` if it is unreachable.
 pub(super) async fn ask<T: DeserializeOwned>(
     app: &App,
     node: NodeId,

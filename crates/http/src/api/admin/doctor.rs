@@ -103,8 +103,8 @@ async fn answer(State(app): AppState, uri: Uri) -> Answered {
     rendered(&DoctorReport {
         findings: Finding::merged(findings),
         searching,
-        verdict: Some(verdict),
-        reasons: Some(reasons),
+        verdict,
+        reasons,
     })
 }
 

@@ -23,8 +23,6 @@ pub struct Omitted {
     pub commands: i64,
     /// Erased aggregates, whose ids become usable again after an import.
     pub erasures: i64,
-    /// Whether `erasures` may be too low, because a page came from a release that does not count them.
-    pub may_lack_erasures: bool,
     /// The idempotency keys of inbox commands. Without its key, a redelivered event would be applied twice.
     pub inbox_keys: i64,
 }
@@ -42,9 +40,8 @@ impl Omitted {
             claims: count("claims")?,
             timers: count("timers")?,
             commands: count("commands")?,
-            erasures: count("erasures").unwrap_or(0),
-            may_lack_erasures: count("erasures").is_none(),
-            inbox_keys: count("inbox_keys").unwrap_or(0),
+            erasures: count("erasures")?,
+            inbox_keys: count("inbox_keys")?,
         })
     }
 
@@ -97,7 +94,6 @@ impl Add for Omitted {
             timers: self.timers + other.timers,
             commands: self.commands + other.commands,
             erasures: self.erasures + other.erasures,
-            may_lack_erasures: self.may_lack_erasures || other.may_lack_erasures,
             inbox_keys: self.inbox_keys + other.inbox_keys,
         }
     }

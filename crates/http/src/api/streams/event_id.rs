@@ -2,12 +2,11 @@
 //! that the client can resume from there.
 //!
 //! An id has one `shard:number.checksum` per shard. If an upcaster split the event at that position and the
-//! client has seen only some of the parts, the entry is `shard:number.parts` instead. A node on a release
-//! without checksums reads a checksum as a huge part count, and so still resumes after the event.
+//! client has seen only some of the parts, the entry is `shard:number.parts` instead.
 //!
 //! The id of a stream of all shards omits the shards at position 0. The id of a stream of some shards starts
-//! with `only` and names each of them, as in `only,0:17.483920,3:0`. Such an id cannot resume other shards, and
-//! releases up to 0.2.0 refuse it as malformed. Ids of disjoint sets of shards can be joined with a comma.
+//! with `only` and names each of them, as in `only,0:17.483920,3:0`. Such an id cannot resume other shards.
+//! Ids of disjoint sets of shards can be joined with a comma.
 
 use std::collections::BTreeSet;
 

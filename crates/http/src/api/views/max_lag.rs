@@ -88,11 +88,8 @@ impl MaxLag {
         let cause = match lag["dead_letters"].as_u64() {
             _ if seconds > self.0.as_secs_f64() => &format!("the view is {seconds:.3} s behind"),
             _ if is_stale && seconds == 0.0 => "the view has not caught up, and its lag is unknown",
-            None => {
-                "the member that serves the view runs an older release that does not report parked events"
-            }
-            Some(1..) => "the view has parked events",
             Some(0) => return Ok(()),
+            _ => "the view has parked events",
         };
         Err(behind(cause).with("lag", lag))
     }

@@ -10,7 +10,6 @@ use http::{StatusCode, request};
 use phalanx_cluster::protocol::QueryResponse;
 use phalanx_cluster::remote::queries::{Query, QueryTarget};
 use phalanx_projection::{Coverage, ViewError};
-use serde::Deserialize;
 
 use crate::api::app::App;
 use crate::api::query_proxy::{self, ask_until, reply_of};
@@ -23,9 +22,6 @@ use crate::routes::{Permission, Rules};
 /// whether the view had caught up.
 pub(crate) const WHOLE: &str = "phalanx-whole";
 
-/// Older releases do not send [`WHOLE`]. Their views count as caught up if they lag by no more than this.
-const MAX_UNMARKED_LAG_SECONDS: f64 = 2.0;
-
 /// Where the rows for a client come from.
 pub(crate) enum Source {
     Local,
@@ -34,17 +30,6 @@ pub(crate) enum Source {
         reply: Reply,
         is_stale: bool,
     },
-}
-
-/// The `lag` field of a member's response to a view query.
-#[derive(Debug, Default, Deserialize)]
-struct Summary {
-    lag: Option<Lag>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Lag {
-    seconds: f64,
 }
 
 /// The view named in a request path.
@@ -145,44 +130,27 @@ fn has_code(status: u16, body: &[u8], code: Code) -> bool {
 }
 
 fn is_whole(answer: &QueryResponse) -> bool {
-    if let Some((_, value)) = answer.headers.iter().find(|(name, _)| name == WHOLE) {
-        return value == b"true";
-    }
-    let summary: Summary = serde_json::from_slice(&answer.body).unwrap_or_default();
-    summary
-        .lag
-        .is_none_or(|lag| lag.seconds <= MAX_UNMARKED_LAG_SECONDS)
+    let mut headers = answer.headers.iter();
+    headers.any(|(name, value)| name == WHOLE && value == b"true")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn answer(status: u16, mark: Option<&str>, body: &'static str) -> QueryResponse {
-        let header = |value: &str| (WHOLE.to_owned(), value.as_bytes().to_vec());
+    fn answer(status: u16, body: &'static str) -> QueryResponse {
         QueryResponse {
             status,
-            headers: mark.map(header).into_iter().collect(),
+            headers: Vec::new(),
             body: body.into(),
         }
     }
 
     #[test]
-    fn a_member_that_does_not_say_whether_it_is_whole_is_judged_by_its_lag() {
-        let far = r#"{"code":"row-not-found","lag":{"events":40000,"seconds":75.5}}"#;
-        let near = r#"{"rows":[],"next_cursor":null,"lag":{"events":3,"seconds":0.01}}"#;
-        assert!(!is_whole(&answer(404, None, far)));
-        assert!(is_whole(&answer(200, None, near)));
-        assert!(is_whole(&answer(200, None, "event: reset\n")));
-        assert!(is_whole(&answer(404, Some("true"), far)));
-        assert!(!is_whole(&answer(200, Some("false"), near)));
-    }
-
-    #[test]
     fn a_row_with_a_column_named_code_is_no_problem() {
         let body = r#"{"code":"unknown-view"}"#;
-        assert!(has_view(&answer(200, None, body)));
-        assert!(!has_view(&answer(404, None, body)));
+        assert!(has_view(&answer(200, body)));
+        assert!(!has_view(&answer(404, body)));
     }
 
     #[test]

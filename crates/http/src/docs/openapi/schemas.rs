@@ -149,8 +149,7 @@ fn saga_outcome() -> Value {
     let text = json!({"type": "string"});
     json!({
         "type": "object",
-        "description": "The outcome of the command's effects, once they have finished. Absent for a dry run, or if \
-            a shard leader involved in the effects runs an older release.",
+        "description": "The outcome of the command's effects, once they have finished. Absent for a dry run.",
         "required": ["sequence_number", "events", "rejections", "after"],
         "properties": {
             "sequence_number": {"type": "integer", "description": "The aggregate's sequence number after the last of `events`."},

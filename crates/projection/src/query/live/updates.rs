@@ -42,8 +42,7 @@ pub struct Health {
     pub dead_letters: u64,
     pub is_paused: bool,
     pub is_stale: bool,
-    /// Whether the rows are outdated. Release 0.4.0 does not send this field.
-    #[serde(default)]
+    /// Whether the rows are outdated.
     pub is_outdated: bool,
 }
 

@@ -171,13 +171,14 @@ fn terms_keep_the_text_that_released_cursors_depend_on() {
 }
 
 #[test]
-fn a_released_cursor_that_depends_on_the_permission_stays_valid() {
-    let released = parse(&[("done", "true"), ("cents", "1")]).unwrap();
-    let cursor = released.cursor_after(&[Value::from("a")]);
+fn a_cursor_does_not_depend_on_the_permission() {
+    let first = parse(&[("granted.done", "false"), ("cents", "1")]).unwrap();
+    let cursor = first.cursor_after(&[Value::from("a")]);
     let next = parse(&[
         ("granted.done", "true"),
         ("cents", "1"),
         ("cursor", &cursor),
     ]);
-    assert_eq!(next.unwrap().filters, released.filters);
+    let both = parse(&[("done", "true"), ("cents", "1")]).unwrap();
+    assert_eq!(next.unwrap().filters, both.filters);
 }

@@ -61,8 +61,7 @@ pub(crate) struct ShardEnd {
 
 impl ShardEnd {
     /// Whether the fingerprint in the database (`noted`) comes from a different log. A fingerprint consists of the
-    /// first record's time and checksum. Only the time is compared, because an erasure changes the checksum. The
-    /// checksum is still stored because earlier releases need it.
+    /// first record's time and checksum. Only the time is compared, because an erasure changes the checksum.
     pub(crate) fn contradicts(&self, noted: &str) -> bool {
         let first = self.first.as_ref();
         first.is_some_and(|first| first.split(' ').next() != noted.split(' ').next())

@@ -1,7 +1,7 @@
 //! Extra search terms (*variants*): words split from adjacent symbols, and unaccented spellings.
 //!
 //! Invariant: the terms that release 0.4.0 stores for a text are still stored, and variants come in addition, because
-//! nodes of that release may read the same tables.
+//! a view that was built without variants is searched with those terms.
 
 use std::collections::BTreeSet;
 

@@ -36,7 +36,7 @@ const READ_AHEAD_AT: Duration = Duration::from_secs(1);
 /// The most principals in one query.
 const MAX_BATCH: usize = 128;
 /// The request target (in place of a path) of a lookup that is forwarded to another member. It is not a valid URI,
-/// so no client can send it, and releases without claim lookups refuse it.
+/// so no client can send it.
 pub(crate) const TARGET: &str = "<claims>";
 /// The header that holds the [`LookupRequest`].
 const REQUEST_HEADER: &str = "phalanx-claims";

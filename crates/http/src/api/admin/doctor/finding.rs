@@ -11,19 +11,16 @@ use super::verdict::{Reason, Verdict};
 
 /// What keeps a cluster from being fit for production.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("required" = ["findings", "searching"]))]
 pub struct DoctorReport {
     /// Sorted by code. Empty only if every check has run, and found nothing.
     pub findings: Vec<Finding>,
     /// Whether the check of erasures is unfinished. Ask the same node again within a minute to resume it.
     pub searching: bool,
-    /// The cluster's health, the same with `health_only`. Release 0.5.0 and earlier omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Verdict")]
-    pub verdict: Option<Verdict>,
+    /// The cluster's health, the same with `health_only`.
+    pub verdict: Verdict,
     /// What the verdict rests on, the worst first. It includes what passes by itself, which is never a finding.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Vec<Reason>")]
-    pub reasons: Option<Vec<Reason>>,
+    pub reasons: Vec<Reason>,
 }
 
 /// One fault, or one check that could not run.
@@ -94,7 +91,7 @@ pub(super) fn unchecked(what: impl Display, why: impl Display) -> Finding {
 }
 
 pub(super) fn unchecked_member() -> Finding {
-    unchecked("a member", "it does not answer, or runs an earlier release")
+    unchecked("a member", "it does not answer")
 }
 
 const UNCHECKED: Kind = Kind(

@@ -81,7 +81,6 @@ pub(super) struct MemberReport {
     pub(super) auth: Digest,
     pub(super) policy: Option<Digest>,
     /// The names of the view stores that the member has open.
-    #[serde(default)]
     pub(super) stores: Vec<String>,
 }
 

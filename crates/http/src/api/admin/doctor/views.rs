@@ -18,9 +18,7 @@ const MAX_LAG_S: f64 = 10.0;
 #[derive(Deserialize)]
 struct Listing {
     projections: Vec<View>,
-    #[serde(default)]
     stores: Vec<Store>,
-    #[serde(default)]
     unavailable: Vec<Unavailable>,
 }
 
@@ -28,7 +26,7 @@ struct Listing {
 struct View {
     name: String,
     state: String,
-    whole: Option<bool>,
+    whole: bool,
     lag: Lag,
     dead_letters: u64,
     rebuild: Option<Rebuild>,
@@ -71,7 +69,7 @@ pub(super) async fn check(app: &App, within: Duration) -> Vec<Finding> {
 async fn of_member(app: &App, node: NodeId, within: Duration) -> Vec<Finding> {
     let found = match timeout(within, Box::pin(ask(app, node, within))).await {
         Ok(Some(listing)) => of_listing(&listing),
-        // The member is down, which the health checks report, or it runs an earlier release and keeps no views.
+        // The member is down, which the health checks report.
         Ok(None) => Vec::new(),
         Err(_) => vec![finding::unchecked_member()],
     };
@@ -82,11 +80,7 @@ async fn ask(app: &App, node: NodeId, within: Duration) -> Option<Listing> {
     if node == app.node_id {
         return serde_json::from_value(projections::listing(app).await).ok();
     }
-    match activity::ask(app, node, MEMBER_PATH, within).await {
-        Some(listing) => Some(listing),
-        // Release 0.5.0 lacks that path, but serves the same listing here while it has a working store.
-        None => activity::ask(app, node, "/v1/projections", within).await,
-    }
+    activity::ask(app, node, MEMBER_PATH, within).await
 }
 
 fn of_listing(listing: &Listing) -> Vec<Finding> {
@@ -111,7 +105,7 @@ fn of_view(view: &View) -> Vec<Finding> {
     let is = |kind: finding::Kind, state: &str| Some(kind.found(format!("{what} is {state}")));
     let state = match view.state.as_str() {
         state @ ("paused" | "failing") => is(finding::VIEW_STOPPED, state),
-        "running" if view.whole == Some(false) => is(finding::VIEW_BEHIND, "catching up"),
+        "running" if !view.whole => is(finding::VIEW_BEHIND, "catching up"),
         "running" if view.lag.seconds > MAX_LAG_S => is(finding::VIEW_BEHIND, "over 10 s behind"),
         "running" => None,
         state => is(finding::VIEW_BEHIND, state),
@@ -154,8 +148,9 @@ mod tests {
             ("rebuild", json!({}), "view-rebuilding"),
             ("rebuild", json!({"failure": "no space"}), "view-stopped"),
         ] {
-            let mut view =
-                json!({"name": "a", "state": "running", "lag": {"seconds": 0}, "dead_letters": 0});
+            let mut view = json!({
+                "name": "a", "state": "running", "whole": true, "lag": {"seconds": 0}, "dead_letters": 0,
+            });
             view[field] = value;
             let found = of_view(&serde_json::from_value(view).unwrap());
             assert_eq!(

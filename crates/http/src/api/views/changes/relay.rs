@@ -52,7 +52,7 @@ pub(crate) async fn from_caught_up_member(
 }
 
 /// Builds the request for the first page. A resume id in the query string moves to the `Last-Event-ID` header. The
-/// other SSE options are dropped, because a member of an older release would mistake them for filters.
+/// other SSE options are dropped, because this node applies them.
 fn first_query(app: &App, parts: &request::Parts, options: &Options<'_>) -> Result<Query, Problem> {
     let mut query = query_of(app, parts);
     let target = format!("{}?{}", parts.uri.path(), options.other_parameters());

@@ -28,7 +28,7 @@ impl Form {
         }
     }
 
-    /// The response's `Content-Type`. Client libraries check it to detect an older node that ignores `form`.
+    /// The response's `Content-Type`.
     pub(super) fn media_type(self) -> &'static str {
         match self {
             Self::Default => "text/csv; charset=utf-8",

@@ -218,7 +218,7 @@ impl Target {
             key: self.key.clone(),
             pairs: owned.collect(),
             rows,
-            links: Some(grants),
+            links: grants,
         };
         Ok((query, views))
     }

@@ -2,7 +2,7 @@
 
 import { idleMode, monitor } from "./monitor.js";
 import { href } from "./router.js";
-import { may, serves, session } from "./session.js";
+import { may, session } from "./session.js";
 
 /** @import { Member, Shard, Tone } from "../lib/types.js" */
 /** @import { Finding, Verdict } from "../views/doctor.js" */
@@ -65,8 +65,7 @@ export function verdict() {
   if (!readiness) return { tone: "quiet", title: "Checking", reasons: [] };
   if (!may("operate")) return ofReadiness("To see the cluster's health, you need the permission “operate”.");
   if (errors.has("health")) return { tone: "warn", title: "Unknown", reasons: [{ text: `Could not ask the doctor. ${errors.get("health")}` }] };
-  if (!health && serves("/v1/doctor")) return { tone: "quiet", title: "Checking", reasons: [] };
-  if (!health?.verdict) return ofReadiness("The node that answered runs an earlier release, which gives no verdict.");
+  if (!health) return { tone: "quiet", title: "Checking", reasons: [] };
   const advice = (cluster?.advice ?? []).map((text) => ({ text: `Advice: ${text}.` }));
-  return { ...VERDICTS[health.verdict], reasons: [...(health.reasons ?? []).map(present), ...advice] };
+  return { ...VERDICTS[health.verdict], reasons: [...health.reasons.map(present), ...advice] };
 }

@@ -24,7 +24,7 @@ import { viewsView } from "../views/views.js";
 import { verdict } from "./health.js";
 import { idleMode, monitor, startMonitor } from "./monitor.js";
 import { current, href } from "./router.js";
-import { load, may, mayOpen, refresh, serves, session, viewNames } from "./session.js";
+import { load, may, mayOpen, refresh, session, viewNames } from "./session.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Page } from "../lib/types.js" */
@@ -33,8 +33,7 @@ const RETRY_MS = 3000;
 const DEPLOYMENT_POLL_MS = 5000;
 const LOGO = "M4 4h4v12l-2 4-2-4zM10 4h4v12l-2 4-2-4zM16 4h4v12l-2 4-2-4z";
 
-/** @param {string} route */
-const operates = (route) => () => may("operate") && serves(route);
+const operates = () => may("operate");
 
 /** @type {{title: string, icon: string, view: (page: Page) => Child, isOffered: () => boolean, showsTypes?: boolean}[]} */
 const SECTIONS = [
@@ -49,15 +48,15 @@ const SECTIONS = [
   { title: "Transactions", icon: "M4 8h15l-4-4M20 16H5l4 4", view: transactionsView, isOffered: () => offeredTransactions().length > 0 },
   { title: "Events", icon: "M13 3L5 14h6l-1 7 8-11h-6z", view: eventsView, isOffered: () => may("events", null), showsTypes: true },
   { title: "Views", icon: "M4 5h16v14H4zM4 10h16M10 10v9", view: viewsView, isOffered: () => viewNames().length > 0, showsTypes: true },
-  { title: "Sagas", icon: "M4 4h6v5H4zM14 15h6v5h-6zM10 6.5h7V15M7 9v8.5h7", view: sagasView, isOffered: operates("/v1/sagas"), showsTypes: true },
-  { title: "Effects", icon: "M12 4a8 8 0 100 16 8 8 0 000-16zM12 8v4l3 2", view: effectsView, isOffered: operates("/v1/effects") },
-  { title: "Subscriptions", icon: "M21 3L3 11l7 3 3 7zM21 3L10 14", view: subscriptionsView, isOffered: operates("/v1/subscriptions") },
-  { title: "Sources", icon: "M12 3v11M8 10l4 4 4-4M4 15v5h16v-5", view: sourcesView, isOffered: operates("/v1/sources") },
-  { title: "Modules", icon: "M8 7l-5 5 5 5M16 7l5 5-5 5M13.5 5l-3 14", view: modulesView, isOffered: () => may("deploy", null) && serves("/v1/modules") },
-  { title: "Purges", icon: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13M10 11v5M14 11v5", view: purgesView, isOffered: operates("/v1/erasures") },
-  { title: "Backup", icon: "M3 5h18v4H3zM5 9v10h14V9M10 13h4", view: backupView, isOffered: operates("/v1/backup") },
-  { title: "Doctor", icon: "M9 4h6v5h5v6h-5v5H9v-5H4V9h5z", view: doctorView, isOffered: operates("/v1/doctor") },
-  { title: "Audit", icon: "M12 3l7 3v6c0 4-3 7-7 9-4-2-7-5-7-9V6zM9 12l2 2 4-4", view: auditView, isOffered: operates("/v1/audit") },
+  { title: "Sagas", icon: "M4 4h6v5H4zM14 15h6v5h-6zM10 6.5h7V15M7 9v8.5h7", view: sagasView, isOffered: operates, showsTypes: true },
+  { title: "Effects", icon: "M12 4a8 8 0 100 16 8 8 0 000-16zM12 8v4l3 2", view: effectsView, isOffered: operates },
+  { title: "Subscriptions", icon: "M21 3L3 11l7 3 3 7zM21 3L10 14", view: subscriptionsView, isOffered: operates },
+  { title: "Sources", icon: "M12 3v11M8 10l4 4 4-4M4 15v5h16v-5", view: sourcesView, isOffered: operates },
+  { title: "Modules", icon: "M8 7l-5 5 5 5M16 7l5 5-5 5M13.5 5l-3 14", view: modulesView, isOffered: () => may("deploy", null) },
+  { title: "Purges", icon: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13M10 11v5M14 11v5", view: purgesView, isOffered: operates },
+  { title: "Backup", icon: "M3 5h18v4H3zM5 9v10h14V9M10 13h4", view: backupView, isOffered: operates },
+  { title: "Doctor", icon: "M9 4h6v5h5v6h-5v5H9v-5H4V9h5z", view: doctorView, isOffered: operates },
+  { title: "Audit", icon: "M12 3l7 3v6c0 4-3 7-7 9-4-2-7-5-7-9V6zM9 12l2 2 4-4", view: auditView, isOffered: operates },
 ];
 
 const navigation = h("nav", { "aria-label": "Sections" });

@@ -6,7 +6,7 @@ import { WINDOW_MS } from "../lib/chart.js";
 import { parse } from "../lib/json.js";
 import { poll } from "../lib/live.js";
 import { rates } from "./metrics.js";
-import { may, serves } from "./session.js";
+import { may } from "./session.js";
 
 /** @import { Activity, Cluster, Projections, Shard } from "../lib/types.js" */
 /** @import { Report } from "../views/doctor.js" */
@@ -128,7 +128,7 @@ export function startMonitor(signal) {
     }
     monitor.dispatchEvent(new Event("update"));
   });
-  if (!may("operate") || !serves("/v1/doctor")) return;
+  if (!may("operate")) return;
   poll(signal, async () => {
     await update("health", "/v1/doctor?health_only=true");
     monitor.dispatchEvent(new Event("update"));

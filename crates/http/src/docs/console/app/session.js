@@ -123,14 +123,9 @@ export function mayOpen(type, id) {
   return may("history", type, id) || may("read", type, id) || may("command", type, id, null) || may("erase", type, id);
 }
 
-/** Whether the node has a route. @param {string} template */
-export function serves(template) {
-  return template in session.api.paths;
-}
-
 /** Whether the user may search the past events of a type. @param {string | null} type As for `may`. */
 export function maySearch(type) {
-  return may("operate") && may("events", type, "*") && serves("/v1/events/search");
+  return may("operate") && may("events", type, "*");
 }
 
 /** @param {string} name */

@@ -2,7 +2,7 @@
 // skipped.
 
 import { href, withQuery } from "../app/router.js";
-import { aggregateLink, may, serves } from "../app/session.js";
+import { aggregateLink, may } from "../app/session.js";
 import { call, path, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { action } from "../lib/feedback.js";
@@ -102,7 +102,7 @@ async function effectsCard(state, { effects, next_cursor: next, totals }, cursor
 
 /** @param {Page} page */
 export function effectsView({ query, signal }) {
-  const offered = ["Pending", "Parked", "Scheduled", ...(serves("/v1/calls") ? ["Calls"] : [])].map((title) => ({ title, name: title.toLowerCase() }));
+  const offered = ["Pending", "Parked", "Scheduled", "Calls"].map((title) => ({ title, name: title.toLowerCase() }));
   const state = offered.find(({ name }) => name === query.get("state"))?.name ?? "pending";
   const cursor = query.get("cursor");
   const draw = async () => {

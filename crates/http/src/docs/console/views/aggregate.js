@@ -1,7 +1,7 @@
 // The page of one aggregate. It shows only the tabs that the user may open.
 
 import { href } from "../app/router.js";
-import { may, serves } from "../app/session.js";
+import { may } from "../app/session.js";
 import { ApiError, call, path } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
 import { live } from "../lib/live.js";
@@ -84,8 +84,8 @@ export function aggregateView(type, id, page) {
     ["state", "State", stateCard, !hasHistory && !sendsCommands && may("read", type.name, id)],
     ["what-if", "What if", whatIfTab, hasHistory],
     ["causes", "Causes", causesTab, hasHistory],
-    ["effects", "Effects", effectsTab, hasHistory && serves("/v1/effects")],
-    ["erasure", "Erasure", erasureTab, may("erase", type.name, id) && serves("/v1/erasures")],
+    ["effects", "Effects", effectsTab, hasHistory],
+    ["erasure", "Erasure", erasureTab, may("erase", type.name, id)],
   ];
   const offered = all.filter((tab) => tab[3]);
   const chosen = offered.find(([segment]) => segment === page.path[2]) ?? offered[0];

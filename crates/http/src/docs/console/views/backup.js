@@ -1,7 +1,6 @@
 // The backup's progress, and the standbys that follow it.
 
 import { idleMode } from "../app/monitor.js";
-import { serves } from "../app/session.js";
 import { call } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { duration, lag } from "../lib/format.js";
@@ -90,5 +89,5 @@ async function draw() {
 /** @param {Page} page */
 export function backupView({ signal }) {
   return [heading("Backup", "The lag shows what would be lost if all disks failed now."), live(signal, draw).element,
-    serves("/v1/standby") && live(signal, drawStandby).element];
+    live(signal, drawStandby).element];
 }

@@ -10,7 +10,7 @@ import { badge, card, empty, heading, table } from "../lib/widgets.js";
 /** @import { Page } from "../lib/types.js" */
 /** @typedef {{code: string, detail: string, remedy: string, nodes: number[], name?: string}} Finding */
 /** @typedef {"healthy" | "standby" | "degraded" | "unavailable" | "sealed"} Verdict */
-/** @typedef {{findings: Finding[], searching: boolean, verdict?: Verdict, reasons?: Finding[]}} Report */
+/** @typedef {{findings: Finding[], searching: boolean, verdict: Verdict, reasons: Finding[]}} Report */
 
 // Refresh rarely, because a check may scan every unique-value claim.
 const REFRESH_MS = 600_000;
@@ -34,7 +34,7 @@ export function doctorView({ signal }) {
     const { findings, searching, verdict } = await call("/v1/doctor");
     if (searching) refresh();
     const state = searching ? "still searching" : `checked ${clock(new Date().toISOString())}`;
-    return card("Findings", [verdict && badge(VERDICTS[verdict].tone, VERDICTS[verdict].title), state], list(findings));
+    return card("Findings", [badge(VERDICTS[verdict].tone, VERDICTS[verdict].title), state], list(findings));
   }, REFRESH_MS);
   const again = h("button", { type: "button" }, "Check again");
   again.addEventListener("click", refresh);

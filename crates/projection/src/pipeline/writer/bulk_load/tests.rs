@@ -72,7 +72,7 @@ async fn a_flush_is_all_or_nothing_wherever_it_fails_or_is_killed() {
         }
         Box::pin(check(&path)).await.unwrap();
         assert_eq!(build.shards[0].reached(), 0);
-        // Release 0.4.0 continues a rebuild only if these are equal.
+        // The staged table is listed among the build's tables.
         assert_ne!(store.builds().await.unwrap()[0].tables, definition.tables);
 
         let mut load = BulkLoad::recover(&build, Dialect::Sqlite);

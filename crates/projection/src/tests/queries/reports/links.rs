@@ -112,13 +112,12 @@ async fn a_live_grouping_reads_only_the_links_that_its_sender_watches(world: Wor
     let site = Site::start(world, &[Fact::default()], 100).await;
     site.ask("group[by]=source.owner", None).await.unwrap();
     let watched = LinkGrants::Only(BTreeMap::from([("vertices".to_owned(), None)]));
-    // Release 0.4.0 sends no grants if it has no policy.
+    let none = LinkGrants::Only(BTreeMap::new());
     for (name, value, links, is_served) in [
-        ("group[by]", "source.owner", Some(watched), true),
-        ("group[by]", "source.owner", None, false),
-        ("group[by]", "parent.owner", None, false),
-        ("group[by]", "owner", None, true),
-        ("page[with]", "source", None, true),
+        ("group[by]", "source.owner", watched, true),
+        ("group[by]", "source.owner", none.clone(), false),
+        ("group[by]", "parent.owner", none.clone(), false),
+        ("group[by]", "owner", none, true),
     ] {
         let query = LiveQuery {
             view: "facts".to_owned(),
