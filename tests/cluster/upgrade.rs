@@ -47,7 +47,7 @@ fn a_cluster_rolls_forward_under_load_and_back_before_its_last_member() {
     for (step, (node, binary)) in back.into_iter().chain(forward).enumerate() {
         // Whichever release stores a command and whichever gets its retry, it is a replay.
         for number in 0..12 {
-            let open = client::open(&format!("retried-{step}-{number}")).key("\"open\"");
+            let open = client::open(&format!("retried-{step}-{number}"));
             stored.push((cluster.store_at(number % 3 + 1, &open).body, open));
         }
         let replay_all = |cluster: &Cluster, at| {
@@ -80,6 +80,7 @@ fn plant(site: &Site) {
     for request in [
         client::open("a"),
         client::open("gone"),
+        Request::command("account", "gone", "CloseAccount", "{}"),
         erasure::erase_request("account/gone"),
         client::command("order", "large", "CreateOrder", &json!({"customer": "ada"})),
     ] {
@@ -119,7 +120,7 @@ fn requests() -> Vec<(Request, &'static str)> {
     vec![
         (
             occurred.key("k").header("Prefer", "return=representation"),
-            "occurredat",
+            "amount_cents",
         ),
         (lasting("lasting", pay("a", "Deposit", 2)), "MoneyDeposited"),
         (
@@ -162,6 +163,7 @@ fn requests() -> Vec<(Request, &'static str)> {
             "aggregate-erased",
         ),
         (read("/v1/aggregates/account/a"), "balance_cents"),
+        (read("/v1/aggregates/account/a/events"), "occurredat"),
         (
             read("/v1/aggregates/order/large?at_sequence=6"),
             "state-too-large",
