@@ -1,10 +1,12 @@
 //! Data from earlier releases stays readable. Each `tests/fixtures/format-<n>` holds a release's data
 //! directory and responses. From format 2 on it also holds a backup and unfinished work.
 
+mod clusters;
 mod erasure;
 mod format_3;
 mod format_4;
 mod format_5;
+mod format_6;
 mod recording;
 mod requests;
 mod unfinished;
@@ -23,7 +25,7 @@ use tempfile::TempDir;
 
 use self::recording::Recording;
 
-const FORMATS_WITH_WORK: [&str; 4] = ["2", "3", "4", "5"];
+const FORMATS_WITH_WORK: [&str; 5] = ["2", "3", "4", "5", "6"];
 
 const AGGREGATES: [(&str, &str); 5] = [
     ("account", "a-1"),
@@ -89,7 +91,11 @@ fn commands() -> Vec<Request> {
 }
 
 fn setup(directory: &Path) -> NodeSetup {
-    NodeSetup::new(directory)
+    configured(NodeSetup::new(directory))
+}
+
+fn configured(setup: NodeSetup) -> NodeSetup {
+    setup
         .set("ACTORS__SNAPSHOT_EVERY_EVENTS", 2)
         .set("HTTP__PUBLIC_URL", "https://phalanx.example")
 }
@@ -202,6 +208,10 @@ fn assert_whole(node: &Node, answers: &Value) {
     if let Some(recorded) = format_5 {
         assert_keeps(&format_5::answers(&mut node.client()), recorded, "format_5");
     }
+    if let Some(recorded) = answers.get("format_6") {
+        assert_keeps(&format_6::answers(&mut node.client()), recorded, "format_6");
+        format_6::finish(&mut node.client());
+    }
     if let Some(recorded) = answers.get("unfinished") {
         let http = &mut node.client();
         assert_keeps(&unfinished::answers(http), recorded, "unfinished");
@@ -306,6 +316,7 @@ fn record_a_fixture() {
     }
     format_3::end(&mut node.client());
     format_5::end(&mut node.client());
+    format_6::record(&mut node.client());
     backup::point(&mut node.client(), "recorded");
     let answers = json!({
         "replies": replies,
@@ -314,6 +325,7 @@ fn record_a_fixture() {
         "format_3": format_3::answers(&mut node.client()),
         "format_4": format_4::answers(&mut node.client()),
         "format_5": format_5::answers(&mut node.client()),
+        "format_6": format_6::answers(&mut node.client()),
         "unfinished": unfinished::answers(&mut node.client()),
     });
     node.kill();

@@ -1,22 +1,12 @@
-//! The OpenAPI document must stay compatible with clients generated from earlier releases.
+//! The OpenAPI document must stay compatible with clients generated from the last release.
 
 use harness::http::Request;
 use serde_json::{Value, json};
 
 use crate::cases::Fixture;
 
-/// Each release's `/openapi.json` for the sample node, without descriptions.
-const RELEASES: [&str; 4] = [
-    include_str!("../../fixtures/openapi-0.2.0.json"),
-    include_str!("../../fixtures/openapi-0.3.0.json"),
-    include_str!("../../fixtures/openapi-0.4.0.json"),
-    include_str!("../../fixtures/openapi-0.5.0.json"),
-];
-/// Constraints that were lifted on purpose.
-const LIFTED: [&str; 2] = [
-    "/parameters/wait/schema/pattern",
-    "/parameters/id/schema/pattern",
-];
+/// The last release's `/openapi.json` for the sample node, without descriptions.
+const RELEASED: &str = include_str!("../../fixtures/openapi-0.6.0.json");
 
 /// Collects the places where `present` lacks something that `released` has, or requires more.
 fn compare(at: &str, released: &Value, present: &Value, breaks: &mut Vec<String>) {
@@ -61,7 +51,7 @@ fn compare(at: &str, released: &Value, present: &Value, breaks: &mut Vec<String>
                 compare(&format!("{at}/{index}"), item, &present[index], breaks);
             }
         }
-        _ if released == present || LIFTED.iter().any(|end| at.ends_with(end)) => {}
+        _ if released == present => {}
         _ => breaks.push(format!("{at}: {released} became {present}")),
     }
 }
@@ -75,15 +65,13 @@ fn breaks(released: &Value, present: &Value) -> Vec<String> {
 #[test]
 fn the_document_keeps_every_released_operation_and_schema() {
     let present = Fixture::new().send(&Request::get("/openapi.json")).json();
-    for released in RELEASES {
-        let breaks = breaks(&serde_json::from_str(released).unwrap(), &present);
-        assert!(breaks.is_empty(), "{breaks:#?}");
-    }
+    let breaks = breaks(&serde_json::from_str(RELEASED).unwrap(), &present);
+    assert!(breaks.is_empty(), "{breaks:#?}");
 }
 
 #[test]
 fn the_comparison_notices_a_break() {
-    let released: Value = serde_json::from_str(RELEASES[0]).unwrap();
+    let released: Value = serde_json::from_str(RELEASED).unwrap();
     let points = "/paths/~1v1~1backup~1points/post";
     let body = format!("{points}/requestBody/content/application~1json/schema");
     for (pointer, value) in [

@@ -5,7 +5,7 @@
 //! Never change the recording steps: the checks must also fit existing fixtures.
 
 mod authority;
-mod members;
+pub(super) mod members;
 mod source;
 mod standby;
 

@@ -10,10 +10,14 @@ use tempfile::TempDir;
 
 use super::{fixture, tar};
 
+pub(super) fn released_binary() -> String {
+    build::named_by("PHALANX_OLDER").expect("set PHALANX_OLDER")
+}
+
 /// The same node, run by the release.
 pub(super) fn released(setup: NodeSetup) -> NodeSetup {
     setup
-        .built_as(&build::named_by("PHALANX_OLDER").expect("set PHALANX_OLDER"))
+        .built_as(&released_binary())
         .set("JOURNAL__RESERVE_FREE_BYTES", 0)
 }
 
@@ -21,16 +25,26 @@ pub(super) struct Recording {
     /// Outside the checkout, because a node stores its backup's path.
     directory: TempDir,
     fixture: PathBuf,
+    format: u32,
 }
 
 impl Recording {
     /// The fixture's name is `format-<n><suffix>`.
     pub(super) fn new(suffix: &str) -> Self {
         let format = std::env::var("PHALANX_FORMAT").expect("set PHALANX_FORMAT");
+        let format = format.parse().expect("PHALANX_FORMAT is a number");
         let fixture = fixture(&format!("{format}{suffix}"));
         fs::create_dir_all(&fixture).expect("a directory can be made");
         let directory = TempDir::new().expect("a directory can be made");
-        Self { directory, fixture }
+        Self {
+            directory,
+            fixture,
+            format,
+        }
+    }
+
+    pub(super) fn format(&self) -> u32 {
+        self.format
     }
 
     /// Where the nodes keep their files.
@@ -53,6 +67,10 @@ impl Recording {
     }
 
     pub(super) fn save_answers(&self, answers: &Value) {
-        fs::write(self.fixture.join("answers.json"), format!("{answers:#}\n")).expect("written");
+        self.save_file("answers.json", &format!("{answers:#}\n"));
+    }
+
+    pub(super) fn save_file(&self, name: &str, text: &str) {
+        fs::write(self.fixture.join(name), text).expect("written");
     }
 }

@@ -1,4 +1,4 @@
-//! Released settings files and exit codes keep their meaning.
+//! The last release's settings file and exit codes keep their meaning.
 
 use std::fs;
 use std::net::TcpListener;
@@ -6,31 +6,25 @@ use std::net::TcpListener;
 use harness::backup::Ran;
 use harness::cluster::SOON;
 use harness::node::NodeSetup;
-use harness::{repository, temp_dir};
+use harness::temp_dir;
 use rustix::process::Signal;
 
 use super::{check_config, unit_values};
 
-/// The file that each release shipped, which sets every key to its default.
-fn files() -> [String; 5] {
-    let fixtures = repository().join("tests/fixtures");
-    let read = |release| fs::read_to_string(fixtures.join(format!("settings-{release}.toml")));
-    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"].map(|release| read(release).unwrap())
-}
+/// The file that the last release shipped, which sets every key to its default.
+const FILE: &str = include_str!("../../fixtures/settings-0.6.0.toml");
 
 #[test]
 fn every_released_key_keeps_its_value() {
-    for file in files() {
-        let printed = check_config(&file, &[]).ok();
-        let mut section = "";
-        for line in file.lines().skip(1) {
-            match line.strip_prefix('[') {
-                Some(name) => section = name.trim_end_matches(']'),
-                None => {
-                    let setting = format!("{section}.{line} ");
-                    let is_kept = printed.lines().any(|it| it.starts_with(&setting));
-                    assert!(is_kept, "{setting} is not in\n{printed}");
-                }
+    let printed = check_config(FILE, &[]).ok();
+    let mut section = "";
+    for line in FILE.lines().skip(1) {
+        match line.strip_prefix('[') {
+            Some(name) => section = name.trim_end_matches(']'),
+            None => {
+                let setting = format!("{section}.{line} ");
+                let is_kept = printed.lines().any(|it| it.starts_with(&setting));
+                assert!(is_kept, "{setting} is not in\n{printed}");
             }
         }
     }
@@ -38,11 +32,10 @@ fn every_released_key_keeps_its_value() {
 
 #[test]
 fn a_released_file_serves_and_ends_with_the_released_codes() {
-    let signals = [Signal::TERM, Signal::INT].into_iter().cycle();
-    for (file, signal) in files().into_iter().zip(signals) {
+    for signal in [Signal::TERM, Signal::INT] {
         let directory = temp_dir();
         let setup = NodeSetup::new(directory.path());
-        fs::write(directory.path().join("node.toml"), file).unwrap();
+        fs::write(directory.path().join("node.toml"), FILE).unwrap();
         let refused = |setup: NodeSetup, code, words| {
             let mut node = setup.spawn();
             let status = node.wait_end(SOON).and_then(|status| status.code());

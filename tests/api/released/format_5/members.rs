@@ -34,7 +34,7 @@ pub(super) fn finished_pass(http: &mut Client) -> Value {
 }
 
 /// Records a pass that finds a duplicate, new claims, a takeover, and a claim whose holder has lost the value.
-pub(super) fn record(http: &mut Client) {
+pub(crate) fn record(http: &mut Client) {
     deploy(http, "members", MODULE);
     for (id, name) in [("ada", "ada"), ("twin", "Ada"), ("bo", "inherited")] {
         expect_success(http, &set_email(id, name));
@@ -53,7 +53,7 @@ pub(super) fn record(http: &mut Client) {
 }
 
 /// The histories by id, without the positions, which differ on a standby.
-pub(super) fn histories(http: &mut Client) -> Value {
+pub(crate) fn histories(http: &mut Client) -> Value {
     let mut histories = json!({});
     for id in IDS {
         histories[id] = get(http, &format!("/v1/aggregates/member/{id}/events"));
@@ -65,7 +65,7 @@ pub(super) fn histories(http: &mut Client) -> Value {
 }
 
 /// Asserts that `unique`, `present` and the boundary still apply. Changes the members.
-pub(super) fn assert_rules_hold(http: &mut Client) {
+pub(crate) fn assert_rules_hold(http: &mut Client) {
     let duplicates = finished_pass(http)["duplicates"].take();
     assert_eq!(duplicates[0]["ids"], json!(["ada", "twin"]), "{duplicates}");
     for name in ["ADA", "bo", "inherited", "dee"] {

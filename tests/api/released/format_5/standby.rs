@@ -1,4 +1,4 @@
-//! The fixture `format-5-standby`: a cluster of two shards and its standby of four, before and after a planned switch.
+//! The fixtures `format-<n>-standby`: a cluster of two shards and its standby of four, before and after a planned switch.
 //! Each archive has a data directory and a backup.
 //!
 //! | archive | holds | deposits into `a` |
@@ -22,7 +22,7 @@ use super::{bounded, members};
 use crate::released::recording::{Recording, released};
 use crate::released::{assert_keeps, at, unpack};
 
-const FIXTURE: &str = "5-standby";
+const FIXTURES: [&str; 2] = ["5-standby", "6-standby"];
 
 fn backup_url(directory: &Path, name: &str) -> String {
     file_url(&directory.join(name).join("backup"))
@@ -122,78 +122,90 @@ fn assert_accepts_old_position(site: &Site, answers: &Value) {
 
 #[test]
 fn a_standby_serves_its_own_copy_while_the_backup_is_missing() {
-    let (directory, answers) = unpack(FIXTURE, &["following"]);
-    let mut standby = standby_of(directory.path(), "serving", "following");
-    standby.restart();
-    assert_holds(&standby, &answers, &[1]);
-    standby.assert_unavailable(&client::deposit("a", 1), "standby");
+    for fixture in FIXTURES {
+        let (directory, answers) = unpack(fixture, &["following"]);
+        let mut standby = standby_of(directory.path(), "serving", "following");
+        standby.restart();
+        assert_holds(&standby, &answers, &[1]);
+        standby.assert_unavailable(&client::deposit("a", 1), "standby");
+    }
 }
 
 #[test]
 fn a_standby_goes_on_following_and_takes_over_in_a_switch() {
-    let (directory, answers) = unpack(FIXTURE, &["serving", "following"]);
-    let standby = standby_of(directory.path(), "serving", "following").following();
-    assert_eq!(standby.timeline(), answers["timeline"]);
-    assert_holds(&standby, &answers, &[1, 2]);
+    for fixture in FIXTURES {
+        let (directory, answers) = unpack(fixture, &["serving", "following"]);
+        let standby = standby_of(directory.path(), "serving", "following").following();
+        assert_eq!(standby.timeline(), answers["timeline"]);
+        assert_holds(&standby, &answers, &[1, 2]);
 
-    let source = site(directory.path(), "serving", 2).serving();
-    source.ok(&client::deposit("a", 4));
-    assert_holds_deposits(&standby, &[1, 2, 4]);
-    standby.take_over_from(&source);
-    assert_accepts_old_position(&standby, &answers);
-    assert_serves(standby, &answers, &[1, 2, 4]);
+        let source = site(directory.path(), "serving", 2).serving();
+        source.ok(&client::deposit("a", 4));
+        assert_holds_deposits(&standby, &[1, 2, 4]);
+        standby.take_over_from(&source);
+        assert_accepts_old_position(&standby, &answers);
+        assert_serves(standby, &answers, &[1, 2, 4]);
+    }
 }
 
 #[test]
 fn a_standby_takes_over_from_a_lost_cluster() {
-    let (directory, answers) = unpack(FIXTURE, &["serving", "following"]);
-    let standby = standby_of(directory.path(), "serving", "following").following();
-    let promote = ["standby", "promote", "--source-lost", "--timeout", "60s"];
-    standby.cli(&promote).ok();
-    standby.cluster.wait_settled();
-    assert_serves(standby, &answers, &[1, 2]);
+    for fixture in FIXTURES {
+        let (directory, answers) = unpack(fixture, &["serving", "following"]);
+        let standby = standby_of(directory.path(), "serving", "following").following();
+        let promote = ["standby", "promote", "--source-lost", "--timeout", "60s"];
+        standby.cli(&promote).ok();
+        standby.cluster.wait_settled();
+        assert_serves(standby, &answers, &[1, 2]);
+    }
 }
 
 #[test]
 fn a_promoted_standby_serves_and_continues_its_backup() {
-    // `[standby]` stays in the settings until the old cluster is retired.
-    for is_retired in [false, true] {
-        let (directory, answers) = unpack(FIXTURE, &["sealed", "promoted"]);
-        let promoted = match is_retired {
-            false => standby_of(directory.path(), "sealed", "promoted").serving(),
-            true => site(directory.path(), "promoted", 4).serving(),
-        };
-        promoted.status_when(|it| it["state"] == "promoted");
-        assert_eq!(promoted.timeline(), answers["timeline"]);
-        assert_accepts_old_position(&promoted, &answers);
-        backup::point(&mut promoted.http(), "continued");
-        assert_serves(promoted, &answers, &[1, 2, 3]);
+    for fixture in FIXTURES {
+        // `[standby]` stays in the settings until the old cluster is retired.
+        for is_retired in [false, true] {
+            let (directory, answers) = unpack(fixture, &["sealed", "promoted"]);
+            let promoted = match is_retired {
+                false => standby_of(directory.path(), "sealed", "promoted").serving(),
+                true => site(directory.path(), "promoted", 4).serving(),
+            };
+            promoted.status_when(|it| it["state"] == "promoted");
+            assert_eq!(promoted.timeline(), answers["timeline"]);
+            assert_accepts_old_position(&promoted, &answers);
+            backup::point(&mut promoted.http(), "continued");
+            assert_serves(promoted, &answers, &[1, 2, 3]);
+        }
     }
 }
 
 #[test]
 fn the_backups_from_both_sides_of_a_switch_restore_whole() {
-    for (name, shards, deposits) in [("sealed", 2, &[1, 2][..]), ("promoted", 4, &[1, 2, 3])] {
-        let (directory, answers) = unpack(FIXTURE, &[name]);
-        let restored = site(directory.path(), "restored", shards);
-        let url = backup_url(directory.path(), name);
-        backup::restore(&restored.cluster.setups[0], &url, &[]).ok();
-        assert_serves(restored.serving(), &answers, deposits);
+    for fixture in FIXTURES {
+        for (name, shards, deposits) in [("sealed", 2, &[1, 2][..]), ("promoted", 4, &[1, 2, 3])] {
+            let (directory, answers) = unpack(fixture, &[name]);
+            let restored = site(directory.path(), "restored", shards);
+            let url = backup_url(directory.path(), name);
+            backup::restore(&restored.cluster.setups[0], &url, &[]).ok();
+            assert_serves(restored.serving(), &answers, deposits);
+        }
     }
 }
 
 #[test]
 fn a_sealed_cluster_stays_sealed_and_knows_its_successor() {
-    let (directory, _) = unpack(FIXTURE, &["sealed"]);
-    // Without the backup, which names the successor, only the data directory has the seal.
-    let mut sealed = site(directory.path(), "sealed", 2).with(|it| it.set("BACKUP__URL", ""));
-    sealed.restart();
-    sealed.status_when(|it| it["seal"] == 1);
-    sealed.assert_unavailable(&client::deposit("a", 1), "sealed");
-    sealed.kill();
+    for fixture in FIXTURES {
+        let (directory, _) = unpack(fixture, &["sealed"]);
+        // Without the backup, which names the successor, only the data directory has the seal.
+        let mut sealed = site(directory.path(), "sealed", 2).with(|it| it.set("BACKUP__URL", ""));
+        sealed.restart();
+        sealed.status_when(|it| it["seal"] == 1);
+        sealed.assert_unavailable(&client::deposit("a", 1), "sealed");
+        sealed.kill();
 
-    let mut sealed = site(directory.path(), "sealed", 2);
-    sealed.restart();
-    sealed.status_when(|it| it["seal"] == 1);
-    assert_refused(&sealed.send(&unseal_request()), "has-successor");
+        let mut sealed = site(directory.path(), "sealed", 2);
+        sealed.restart();
+        sealed.status_when(|it| it["seal"] == 1);
+        assert_refused(&sealed.send(&unseal_request()), "has-successor");
+    }
 }
