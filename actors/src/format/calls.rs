@@ -1,4 +1,4 @@
-//! The stored form of a call: a [`Delivery`] to a hidden aggregate that keeps its outcome. Needs data format 3.
+//! The stored form of a call: a [`Delivery`] to a hidden aggregate that keeps its outcome.
 //!
 //! The delivery's command has the call's name, and the call's input as its body. In the `done` reply, [`Fill::Outcome`]
 //! marks the field that receives the output. The hidden aggregate is in the caller's shard, so that purging an erased
@@ -147,19 +147,6 @@ pub fn provider_key(effect: &PendingEffect) -> String {
         key.push_str(&format!("{byte:02x}"));
     }
     key
-}
-
-/// Whether a record declares a call or stores a call's output.
-pub(crate) fn is_in(record: &Record) -> bool {
-    record.stream.aggregate_type() == CALL_TYPE
-        || effects::section(record).is_ok_and(|section| has_call(&section.effects))
-}
-
-pub(crate) fn has_call(effects: &[StoredEffect]) -> bool {
-    effects.iter().any(|effect| match &effect.action {
-        Action::Deliver(delivery) => delivery.call_name().is_some(),
-        Action::Cancel(_) => false,
-    })
 }
 
 impl Delivery {

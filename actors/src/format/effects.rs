@@ -255,7 +255,7 @@ pub fn reply_key(delivery_key: &str) -> String {
 }
 
 /// Identifies the outcome of a saga step. It stays the same if a restored cluster repeats the step at another time, or
-/// at another sequence number of the target. It needs data format 3.
+/// at another sequence number of the target.
 pub type StepId = [u8; 16];
 
 /// The [`StepId`] of the command with this [`delivery_key`] or [`reply_key`].

@@ -1,4 +1,4 @@
-//! The stored forms of erasure, and the function that redacts a record. Format 3.
+//! The stored forms of erasure, and the function that redacts a record.
 //!
 //! A *tombstone* is the last record of an erased stream. A *stub* replaces a record of such a stream. A *purge
 //! record* lists the streams whose bytes every replica is to remove. Each is marked by a reserved schema version.
@@ -85,11 +85,6 @@ pub fn is_erased(record: &Record) -> bool {
 
 pub(crate) fn is_erased_version(version: u16) -> bool {
     matches!(version, STUB | TOMBSTONE | TOMBSTONE_STUB)
-}
-
-/// Whether the record has a version reserved for erasure.
-pub(super) fn is_in(record: &Record) -> bool {
-    (FIRST_RESERVED_VERSION..MIXED).contains(&version(record))
 }
 
 /// The checksum that the record's envelope had before any redaction.

@@ -6,7 +6,6 @@
 //! like any receipt, except that its idempotency key expires. After the effects section and an empty step id, it stores
 //! the number of records that follow, the participants, and the result of each command or condition. A restore changes
 //! log positions and the header's stream name, so the header stores no position, and nothing depends on that name.
-//! Headers need data format 3.
 //!
 //! If the transaction's idempotency key [never expires](super::effects::transactions), the key is stored in a separate
 //! receipt at the end of the group. That receipt is encoded like a header with a record count of zero, and lists the
@@ -204,7 +203,6 @@ pub fn test_header(home: &StreamName, members: u32, time_us: i64) -> Draft {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::version;
 
     fn account(id: &str) -> StreamName {
         StreamName::new("account", id).unwrap()
@@ -261,12 +259,6 @@ mod tests {
         assert!(effects::changes(&header).unwrap().is_empty());
         let update = effects::update_record(&header.stream, 1, 7, Vec::new(), Vec::new());
         assert_eq!(members(&sealed(update.unwrap())), 0);
-    }
-
-    #[test]
-    fn headers_and_partitions_need_format_3() {
-        let records = [header(1), ordinary("acme!a"), ordinary("a")];
-        assert_eq!(records.each_ref().map(version::required), [3, 3, 1]);
     }
 
     #[test]

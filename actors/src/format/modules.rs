@@ -1,5 +1,4 @@
-//! The stored forms of modules: their events, and the hidden streams that hold their code. All need data format 3,
-//! unless a manifest or an index declares a later format.
+//! The stored forms of modules: their events, and the hidden streams that hold their code.
 //!
 //! ```text
 //! event    0xFE | revision, name (bincode) | data (JSON)
@@ -149,21 +148,6 @@ pub fn content_of(record: &Record) -> Option<Content> {
     let ModuleLogEvent::Stored { revision, text } =
         events.into_iter().next_back()?.into_events().pop()?;
     Some(Content { revision, text })
-}
-
-/// Whether a record holds a manifest or an index with fields that format 3 releases would ignore.
-pub(super) fn needs_format_4(record: &Record) -> bool {
-    content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":4,"#))
-}
-
-/// Like [`needs_format_4`], for fields that format 4 releases would ignore.
-pub(super) fn needs_format_5(record: &Record) -> bool {
-    content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":5,"#))
-}
-
-/// Like [`needs_format_4`], for fields that format 5 releases would ignore.
-pub(super) fn needs_format_6(record: &Record) -> bool {
-    content_of(record).is_some_and(|it| it.text.starts_with(r#"{"format":6,"#))
 }
 
 /// The first record of a stream of [`ModuleLog`], for a journal that is written without a node.

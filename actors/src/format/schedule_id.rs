@@ -18,9 +18,6 @@ use crate::api::names::{ShardId, StreamName, hash_name};
 /// The name of the hidden aggregate type that stores scheduled commands.
 pub const SCHEDULE_TYPE: &str = "_schedule";
 
-/// The command that stores a schedule with its sender's authority. Requires format version 5.
-pub(crate) const SCHEDULE_WITH_AUTHORITY: &str = "ScheduleWithAuthority";
-
 const HASH_DIGITS: usize = 16;
 /// The length of `_schedule NUL <hash>-`, the start of a schedule's stream name.
 const GROUP_BYTES: usize = SCHEDULE_TYPE.len() + 1 + HASH_DIGITS + 1;

@@ -37,7 +37,7 @@ pub struct RecordedEvent {
     pub schema_version: u16,
     /// Its fields as JSON.
     pub data: Box<RawValue>,
-    /// The name of the command that caused the event. Empty if a node on an older release served the event.
+    /// The name of the command that caused the event.
     pub command: String,
     /// The idempotency key of that command.
     pub causation_id: String,

@@ -14,6 +14,7 @@ use jiff::Timestamp;
 use super::builds::Builds;
 use crate::api::names::{ShardId, StreamName};
 use crate::format::record::Record;
+use crate::format::version;
 
 /// A boxed future, for ports that are used behind `dyn`.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -183,38 +184,9 @@ pub trait Journal: Debug + Send + Sync + 'static {
         None
     }
 
-    /// Whether every member can read format 2: effects, non-expiring idempotency keys and the hidden types that came
-    /// with them.
-    fn accepts_format_2(&self) -> bool {
-        true
-    }
-
-    /// Whether every member can read format 3; see [`crate::format::version`].
-    fn accepts_format_3(&self) -> bool {
-        true
-    }
-
-    /// Whether every member can read format 4.
-    fn accepts_format_4(&self) -> bool {
-        true
-    }
-
-    /// Whether every member can read format 5.
-    #[doc(hidden)]
-    fn accepts_format_5(&self) -> bool {
-        true
-    }
-
-    /// Whether every member can read format 6.
-    #[doc(hidden)]
-    fn accepts_format_6(&self) -> bool {
-        true
-    }
-
-    /// Whether the journal has already been upgraded to format 3. If so, using that format's optional features does not
-    /// make a downgrade any harder.
-    fn is_at_format_3(&self) -> bool {
-        false
+    /// The newest data format that every member is known to read; see [`version`].
+    fn accepted_format(&self) -> u32 {
+        version::NEWEST
     }
 
     /// The binaries that have run on this journal. They determine which snapshots can be trusted.

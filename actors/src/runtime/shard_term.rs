@@ -101,15 +101,7 @@ pub struct Services {
 impl Services {
     /// Fails unless every member is known to read data format `format`. `what` names the feature in the error.
     pub(crate) fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
-        let is_accepted = match format {
-            2 => self.journal.accepts_format_2(),
-            3 => self.journal.accepts_format_3(),
-            4 => self.journal.accepts_format_4(),
-            5 => self.journal.accepts_format_5(),
-            6 => self.journal.accepts_format_6(),
-            _ => format == 1,
-        };
-        match is_accepted {
+        match self.journal.accepted_format() >= format {
             true => Ok(()),
             false => Err(Failure::needs_format(format, what)),
         }

@@ -22,11 +22,7 @@ use self::known_peers::{KnownPeers, KnownPeersError};
 pub use self::refusal::Refusal;
 pub(crate) use self::refusal::{DUPLICATE_NODE, UPGRADE_REMEDY, is_from_outdated_release};
 pub(crate) use self::versions::protocol_range;
-pub use self::versions::{
-    FORMAT_PROTOCOLS, PROTOCOL_MAX, PROTOCOL_MIN, PROTOCOL_WITH_FORMAT_2, PROTOCOL_WITH_FORMAT_3,
-    PROTOCOL_WITH_FORMAT_4, PROTOCOL_WITH_FORMAT_5, PROTOCOL_WITH_PRIVATE_FAILURES,
-    PROTOCOL_WITH_WIDE_IDS,
-};
+pub use self::versions::{FORMAT_PROTOCOLS, PROTOCOL_MAX, PROTOCOL_MIN};
 use phalanx_base::timeline::{self, Timeline};
 
 use self::refusal::{EMPTIED, REMOVED, UNKNOWN_NODE};

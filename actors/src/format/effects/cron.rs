@@ -1,4 +1,4 @@
-//! The stored form of a cron timer. Needs data format 4.
+//! The stored form of a cron timer.
 //!
 //! One pending effect covers all occurrences. The effect types were published in earlier releases and cannot get new
 //! fields, so existing fields are reused. The schedule is stored in the `done` reply, which timers do not need. The
@@ -118,14 +118,8 @@ pub fn repeats_at(reason: &str) -> Option<i64> {
     reason.strip_prefix(REPEATS_AT)?.parse().ok()
 }
 
-pub(crate) fn has_cron(effects: &[StoredEffect]) -> bool {
-    effects
-        .iter()
-        .any(|effect| matches!(&effect.action, Action::Deliver(it) if it.cron().is_some()))
-}
-
 /// Marks the cron timers among these effects, so that each [keeps the due time](Delivery::continues) of a pending timer
-/// with the same name and schedule. The marker needs data format 5.
+/// with the same name and schedule.
 pub(crate) fn mark_continuing(effects: &mut [StoredEffect]) {
     for effect in effects {
         if let Action::Deliver(delivery) = &mut effect.action
@@ -135,10 +129,4 @@ pub(crate) fn mark_continuing(effects: &mut [StoredEffect]) {
             schedule.fill = Fill::Code(String::new());
         }
     }
-}
-
-pub(crate) fn has_continuing(effects: &[StoredEffect]) -> bool {
-    effects
-        .iter()
-        .any(|effect| matches!(&effect.action, Action::Deliver(it) if it.is_continuing()))
 }

@@ -1,4 +1,4 @@
-//! The stored form of a transaction that an effect, a timer or an inbox sends. Needs data format 5.
+//! The stored form of a transaction that an effect, a timer or an inbox sends.
 //!
 //! It is stored as the command `transaction:NAME` to its *home*: the aggregate that stores its idempotency key. The
 //! home is chosen once, so retries find the key even if new code names other participants.
@@ -6,7 +6,7 @@
 //! The outcome is stored as a receipt of the home aggregate. Purging another participant does not redact that receipt,
 //! so it must hold no personal data: it has nothing from the request body, and only the code of a rejection.
 
-use super::{Action, JsonCommand, StoredEffect};
+use super::JsonCommand;
 use crate::api::names::StreamName;
 use crate::format::idempotency::Fingerprint;
 
@@ -48,11 +48,4 @@ pub(crate) fn unknown_home() -> StreamName {
 
 pub(crate) fn receipt_fingerprint(command: &str) -> Fingerprint {
     Fingerprint::of_bytes(command, &[])
-}
-
-pub(crate) fn has_transaction(effects: &[StoredEffect]) -> bool {
-    effects.iter().any(|effect| match &effect.action {
-        Action::Deliver(delivery) => delivery.command.transaction().is_some(),
-        Action::Cancel(_) => false,
-    })
 }

@@ -6,7 +6,6 @@ use crate::format::group::{Header, Item};
 use crate::format::lasting::{Cause, Receipt};
 use crate::format::record::{CommandMetadata, FLAG_CREATED, FLAG_LASTING_KEY};
 use crate::format::state_hash::StateHash;
-use crate::format::version::required;
 
 const SECRET: &str = "Ada Lovelace";
 const FINGERPRINT: [u8; 16] = *b"fingerprint 0001";
@@ -151,7 +150,6 @@ fn redacted(record: &Record, id: &str) -> Record {
     assert_eq!(home(&after), home(record));
     let dependencies = |of: &Record| effects::dependencies(of).unwrap();
     assert_eq!(dependencies(&after), dependencies(record));
-    assert_eq!(required(&after), 3);
     after
 }
 
@@ -205,7 +203,6 @@ fn a_redacted_tombstone_stays_one_and_keeps_its_step_id() {
     let record = build(&patient("a"), &tombstone_events(), 1, &section);
     assert!(is_tombstone(&record) && !is_stub(&record));
     assert_eq!(effects::changes(&record).unwrap().len(), 1);
-    assert_eq!(required(&record), 3);
     let after = redacted(&record, "a");
     assert_forgotten(&after);
     assert!(is_tombstone(&after) && is_stub(&after));
@@ -303,7 +300,7 @@ fn a_purge_record_lists_a_bounded_number_of_streams() {
     let record = sealed(purge_record(&stream, 1, 9, &listed, outcomes.clone()));
     assert_eq!(purge(&record).unwrap().streams, listed);
     assert_eq!(effects::dependencies(&record).unwrap(), outcomes);
-    assert_eq!((required(&record), group::members(&record)), (3, 0));
+    assert_eq!(group::members(&record), 0);
     assert_eq!(without(&record, "a"), None);
     assert_eq!(purge(&receipt(&patient("a"), "b")), None);
     let many = vec![patient("a"); MAX_PURGE_STREAMS + 1];

@@ -1,6 +1,5 @@
 //! The stored forms of a shard's *phase*, which decides what its leader accepts, and of *marks*, which record a
-//! standby's progress after each copied batch. Every shard has one hidden stream for phases and one for marks. Both
-//! need data format 5, and a drill needs format 6.
+//! standby's progress after each copied batch. Every shard has one hidden stream for phases and one for marks.
 //!
 //! These types are stored as JSON and sent in bincode: never rename or reorder their fields or variants.
 

@@ -1,7 +1,6 @@
 //! Pins the transitions between phases, and their stored form.
 
 use super::*;
-use crate::format::version;
 
 const ORIGIN: Origin = Origin {
     source: 1,
@@ -88,7 +87,6 @@ fn changes_and_marks_keep_their_stored_form() {
         assert_eq!(change.stream.as_str(), "_phase\0phase.0");
         assert_eq!(event_of(&change).unwrap(), PhaseEvent::Changed { json });
         assert_eq!(phase_of(&change).unwrap(), Some(phase));
-        assert_eq!(version::required(&change), 5);
     }
     let event = PhaseEvent::Marked { content: vec![9] };
     assert_eq!(codec::to_bytes(&event).unwrap(), b"\x01\x01\x09");
@@ -99,7 +97,7 @@ fn changes_and_marks_keep_their_stored_form() {
 }
 
 #[test]
-fn a_drill_is_final_and_needs_format_6() {
+fn a_drill_is_final() {
     let practise = PhaseChange::Drill(promotion());
     let drill = Phase::Standby(ORIGIN).after(&practise).unwrap();
     assert!(drill.is_serving() && drill.is_drill());
@@ -113,5 +111,4 @@ fn a_drill_is_final_and_needs_format_6() {
         panic!("not a change");
     };
     assert!(json.starts_with(r#"{"Drill":{"origin":"#), "{json}");
-    assert_eq!(version::required(&change), 6);
 }

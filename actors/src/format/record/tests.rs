@@ -116,10 +116,7 @@ fn a_step_id_follows_the_effects_section() {
     let events = EncodedEvents::unchecked(3, &["one", "two"]).unwrap();
     let (head, section) = (head(FLAG_EFFECTS | FLAG_LASTING_KEY), Section::default());
     let with_step = format!("16000000000000000001{}", "09".repeat(16));
-    for (step, end, format) in [
-        (None, "050000000000000000", 2),
-        (Some([9; 16]), &*with_step, 3),
-    ] {
+    for (step, end) in [(None, "050000000000000000"), (Some([9; 16]), &*with_step)] {
         let trailer = RecordTrailer::default();
         let draft = Draft::build(&head, &events, trailer, None, Some((&section, step)));
         let bytes = draft.unwrap().finish(99);
@@ -127,8 +124,6 @@ fn a_step_id_follows_the_effects_section() {
         let view = RecordView::open(&bytes).unwrap();
         assert_eq!(view.effects().unwrap(), section);
         assert_eq!(view.step_id().unwrap(), step);
-        let record = Record::from_stored(bytes).unwrap();
-        assert_eq!(crate::format::version::required(&record), format);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Pins the stored forms of claims, and the dependencies that a restore reads.
 
-use super::{ClaimChange, PASSES_TYPE, claim_stream};
+use super::{ClaimChange, claim_stream};
 use crate::api::names::Position;
 use crate::format::effects::{self, Action, Section, StoredEffect};
 use crate::format::record::{
@@ -8,7 +8,7 @@ use crate::format::record::{
     RecordTrailer, flag_if,
 };
 use crate::format::state_hash::StateHash;
-use crate::format::{codec, erasure, version};
+use crate::format::{codec, erasure};
 
 const CAUSE: Position = Position {
     shard: 3,
@@ -59,15 +59,10 @@ fn a_claim_keeps_its_name_and_its_bytes() {
 }
 
 #[test]
-fn a_takeover_depends_on_the_loss_and_both_hidden_types_need_format_5() {
+fn a_takeover_depends_on_the_loss() {
     let record = |stream: &str| sealed(Draft::new(&head(stream, 1, 0), 1, &[takeover()]).unwrap());
     let claim = record(claim_stream("user", "email", "ada@x").as_str());
     assert_eq!(effects::dependencies(&claim).unwrap(), [CAUSE]);
-    assert_eq!(version::required(&claim), 5);
-    assert_eq!(
-        version::required(&record(&format!("{PASSES_TYPE}\0all"))),
-        5
-    );
 }
 
 /// Each bit of `parts` adds one optional part of a record.

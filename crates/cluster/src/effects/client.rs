@@ -29,7 +29,6 @@ pub(super) enum Call {
     Follow(Step, Duration, Reply<Course>),
     Resolve(EffectId, Resolution, Reply<Resolved>),
     Pause(bool, Reply<()>),
-    // A leader of release 0.2.0 fails to decode the calls below.
     /// Like `Follow`. If the `bool` is set, the reply also names the event types of the step's record.
     Inspect(Step, Duration, bool, Reply<Report>),
     /// Rejects a parked effect as `given-up`. An `Err` reply says why nothing was done.
@@ -160,7 +159,6 @@ impl EffectsClient<'_> {
     /// Retries or discards every parked effect, and returns how many there were. After an error, some of them may
     /// have been retried or discarded.
     pub async fn resolve_all(&self, resolution: Resolution) -> Result<u64, Failure> {
-        self.router.require_format(3, "this request").await?;
         let call = |reply| Call::ResolveAll(resolution, reply);
         // Not `try_join_all`: one shard's failure must not cancel the calls to the others.
         let counts = join_all(self.router.ask_all(call, Limit::Each(self.within)));
@@ -171,7 +169,6 @@ impl EffectsClient<'_> {
     /// handled the effect, that outcome is used instead. After an error, the outcome may be stored while the effect is
     /// still parked.
     pub async fn reject(&self, id: EffectId) -> Result<Result<Outcome, Resolved>, Failure> {
-        self.router.require_format(3, "this request").await?;
         let shard = id.source.shard_in(self.router.layout());
         let call = |reply| Call::Reject(id, reply);
         self.router.ask(shard, call, self.within).await

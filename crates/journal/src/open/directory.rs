@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
+use phalanx_actors::format::version;
 use phalanx_actors::layout::{self, Boundaries, Layout};
 use phalanx_base::util::files::{is_ignored_entry, read_or_backup, replace_with_backup, restore};
 use rustix::fs::FlockOperation;
@@ -31,13 +32,6 @@ pub(super) use crate::disk::DATABASE;
 use crate::format::mark::{self, Marks};
 use crate::format::types::{Identity, OpenError};
 
-/// The newest format that this release reads.
-pub(super) const FORMAT_VERSION: u32 = 6;
-/// New directories start at the oldest format, so that they can join older clusters. See `format_version`.
-pub(super) const INITIAL_FORMAT_VERSION: u32 = 1;
-/// The initial format of a directory whose layout has boundaries. Releases that do not know boundaries refuse this
-/// format; they would otherwise look for streams in the wrong shards.
-const FORMAT_WITH_BOUNDARIES: u32 = 5;
 const SCHEMA: u16 = 1;
 const LOCK: &str = "lock";
 pub(super) const FORMAT: &str = "format";
@@ -89,15 +83,11 @@ impl Format {
         boundaries: Option<&Boundaries>,
         incarnation: Uuid,
     ) -> Self {
-        let boundaries = boundaries.cloned().unwrap_or_default();
         Self {
-            version: match boundaries.is_empty() {
-                true => INITIAL_FORMAT_VERSION,
-                false => FORMAT_WITH_BOUNDARIES,
-            },
+            version: version::BASE,
             cluster: Cluster {
                 name: identity.cluster_name.clone(),
-                boundaries,
+                boundaries: boundaries.cloned().unwrap_or_default(),
             },
             node_id: identity.node_id,
             shards: identity.shards,
@@ -151,11 +141,11 @@ impl Format {
             configured,
             data_dir: data_dir.to_owned(),
         };
-        if self.version > FORMAT_VERSION {
+        if self.version > version::NEWEST {
             return Err(OpenError::Newer {
                 file: data_dir.join(FORMAT),
                 found: self.version,
-                supported: FORMAT_VERSION,
+                supported: version::NEWEST,
             });
         }
         let pairs = [

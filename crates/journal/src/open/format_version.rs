@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use parking_lot::Mutex;
 use phalanx_actors::format::version;
 
-use super::directory::{Directory, FORMAT_VERSION, INITIAL_FORMAT_VERSION};
+use super::directory::Directory;
 use crate::Journal;
 use crate::format::types::{LogEntry, LogPayload};
 
@@ -18,15 +18,15 @@ use crate::format::types::{LogEntry, LogPayload};
 #[derive(Debug)]
 pub(crate) struct FormatVersion {
     current: Arc<AtomicU32>,
-    /// Set on a node with peers. Such a node refuses commands that need a newer format than `current`, until the
-    /// cluster has raised the format.
+    /// Set on a node with peers. Such a node refuses commands that need a format above both `current` and
+    /// [`version::BASE`], until the cluster has raised the format.
     is_gated: AtomicBool,
     raising: Mutex<()>,
 }
 
 impl FormatVersion {
     pub(crate) fn of(directory: Option<&Directory>) -> Self {
-        let current = directory.map_or(INITIAL_FORMAT_VERSION, |it| it.format.version());
+        let current = directory.map_or(version::BASE, |it| it.format.version());
         Self {
             current: Arc::new(AtomicU32::new(current)),
             is_gated: AtomicBool::new(false),
@@ -34,8 +34,12 @@ impl FormatVersion {
         }
     }
 
-    pub(crate) fn accepts(&self, version: u32) -> bool {
-        self.current.load(Ordering::Acquire) >= version || !self.is_gated.load(Ordering::Acquire)
+    /// The newest format in which records may be written.
+    pub(crate) fn accepted(&self) -> u32 {
+        match self.is_gated.load(Ordering::Acquire) {
+            true => self.current.load(Ordering::Acquire).max(version::BASE),
+            false => version::NEWEST,
+        }
     }
 }
 
@@ -50,7 +54,7 @@ impl Journal {
         Arc::clone(&self.0.format.current)
     }
 
-    /// From now on, refuses commands that need a newer format than the directory's.
+    /// From now on, accepts a format above [`version::BASE`] only once the directory has it.
     pub fn gate_formats(&self) {
         self.0.format.is_gated.store(true, Ordering::Release);
     }
@@ -75,7 +79,7 @@ impl Journal {
     /// Raises the directory's format if these entries require it.
     pub(crate) fn raise_format_for(&self, entries: &[LogEntry]) -> io::Result<()> {
         let current = self.format_version();
-        if current >= FORMAT_VERSION {
+        if current >= version::NEWEST {
             return Ok(());
         }
         let required = entries.iter().filter_map(|entry| match &entry.payload {

@@ -141,28 +141,8 @@ impl ports::Journal for Journal {
         self.0.shared.shard(shard)?.phase_change.lock().clone()
     }
 
-    fn accepts_format_2(&self) -> bool {
-        self.0.format.accepts(2)
-    }
-
-    fn accepts_format_3(&self) -> bool {
-        self.0.format.accepts(3)
-    }
-
-    fn accepts_format_4(&self) -> bool {
-        self.0.format.accepts(4)
-    }
-
-    fn accepts_format_5(&self) -> bool {
-        self.0.format.accepts(5)
-    }
-
-    fn accepts_format_6(&self) -> bool {
-        self.0.format.accepts(6)
-    }
-
-    fn is_at_format_3(&self) -> bool {
-        self.format_version() >= 3
+    fn accepted_format(&self) -> u32 {
+        self.0.format.accepted()
     }
 
     fn builds(&self) -> &Builds {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use phalanx_actors::format::codec::{self, ValueType};
 use phalanx_actors::layout::Boundaries;
-use phalanx_actors::replay::ports::SystemClock;
+use phalanx_actors::replay::ports::{Journal as _, SystemClock};
 
 use super::super::{Identity, Journal, JournalOptions, OpenError, Storage};
 use super::kit::{self, Bench, SHARDS, append, history};
@@ -147,7 +147,7 @@ fn a_newer_format_is_refused() {
 }
 
 #[test]
-fn a_directory_keeps_its_boundaries_and_is_too_new_for_earlier_releases() {
+fn a_directory_keeps_its_boundaries_in_the_released_form() {
     let bench = Bench::rocks();
     let open = |boundaries: &Boundaries| {
         let (options, clock) = (
@@ -165,5 +165,27 @@ fn a_directory_keeps_its_boundaries_and_is_too_new_for_earlier_releases() {
     let bytes = fs::read(bench.path().join("format")).unwrap();
     let released: (u32, String, u64, u32, [u8; 16]) =
         codec::unseal(ValueType::Format, &bytes).unwrap();
-    assert_eq!(released.0, 5);
+    assert_eq!(released.0, 6);
+}
+
+#[test]
+fn an_old_directory_is_raised_by_its_first_record_and_not_by_opening_it() {
+    let bench = Bench::rocks();
+    assert_eq!(bench.open().format_version(), 6);
+    let file = bench.path().join("format");
+    let mut format = crate::open::directory::Format::open(&fs::read(&file).unwrap()).unwrap();
+    format.set_version(1);
+    fs::write(&file, format.seal().unwrap()).unwrap();
+
+    let (read_only, _) = Journal::open_read_only(&bench.path()).unwrap();
+    assert_eq!(read_only.format_version(), 1);
+    drop(read_only);
+    let journal = bench.open();
+    journal.gate_formats();
+    assert_eq!(
+        (journal.format_version(), journal.accepted_format()),
+        (1, 6)
+    );
+    append(&journal, 0, history(3, 1));
+    assert_eq!(bench.reopen(journal).format_version(), 6);
 }
