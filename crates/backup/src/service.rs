@@ -78,7 +78,6 @@ impl Backup {
         router: Router,
         feed: Arc<dyn Feed>,
         timeline: Timeline,
-        purge_bytes_per_second: u64,
     ) -> (Arc<Self>, Vec<JoinHandle<()>>) {
         let interval = Duration::from_secs(settings.backup.interval_s);
         let worker = store.map(|store| Worker {
@@ -88,7 +87,7 @@ impl Backup {
             interval,
             cluster: settings.cluster.name.clone(),
             timeline: timeline.clone(),
-            purge_bytes_per_second,
+            purge_bytes_per_second: settings.erasure.bytes_per_second,
             purge_lock: Mutex::new(()),
             log_throttle: LogThrottle::default(),
             sharing: Sharing::default(),

@@ -16,8 +16,8 @@ use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_actors::runtime::publications::PublicationRegistry;
 use phalanx_actors::runtime::tasks::Tasks;
+use phalanx_base::settings::Settings;
 use phalanx_base::settings::values::roles::Role;
-use phalanx_base::settings::{ModuleSettings, Settings};
 use phalanx_base::util::aligned_interval::AlignedInterval;
 use phalanx_base::util::log_throttle::LogThrottle;
 use phalanx_base::util::{Backoff, blocking};
@@ -65,11 +65,7 @@ pub struct ModulesDeps {
 
 impl Modules {
     /// Loads and activates the modules stored in the data directory. Call this before anything reads events.
-    pub async fn open(
-        settings: &Settings,
-        own: &ModuleSettings,
-        deps: ModulesDeps,
-    ) -> Result<Arc<Self>, LoadError> {
+    pub async fn open(settings: &Settings, deps: ModulesDeps) -> Result<Arc<Self>, LoadError> {
         let ModulesDeps {
             router,
             model,
@@ -79,6 +75,7 @@ impl Modules {
             projections,
             publications,
         } = deps;
+        let own = &settings.modules;
         let loader = Loader::new(own, engines);
         super::logs::serve(&router, &loader.logs);
         model.follow_revisions(projections, publications, loader.engine_count);

@@ -293,7 +293,7 @@ impl<'a> Launch<'a> {
             projections: projections.clone(),
             publications: publications.clone(),
         };
-        Ok(Modules::open(self.settings, &self.settings.modules, deps).await?)
+        Ok(Modules::open(self.settings, deps).await?)
     }
 
     async fn start_views(
@@ -304,7 +304,6 @@ impl<'a> Launch<'a> {
         let read_side = ReadSide::new(ReadSideDeps {
             config: StoreConfig {
                 settings: self.settings.clone(),
-                named: self.settings.stores.clone(),
             },
             journal: self.journal.clone(),
             node: NodeOptions {
@@ -349,7 +348,6 @@ impl<'a> Launch<'a> {
             self.core.router.clone(),
             self.journal.unhidden_feed(),
             self.timeline.clone(),
-            self.settings.erasure.bytes_per_second,
         );
         self.add_tasks(shippers);
         backup

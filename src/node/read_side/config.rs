@@ -1,6 +1,5 @@
 //! The settings of each view store.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -20,7 +19,6 @@ const SQLITE: &str = "sqlite";
 #[derive(Debug)]
 pub(crate) struct StoreConfig {
     pub(crate) settings: Settings,
-    pub(crate) named: BTreeMap<String, StoreSettings>,
 }
 
 impl StoreConfig {
@@ -28,7 +26,11 @@ impl StoreConfig {
     pub(super) fn url(&self, store: &str) -> &str {
         match store {
             DEFAULT_STORE => &self.settings.projections.store.0,
-            store => self.named.get(store).map_or(SQLITE, |it| &it.url.0),
+            store => self
+                .settings
+                .stores
+                .get(store)
+                .map_or(SQLITE, |it| &it.url.0),
         }
     }
 
@@ -42,12 +44,19 @@ impl StoreConfig {
             node, projections, ..
         } = &self.settings;
         let is_listed = |it: &StoreSettings| it.nodes.is_empty() || it.nodes.contains(&node.id);
-        projections.enabled && node.has(Role::Query) && self.named.get(store).is_none_or(is_listed)
+        projections.enabled
+            && node.has(Role::Query)
+            && self.settings.stores.get(store).is_none_or(is_listed)
     }
 
     /// The names of the stores that use PostgreSQL.
     pub(super) fn databases(&self) -> impl Iterator<Item = &str> {
-        let all = self.named.keys().map(String::as_str).chain([DEFAULT_STORE]);
+        let all = self
+            .settings
+            .stores
+            .keys()
+            .map(String::as_str)
+            .chain([DEFAULT_STORE]);
         all.filter(|store| !self.is_file(store))
     }
 

@@ -218,7 +218,13 @@ impl ReadSide {
         let data_dir = self.deps.config.settings.node.data_dir.clone();
         let mut markers = blocking::run(move || files::markers(&data_dir)).await?;
         let config = &self.deps.config;
-        markers.extend(config.named.keys().filter_map(|it| config.marker(it)));
+        markers.extend(
+            config
+                .settings
+                .stores
+                .keys()
+                .filter_map(|it| config.marker(it)),
+        );
         if let Some(marker) = config.marker(DEFAULT_STORE)
             && !config.hosts(DEFAULT_STORE)
         {

@@ -92,7 +92,7 @@ impl Stores {
         let mut elsewhere = BTreeMap::new();
         for name in wanted {
             if !config.hosts(name) {
-                let nodes = config.named.get(name).map(|it| it.nodes.clone());
+                let nodes = config.settings.stores.get(name).map(|it| it.nodes.clone());
                 elsewhere.insert(name.to_owned(), nodes.unwrap_or_default());
                 continue;
             }
@@ -106,7 +106,7 @@ impl Stores {
     /// those databases if the members leave.
     async fn mark_others(&mut self) {
         let config = &self.deps.config;
-        for store in config.named.keys() {
+        for store in config.settings.stores.keys() {
             let is_due = !config.hosts(store) && !self.marked.contains(store);
             let has_views = self.registry.iter().any(|it| it.store() == store.as_str());
             if is_due && has_views && config.mark(store).await {
