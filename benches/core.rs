@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -21,7 +20,7 @@ use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::replay::ports::{
     Batch, BoxFuture, Journal, JournalError, Proposed, ProposedCallback, Replicator, SystemClock,
 };
-use phalanx_actors::request::{Answer, CommandRequest, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest};
 use phalanx_actors::runtime::admission::{Admission, AdmissionLimits};
 use phalanx_actors::runtime::sequencer::SequencerLimits;
 use phalanx_actors::runtime::shard::ShardHandle;
@@ -137,18 +136,7 @@ async fn model_without_disk() -> CommandModel {
 }
 
 fn command(name: &str, body: &'static str) -> CommandRequest {
-    CommandRequest {
-        command: name.to_owned(),
-        body: Bytes::from_static(body.as_bytes()),
-        idempotency_key: None,
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
-    }
+    CommandRequest::new(name, body)
 }
 
 fn open() -> CommandRequest {

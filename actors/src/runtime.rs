@@ -4,7 +4,6 @@ pub mod activations;
 mod actor;
 pub mod admission;
 pub mod audience;
-pub mod envelope;
 pub mod inboxes;
 pub mod leadership;
 pub mod metrics;

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use phalanx_actors::format::finite;
 use phalanx_actors::request::{CommandRequest, Origin};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use phalanx_auth::is_valid_principal;
 use serde::Serialize;
@@ -13,7 +12,6 @@ use super::{Error, IdempotencyKey};
 #[derive(Debug)]
 pub(super) struct Draft {
     pub(super) request: CommandRequest,
-    request_digest: Option<[u8; 16]>,
 }
 
 impl Draft {
@@ -22,10 +20,7 @@ impl Draft {
             representation: true,
             ..CommandRequest::new(name, body)
         };
-        Self {
-            request,
-            request_digest: None,
-        }
+        Self { request }
     }
 
     pub(super) fn set_principal(&mut self, principal: Option<&str>) -> Result<(), Error> {
@@ -39,7 +34,7 @@ impl Draft {
 
     pub(super) fn set_key(&mut self, key: IdempotencyKey) -> Result<(), Error> {
         self.request.idempotency_key = key.checked()?.into_inner();
-        self.request_digest = None;
+        self.request.request_digest = None;
         Ok(())
     }
 
@@ -56,20 +51,16 @@ impl Draft {
             .map_err(|error| Error::internal("the request cannot be serialized as JSON", &error))?;
         let (key, digest) = key.checked()?.for_request(request).unzip();
         self.request.idempotency_key = key;
-        self.request_digest = digest;
+        self.request.request_digest = digest;
         Ok(())
     }
 
-    pub(super) fn into_command(self) -> CommandEnvelope {
-        let mut envelope = CommandEnvelope::new(self.request);
-        envelope.request_digest = self.request_digest;
-        envelope
+    pub(super) fn into_command(self) -> CommandRequest {
+        self.request
     }
 
     pub(super) fn into_transaction(self) -> TransactionEnvelope {
-        let mut envelope = TransactionEnvelope::new(self.request);
-        envelope.request_digest = self.request_digest;
-        envelope
+        TransactionEnvelope::new(self.request)
     }
 }
 

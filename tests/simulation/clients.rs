@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition};
@@ -344,17 +343,17 @@ impl Client {
         };
         let answer = async {
             match action {
-                Action::Read => endpoint.router.read(stream, within).await.0,
+                Action::Read => endpoint.router.read_fresh(stream, within).await.0,
                 _ => {
                     let request = command(action, key, precondition);
-                    endpoint.router.command(stream, &request, within).await
+                    endpoint.router.submit(stream, &request, within).await
                 }
             }
         };
         tokio::select! {
             biased;
             _ = gone.wait_for(|gone| *gone) => AttemptResult::Unknown,
-            answer = answer => self.understand(answer, key),
+            answer = answer => self.understand(answer.unwrap_or_else(Answer::Failed), key),
             () = tokio::time::sleep(patience) => AttemptResult::Unknown,
         }
     }
@@ -433,15 +432,8 @@ fn command(action: Action, key: &str, precondition: Precondition) -> CommandRequ
         Action::Read => unreachable!("no command"),
     };
     CommandRequest {
-        command: name.to_owned(),
-        body: Bytes::from(body),
         idempotency_key: Some(key.to_owned()),
-        key_is_new: false,
-        request_id: None,
         precondition,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
+        ..CommandRequest::new(name, body)
     }
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_actors::format::effects::{self, Change, PendingEffect};
-use phalanx_actors::format::lasting::{Cause, LastingKey, Refusal};
+use phalanx_actors::format::lasting::{Cause, Refusal};
 use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock as _;
-use phalanx_actors::request::{Answer, CommandRequest, Precondition};
+use phalanx_actors::request::CommandRequest;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -171,11 +171,11 @@ impl Client {
                 let mut endpoint = self.rng.pick(&endpoints).clone();
                 let sent = endpoint
                     .router
-                    .command(stream, request, Duration::from_secs(2));
+                    .submit(stream, request, Duration::from_secs(2));
                 let is_decided = tokio::select! {
                     biased;
                     _ = endpoint.gone.wait_for(|gone| *gone) => false,
-                    answer = Box::pin(sent) => !matches!(answer, Answer::Failed(_)),
+                    answer = Box::pin(sent) => answer.is_ok(),
                 };
                 let (command, body) = (&request.command, &request.body);
                 self.context.trace.note(&format!(
@@ -199,26 +199,25 @@ impl Client {
             return;
         }
         let is_forgotten = std::env::var_os(FORGET_KEYS).is_some();
-        let key = LastingKey {
-            key: effects::delivery_key(id, effect.time_us + i64::from(is_forgotten)),
-            cause: Some(Cause {
-                event_id: format!("{}/{}", id.source, id.sequence),
-                correlation_id: effect.correlation_id.clone(),
-                depth: effect.depth,
-                timer_due_us: timer.map(|timer| timer.due_us),
-                position: Position {
-                    shard,
-                    number: effect.position,
-                },
-            }),
-            timer: timer.map(|timer| (timer.name.clone(), id.clone())),
+        let key = effects::delivery_key(id, effect.time_us + i64::from(is_forgotten));
+        let cause = Cause {
+            event_id: format!("{}/{}", id.source, id.sequence),
+            correlation_id: effect.correlation_id.clone(),
+            depth: effect.depth,
+            timer_due_us: timer.map(|timer| timer.due_us),
+            position: Position {
+                shard,
+                number: effect.position,
+            },
         };
         let is_given_up = timer.is_none() && !is_forgotten && self.rng.happens(0.3);
         let command = match is_given_up {
             true => Refusal::rejection("given-up", "").command(),
             false => delivery.command.clone(),
         };
-        let request = request(&command.name, command.body.clone(), key.encode());
+        let request = request(&command.name, command.body.clone(), key);
+        let timer = timer.map(|timer| (timer.name.clone(), id.clone()));
+        let request = request.lasting(Some(cause), timer);
         self.send(&delivery.target, &request).await;
     }
 }
@@ -243,16 +242,8 @@ pub(crate) fn schedule_body(
 
 pub(crate) fn request(command: &str, body: String, key: String) -> CommandRequest {
     CommandRequest {
-        command: command.to_owned(),
-        body: body.into(),
         idempotency_key: Some(key),
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
+        ..CommandRequest::new(command, body)
     }
 }
 

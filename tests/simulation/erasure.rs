@@ -211,7 +211,10 @@ impl Client {
         self.store(person, &erasure, None).await?;
         (self.register.state.lock().unconfirmed).push_back(person.clone());
 
-        let read = |router: Router| async move { router.read(person, TIMEOUT).await.0 };
+        let read = |router: Router| async move {
+            let (answer, _) = router.read_fresh(person, TIMEOUT).await;
+            answer.unwrap_or_else(Answer::Failed)
+        };
         let read = self.through_any(read).await;
         let write = self.request("Write", json!({"text": marker(person)}).to_string());
         let written = self.send(person, &write).await;
@@ -298,10 +301,12 @@ impl Client {
         while !self.is_closing() {
             sleep(self.rng.millis(1, 100)).await;
             let attempt = |router: Router| async move {
-                match name == ERASE_COMMAND {
-                    true => router.erase(stream, request.clone(), TIMEOUT).await,
-                    false => router.command(stream, request, TIMEOUT).await,
-                }
+                let request = match name == ERASE_COMMAND {
+                    true => request.clone().into_erasure(),
+                    false => request.clone(),
+                };
+                let answer = router.submit(stream, &request, TIMEOUT).await;
+                answer.unwrap_or_else(Answer::Failed)
             };
             match self.through_any(attempt).await {
                 Some(Answer::Failed(failure)) if !failure.is_erased() => {

@@ -203,10 +203,10 @@ async fn refuses(world: &World, node: NodeId, at: usize) {
     loop {
         let read = endpoint
             .router
-            .read(&world.context.streams[at], BACK_WITHIN);
+            .read_fresh(&world.context.streams[at], BACK_WITHIN);
         match timeout(REFUSED_WITHIN, read).await {
-            Ok((Answer::Failed(failure), _)) if failure.kind == FailureKind::NoLeader => return,
-            Ok((Answer::State(_), _)) if began.elapsed() < REFUSED_WITHIN => {
+            Ok((Err(failure), _)) if failure.kind == FailureKind::NoLeader => return,
+            Ok((Ok(Answer::State(_)), _)) if began.elapsed() < REFUSED_WITHIN => {
                 sleep(Duration::from_millis(50)).await;
             }
             other => {

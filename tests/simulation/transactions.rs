@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::runtime::transaction::TransactionEnvelope;
+use phalanx_actors::request::Answer;
+use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use tokio::time::{Instant, sleep};
 
 use self::request::{AttemptOutcome, Form, Leg, Outcome, Request, Step};
@@ -259,17 +260,21 @@ impl Client {
         let answer = async {
             match request.form {
                 Form::Read(account) => {
-                    let (answer, _) = endpoint.router.read(&request.stream(account), within).await;
-                    request.understand(answer, trace)
+                    let (answer, _) = endpoint
+                        .router
+                        .read_fresh(&request.stream(account), within)
+                        .await;
+                    request.understand(answer.unwrap_or_else(Answer::Failed), trace)
                 }
                 Form::Command => {
                     let (stream, command) = (request.stream(request.legs[0].0), request.command());
-                    let answer = endpoint.router.command(&stream, &command, within).await;
-                    request.understand(answer, trace)
+                    let answer = endpoint.router.submit(&stream, &command, within).await;
+                    request.understand(answer.unwrap_or_else(Answer::Failed), trace)
                 }
                 Form::MoveMoney | Form::DryRun | Form::List => {
                     let transaction = TransactionEnvelope::new(request.command());
-                    let answer = endpoint.router.transaction(&transaction, within).await;
+                    let answer = endpoint.router.transact(&transaction, within).await;
+                    let answer = answer.unwrap_or_else(TransactionAnswer::Failed);
                     request.understand_transaction(answer, trace)
                 }
             }

@@ -300,14 +300,18 @@ async fn send(
     );
     command.dry_run = form == Form::DryRun;
     match form {
-        Form::Command | Form::DryRun => Box::pin(router.command(&stream, &command, within)).await,
-        Form::Erasure => Box::pin(router.erase(&stream, command, within)).await,
+        Form::Command | Form::DryRun => Box::pin(router.submit(&stream, &command, within))
+            .await
+            .unwrap_or_else(Answer::Failed),
+        Form::Erasure => Box::pin(router.submit(&stream, &command.into_erasure(), within))
+            .await
+            .unwrap_or_else(Answer::Failed),
         Form::Transaction => {
             let items: Vec<Value> = writes.iter().map(item).collect();
             let list = request("", json!({"commands": items}).to_string(), key.to_owned());
             let list = TransactionEnvelope::new(list);
-            let answer = Box::pin(router.transaction(&list, within)).await;
-            match answer {
+            let answer = Box::pin(router.transact(&list, within)).await;
+            match answer.unwrap_or_else(TransactionAnswer::Failed) {
                 TransactionAnswer::Accepted { mut results, .. } => {
                     Answer::Accepted(results.remove(0))
                 }

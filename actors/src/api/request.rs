@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::names::{Position, StreamName};
+use crate::format::effects::EffectId;
+use crate::format::erasure::ERASE_COMMAND;
+use crate::format::lasting::Cause;
 use crate::runtime::admission::Charge;
 
 /// The `pointer` that identifies a [`FailureKind::Internal`] as [`Failure::erased`].
@@ -54,6 +57,12 @@ pub struct CommandRequest {
     pub traceparent: Option<Box<str>>,
     /// Who sent the command and its `occurred_at` time, if given.
     pub origin: Option<Box<Origin>>,
+    /// Set if the idempotency key never expires. Only a command with a key may have it; see [`Self::lasting`].
+    pub lasting: Option<Arc<Lasting>>,
+    /// Whether the application itself sent the command. If so, it may be a command that HTTP clients cannot send.
+    pub is_internal: bool,
+    /// If set, the idempotency fingerprint is computed from this digest instead of the body.
+    pub request_digest: Option<[u8; 16]>,
 }
 
 impl CommandRequest {
@@ -71,7 +80,60 @@ impl CommandRequest {
             dry_run: false,
             traceparent: None,
             origin: None,
+            lasting: None,
+            is_internal: false,
+            request_digest: None,
         }
+    }
+
+    /// Turns this into the built-in erase command, by replacing its name and body.
+    #[must_use]
+    pub fn into_erasure(self) -> Self {
+        Self {
+            command: ERASE_COMMAND.to_owned(),
+            body: Bytes::from_static(b"{}"),
+            is_internal: true,
+            ..self
+        }
+    }
+
+    /// Makes the idempotency key, if any, never expire. Effects pass `cause`; timers also pass their name and id.
+    #[must_use]
+    pub fn lasting(mut self, cause: Option<Cause>, timer: Option<(String, EffectId)>) -> Self {
+        self.lasting = self.idempotency_key.is_some().then(|| {
+            Arc::new(Lasting {
+                cause,
+                timer,
+                retryable: Vec::new(),
+            })
+        });
+        self
+    }
+
+    /// Sets [`Lasting::retryable`], if the key is lasting.
+    #[must_use]
+    pub fn with_retryable(mut self, codes: Vec<String>) -> Self {
+        if let Some(lasting) = &mut self.lasting {
+            Arc::make_mut(lasting).retryable = codes;
+        }
+        self
+    }
+}
+
+/// What a command with a [non-expiring idempotency key](crate::format::lasting) carries besides that key.
+#[derive(Debug, Clone)]
+pub struct Lasting {
+    /// Where the effect that sent the command came from. `None` if no effect sent it.
+    pub cause: Option<Cause>,
+    /// If a timer sent the command, its name and effect id. The command is dropped if the timer is no longer current.
+    pub timer: Option<(String, EffectId)>,
+    /// The codes of rejections that are not stored under the key, so that a retry is decided again.
+    pub retryable: Vec<String>,
+}
+
+impl Lasting {
+    pub(crate) fn is_retryable(&self, answer: &Answer) -> bool {
+        matches!(answer, Answer::Rejected { code, .. } if self.retryable.contains(code))
     }
 }
 

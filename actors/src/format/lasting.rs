@@ -4,21 +4,17 @@
 //! a lasting key, a duplicate must never be decided again, so an outcome without events is stored as a *receipt*. The
 //! exception is a rejection whose code the sender has listed as *retryable*: it is not stored.
 //!
-//! The public API and the node protocol encode a lasting key in `CommandRequest::idempotency_key`; within a node it
-//! is a field of the `CommandEnvelope`. A receipt is encoded as an `Accepted` reply, and a request to store a refusal
-//! is encoded as a command. Only this file knows these encodings.
+//! A receipt is encoded as an `Accepted` reply, and a request to store a refusal is encoded as a command. Only this
+//! file knows these encodings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::effects::{BOOKKEEPING_TYPE, EffectId, JsonCommand};
+use super::effects::{BOOKKEEPING_TYPE, JsonCommand};
 use crate::api::names::{Position, StreamName};
 use crate::api::request::{Accepted, Answer, CommandRequest, EventView, Failure, FailureKind};
 
-/// The first character of an encoded [`LastingKey`]. Every transport rejects it in clients' keys.
-const MARKER: char = '\0';
-
-/// The name of [`Refusal::command`]. Release 0.2.0 rejects it as unknown.
+/// The name of [`Refusal::command`].
 const REFUSE_COMMAND: &str = "_refuse";
 
 /// Why an effect sent a command. Stored in bincode: never reorder its fields.
@@ -34,57 +30,6 @@ pub struct Cause {
     pub timer_due_us: Option<i64>,
     /// The position of the causing record.
     pub position: Position,
-}
-
-/// A non-expiring idempotency key, with its command's cause and timer. The public API passes all three in one string.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastingKey {
-    /// The key as it is stored.
-    pub key: String,
-    /// `None` for a client's command.
-    pub cause: Option<Cause>,
-    /// If a timer sent the command, the timer's name and effect id. The command is dropped if that timer has since been
-    /// cancelled or replaced.
-    pub timer: Option<(String, EffectId)>,
-}
-
-/// A [`LastingKey`] plus the fields added in protocol 9.
-#[derive(Serialize, Deserialize)]
-struct EncodedKey<K> {
-    #[serde(flatten)]
-    key: K,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    retryable: Vec<String>,
-}
-
-impl LastingKey {
-    /// The value for `CommandRequest::idempotency_key`.
-    #[must_use]
-    pub fn encode(&self) -> String {
-        self.encode_with(Vec::new())
-    }
-
-    /// Also encodes the command's retryable rejection codes.
-    pub(crate) fn encode_with(&self, retryable: Vec<String>) -> String {
-        let encoded = EncodedKey {
-            key: self,
-            retryable,
-        };
-        // Serialization cannot fail, because the key holds only strings and numbers.
-        let json = serde_json::to_string(&encoded).unwrap_or_default();
-        format!("{MARKER}{json}")
-    }
-
-    /// Whether an idempotency key is an encoded `LastingKey`.
-    #[must_use]
-    pub fn is_encoded(key: &str) -> bool {
-        key.starts_with(MARKER)
-    }
-
-    pub(crate) fn decode(key: &str) -> Option<(Self, Vec<String>)> {
-        let encoded: EncodedKey<Self> = serde_json::from_str(key.strip_prefix(MARKER)?).ok()?;
-        Some((encoded.key, encoded.retryable))
-    }
 }
 
 /// The stored outcome of a command without events. Stored in bincode: never reorder its fields.

@@ -19,7 +19,6 @@ pub use self::past::comparison_weight;
 use super::actor::Key;
 use super::admission::Rendered;
 use super::audience::Audience;
-use super::envelope::{CommandEnvelope, Lasting};
 use super::leadership::Leadership;
 use super::publications::PublicationRegistry;
 use super::sequencer::closed;
@@ -31,7 +30,7 @@ use super::unique::Claims;
 use crate::api::layout::Layout;
 use crate::api::names::{ShardId, StreamName};
 use crate::api::projection::ProjectionRegistry;
-use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
+use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, Lasting};
 use crate::format::effects::{BOOKKEEPING_TYPE, transactions};
 use crate::format::lasting::Refusal;
 use crate::modules::{Revisions, not_installed};
@@ -295,35 +294,18 @@ impl CommandModel {
 
     /// Decides a command. Dropping the future does not undo the command.
     pub async fn command(&self, stream: StreamName, request: CommandRequest) -> Answer {
-        self.command_in(None, stream, request).await
+        self.submit(None, stream, request).await
     }
 
     /// Decides a command if this node leads its shard in `term` (in any term for `None`). The command cannot take
     /// effect in another term.
-    pub async fn command_in(
-        &self,
-        term: Option<u64>,
-        stream: StreamName,
-        request: CommandRequest,
-    ) -> Answer {
-        self.submit(term, stream, CommandEnvelope::from_released(request))
-            .await
-    }
-
-    /// Like [`Self::command_in`], but takes a `CommandEnvelope`, which adds the request's internal fields.
-    #[doc(hidden)]
     pub async fn submit(
         &self,
         term: Option<u64>,
         stream: StreamName,
-        command: CommandEnvelope,
+        mut request: CommandRequest,
     ) -> Answer {
-        let CommandEnvelope {
-            mut request,
-            lasting,
-            is_internal,
-            request_digest,
-        } = command;
+        let (lasting, is_internal) = (request.lasting.take(), request.is_internal);
         if let Some(lasting) = &lasting
             && (is_internal || lasting.cause.is_some())
             && transactions::name_in(&request.command).is_some()
@@ -349,7 +331,7 @@ impl CommandModel {
         };
         let mut key = self.take_key(&mut request, lasting);
         key.is_internal = is_internal;
-        key.request_digest = request_digest;
+        key.request_digest = request.request_digest;
         let (receiver, shard_term) = admitted.enter(|erased, shard_term, reply| {
             erased.command(shard_term, &stream, request, key, reply);
         });

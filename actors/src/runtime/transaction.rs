@@ -4,22 +4,19 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::envelope::Lasting;
 use super::model;
 use super::sequencer::{Reply, Sequencer};
 use super::types::InvalidTransaction;
 use crate::api::names::{Position, StreamName};
-use crate::api::request::{Accepted, Answer, CommandRequest, Failure};
+use crate::api::request::{Accepted, Answer, CommandRequest, Failure, Lasting};
 
 /// The request for a transaction.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TransactionEnvelope {
     /// The request. Its `command` is the transaction's name, or is empty if the body is a list of commands. Its
-    /// precondition is ignored.
+    /// precondition, `lasting` and `is_internal` are ignored.
     pub request: CommandRequest,
-    /// If set, the idempotency fingerprint is computed from this digest instead of the request's body.
-    pub request_digest: Option<[u8; 16]>,
     /// The aggregate that stores the idempotency key, if an effect, timer or inbox sent the transaction. Only the
     /// leader sets this, because such transactions travel between nodes as commands.
     pub(crate) home: Option<Arc<Home>>,
@@ -33,12 +30,11 @@ pub(crate) struct Home {
 }
 
 impl TransactionEnvelope {
-    /// Wraps a request, without a digest.
+    /// Wraps a request.
     #[must_use]
     pub fn new(request: CommandRequest) -> Self {
         Self {
             request,
-            request_digest: None,
             home: None,
         }
     }

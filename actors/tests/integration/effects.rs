@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
-use phalanx_actors::format::lasting::{Cause, LastingKey, Outcome};
+use phalanx_actors::format::lasting::{Cause, Outcome};
 use phalanx_actors::format::version;
 use phalanx_actors::names::Position;
 use phalanx_actors::prelude::*;
@@ -122,21 +122,19 @@ fn newest_effect(world: &World) -> PendingEffect {
 /// Adds the effect's idempotency key to `request`, as a shard's leader does.
 fn delivery(effect: &PendingEffect, request: CommandRequest) -> CommandRequest {
     let timer = effect.delivery.timer.as_ref();
-    let key = LastingKey {
-        key: effects::delivery_key(&effect.id, effect.time_us),
-        cause: Some(Cause {
-            event_id: format!("{}/{}", effect.id.source, effect.id.sequence),
-            correlation_id: effect.correlation_id.clone(),
-            depth: effect.depth,
-            timer_due_us: timer.map(|timer| timer.due_us),
-            position: Position {
-                shard: 0,
-                number: effect.position,
-            },
-        }),
-        timer: timer.map(|timer| (timer.name.clone(), effect.id.clone())),
+    let key = effects::delivery_key(&effect.id, effect.time_us);
+    let cause = Cause {
+        event_id: format!("{}/{}", effect.id.source, effect.id.sequence),
+        correlation_id: effect.correlation_id.clone(),
+        depth: effect.depth,
+        timer_due_us: timer.map(|timer| timer.due_us),
+        position: Position {
+            shard: 0,
+            number: effect.position,
+        },
     };
-    with_key(&key.encode(), request)
+    let timer = timer.map(|timer| (timer.name.clone(), effect.id.clone()));
+    with_key(&key, request).lasting(Some(cause), timer)
 }
 
 #[tokio::test]
@@ -269,12 +267,7 @@ async fn a_rejection_under_a_lasting_key_stands_when_the_state_has_changed() {
     accepted(world.ask("a", add(1)).await);
     let hold_index = &world.journal.hold_index;
     hold_index.store(true, std::sync::atomic::Ordering::Release);
-    let key = LastingKey {
-        key: "k".to_owned(),
-        cause: None,
-        timer: None,
-    };
-    let request = with_key(&key.encode(), take(5));
+    let request = with_key("k", take(5)).lasting(None, None);
     let first = Outcome::of(&accepted(world.ask("a", request.clone()).await)).unwrap();
     assert!(first.refusal.is_some());
     assert_eq!(accepted(world.ask("a", add(9)).await).sequence_number, 2);

@@ -14,7 +14,6 @@ use phalanx_actors::prelude::*;
 use phalanx_actors::replay::erasure::last_record;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Origin, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use serde_json::json;
 use tokio::task::JoinHandle;
@@ -90,16 +89,16 @@ fn plain() -> CommandRequest {
     command("", "")
 }
 
-fn start(world: &World, id: &str, envelope: CommandEnvelope) -> JoinHandle<Answer> {
+fn start(world: &World, id: &str, request: CommandRequest) -> JoinHandle<Answer> {
     let (model, stream) = (world.model.clone(), stream(id));
-    tokio::spawn(async move { model.submit(None, stream, envelope).await })
+    tokio::spawn(async move { model.command(stream, request).await })
 }
 
 async fn erase(world: &World, id: &str, request: CommandRequest) -> Answer {
-    soon(start(world, id, CommandEnvelope::erase(request))).await
+    soon(start(world, id, request.into_erasure())).await
 }
 
-fn caused(key: &str, request: CommandRequest) -> CommandEnvelope {
+fn caused(key: &str, request: CommandRequest) -> CommandRequest {
     let cause = Cause {
         event_id: "tally/source/1".to_owned(),
         correlation_id: "c".to_owned(),
@@ -110,7 +109,7 @@ fn caused(key: &str, request: CommandRequest) -> CommandEnvelope {
             number: 1,
         },
     };
-    CommandEnvelope::new(with_key(key, request)).lasting(Some(cause), None)
+    with_key(key, request).lasting(Some(cause), None)
 }
 
 /// Delivers an effect, and returns the code of its rejection and the position of its outcome.
@@ -158,7 +157,7 @@ async fn nothing_of_an_erased_aggregate_is_served_by_any_later_actor() {
         for request in [add(1), dry_run(add(1)), with_key("first", add(1))] {
             assert_erased(world.ask("a", request).await);
         }
-        let lasting = CommandEnvelope::new(with_key("inbox", add(1))).lasting(None, None);
+        let lasting = with_key("inbox", add(1)).lasting(None, None);
         assert_erased(soon(start(&world, "a", lasting)).await);
         let again = accepted(erase(&world, "a", with_key("other", plain())).await);
         assert_eq!(
@@ -216,11 +215,11 @@ async fn its_past_is_gone_and_no_fault() {
 async fn no_answer_tells_of_a_tombstone_before_its_commit() {
     let world = holding(1).await;
     world.replicator.hold();
-    let erasing = start(&world, "a", CommandEnvelope::erase(plain()));
+    let erasing = start(&world, "a", plain().into_erasure());
     settle().await;
     let (read, repeat) = (
         world.send_read("a"),
-        start(&world, "a", CommandEnvelope::erase(plain())),
+        start(&world, "a", plain().into_erasure()),
     );
     settle().await;
     assert!(!erasing.is_finished() && !read.is_finished() && !repeat.is_finished());
@@ -383,7 +382,7 @@ async fn a_retention_timer_erases_once() {
         start(
             &world,
             "a",
-            CommandEnvelope::new(request).lasting(Some(cause.clone()), timer.clone()),
+            request.lasting(Some(cause.clone()), timer.clone()),
         )
     };
     world.clock.set_wall_us(60_000_000);
@@ -417,8 +416,8 @@ async fn an_aggregate_whose_events_do_not_fold_is_not_erased_without_its_hook() 
     (world.journal).commit(&[Record::from_stored(poison).unwrap()]);
     world.lead(1).await;
     let cascade = caused("cascade", command(ERASE_COMMAND, "{}"));
-    for envelope in [CommandEnvelope::erase(plain()), cascade] {
-        let answer = soon(start(&world, "a", envelope)).await;
+    for request in [plain().into_erasure(), cascade] {
+        let answer = soon(start(&world, "a", request)).await;
         assert_eq!(failed(answer), FailureKind::Quarantined);
     }
     assert_eq!(world.journal.last_position(), 1);

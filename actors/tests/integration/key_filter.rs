@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use phalanx_actors::format::effects::home_stream;
-use phalanx_actors::format::lasting::{Cause, LastingKey};
+use phalanx_actors::format::lasting::Cause;
 use phalanx_actors::format::record::{FLAG_GENERATED_KEY, RecordView};
 use phalanx_actors::names::Position;
 use phalanx_actors::replay::ports::Proposed;
@@ -41,8 +41,7 @@ const USES: [Use; 7] = [
 ];
 
 fn lasting(key: &str, cause: Option<Cause>, request: CommandRequest) -> CommandRequest {
-    let (key, timer) = (key.to_owned(), None);
-    with_key(&LastingKey { key, cause, timer }.encode(), request)
+    with_key(key, request).lasting(cause, None)
 }
 
 fn cause() -> Cause {

@@ -387,7 +387,7 @@ async fn a_restricted_reply_is_replayed_to_its_sender_alone() {
 async fn a_digest_stands_for_the_body_of_a_retry() {
     let sent = |digest: u8, amount: i64| {
         let mut transaction = TransactionEnvelope::new(with_key("k", transfer("a", "b", amount)));
-        transaction.request_digest = Some([digest; 16]);
+        transaction.request.request_digest = Some([digest; 16]);
         transaction
     };
     for is_indexed in [false, true] {

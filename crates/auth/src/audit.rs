@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, Failure};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::{Aggregate, Context};
 use phalanx_cluster::routing::calls::internal;
 use phalanx_cluster::routing::{Router, command_request};
@@ -103,12 +102,11 @@ impl AuditWriter {
         let entry = entry.clone();
         let mut request = command_request(&AuditCommand::RecordAction { entry })?;
         request.idempotency_key = Some(key.to_owned());
-        let command = CommandEnvelope::new(request);
         // Start one segment back: an earlier attempt with this key may have been stored there before it filled
         // up, and keys are deduplicated only within a segment.
         let mut segment = self.segment.load(Ordering::Relaxed).saturating_sub(1);
         loop {
-            match router.submit(&stream(segment)?, &command, within).await? {
+            match router.submit(&stream(segment)?, &request, within).await? {
                 Answer::Accepted(_) => return Ok(()),
                 Answer::Rejected { .. } => segment += 1,
                 other => return Err(internal(format!("unexpected answer: {other:?}"))),

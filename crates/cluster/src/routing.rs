@@ -27,7 +27,6 @@ mod leader_calls;
 mod markers;
 mod readiness;
 mod receive;
-mod released;
 mod spans;
 mod state_limit;
 mod writes;
@@ -328,7 +327,8 @@ impl Router {
         }
     }
 
-    /// Reads a past state; see [`Self::state_at`].
+    /// Reads a past state; `None` if the aggregate did not exist then. If `at` is after the aggregate's last event,
+    /// returns the newest state. Also returns the responding node.
     #[doc(hidden)]
     pub async fn read_past(
         &self,
@@ -353,7 +353,8 @@ impl Router {
         }
     }
 
-    /// Compares two states; see [`Self::compare`].
+    /// Compares two states of an aggregate; `None` if it does not exist. See [`CommandModel::compare`]. Also returns
+    /// the responding node.
     #[doc(hidden)]
     pub async fn read_comparison(
         &self,

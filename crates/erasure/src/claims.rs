@@ -12,7 +12,6 @@ use phalanx_actors::Aggregate as _;
 use phalanx_actors::effects::claims::{Claim, ClaimCommand};
 use phalanx_actors::names::{ShardId, StreamName};
 use phalanx_actors::request::{Answer, Failure};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_cluster::routing::calls::internal;
 use phalanx_cluster::routing::{Router, command_request};
 use tokio::time::Instant;
@@ -136,7 +135,7 @@ async fn release(
     let mut request = command_request(&ClaimCommand::Release { owner })?;
     let cause = orphan.tombstone.clone();
     request.idempotency_key = cause.as_ref().map(|it| format!("erased {}", it.position));
-    let command = CommandEnvelope::new(request).lasting(cause, None);
+    let command = request.lasting(cause, None);
     match Box::pin(router.submit(&orphan.held.claim, &command, left(deadline))).await? {
         Answer::Accepted(_) => Ok(()),
         Answer::Failed(failure) => Err(failure),

@@ -14,7 +14,6 @@ use phalanx_actors::format::schedule_id::{self, SCHEDULE_TYPE};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::fold::{self, Bound};
 use phalanx_actors::request::{Answer, CommandRequest, Failure};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::client::unreadable;
@@ -241,7 +240,7 @@ async fn erase_each(service: &Service, schedules: &[StreamName]) -> Result<(), F
 }
 
 async fn erase(service: &Service, schedule: &StreamName) -> Result<(), Failure> {
-    let command = CommandEnvelope::erase(CommandRequest::new("", ""));
+    let command = CommandRequest::new("", "").into_erasure();
     match Box::pin(service.router.submit(schedule, &command, COMMAND_TIMEOUT)).await? {
         Answer::Accepted(_) => Ok(()),
         _ => Err(internal(format!(

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use phalanx_actors::format::modules::marker_stream;
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::{Answer, Failure, FailureKind};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::leadership::Leadership;
 use phalanx_cluster::routing::calls::{Json, Reply, Replying, ServiceCall, internal};
 use phalanx_cluster::routing::{LeaderService, command_request};
@@ -59,7 +58,7 @@ impl Modules {
         term.passivate_texts();
         let stream = marker_stream(term.shard(), self.router.shards()).map_err(internal)?;
         let command = log::store(installed.index.revision, &installed.sha256);
-        let command = CommandEnvelope::new(command_request(&command)?);
+        let command = command_request(&command)?;
         match self.model.submit(Some(term.term()), stream, command).await {
             Answer::Accepted(_) => Ok(()),
             // Retrying is safe, and `NoLeader` makes the caller retry.

@@ -239,7 +239,7 @@ impl Store {
             changes: stored,
         })?;
         request.key_is_new = true;
-        let answer = self.model.command_in(Some(self.term), stream, request);
+        let answer = self.model.submit(Some(self.term), stream, request);
         match Box::pin(answer).await {
             Answer::Accepted(_) => {}
             Answer::Failed(failure) => return Err(failure),

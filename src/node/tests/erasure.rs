@@ -165,8 +165,8 @@ fn schedule_of_format_2(node: &TestNode, prefix: &str, target: &StreamName) -> S
         principal: None,
     };
     let request = CommandRequest::new("Schedule", json!({"command": command}).to_string());
-    let answer = node.block_on(Box::pin(router(node).command(&schedule, &request, SOON)));
-    assert!(matches!(answer, Answer::Accepted(_)), "{answer:?}");
+    let answer = node.block_on(Box::pin(router(node).submit(&schedule, &request, SOON)));
+    assert!(matches!(answer, Ok(Answer::Accepted(_))), "{answer:?}");
     schedule
 }
 

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use super::AggregateArguments;
 use super::lending::Lend;
-use crate::api::request::{Answer, CommandRequest, Failure, Origin, Precondition};
+use crate::api::request::{Answer, CommandRequest, Failure, Lasting, Origin, Precondition};
 use crate::api::transaction::members::AnyCommand;
 use crate::format::effects::EffectId;
 use crate::format::idempotency::{self, Fingerprint};
 use crate::format::lasting::Refusal;
 use crate::format::record::hash_key;
 use crate::runtime::audience::Audience;
-use crate::runtime::envelope::Lasting;
 use crate::runtime::sequencer::Reply;
 
 pub(crate) enum AggregateMessage {

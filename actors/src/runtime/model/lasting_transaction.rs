@@ -13,13 +13,12 @@ use std::sync::Arc;
 
 use super::{CommandModel, dropped, weight};
 use crate::api::names::StreamName;
-use crate::api::request::{Answer, CommandRequest, Failure, FailureKind};
+use crate::api::request::{Answer, CommandRequest, Failure, FailureKind, Lasting};
 use crate::api::transaction::members::{InvalidTransaction, internal};
 use crate::format::effects::transactions;
 use crate::format::erasure::ERASED_CODE;
 use crate::format::lasting::{Receipt, Refusal};
 use crate::runtime::actor::Instruction;
-use crate::runtime::envelope::Lasting;
 use crate::runtime::shard_term::phase::Access;
 use crate::runtime::transaction::{Home, TransactionAnswer, TransactionEnvelope, summary};
 
@@ -34,6 +33,7 @@ impl CommandModel {
         let name = transactions::name_in(&request.command).unwrap_or_default();
         let mut transaction = TransactionEnvelope::new(CommandRequest {
             command: name.to_owned(),
+            request_digest: None,
             ..request.clone()
         });
         transaction.home = Some(Arc::new(Home {

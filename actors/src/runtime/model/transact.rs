@@ -203,7 +203,7 @@ impl CommandModel {
         let mut request = transaction.request;
         let lasting = transaction.home.map(|it| Arc::clone(&it.lasting));
         let mut key = self.take_key(&mut request, lasting);
-        key.request_digest = transaction.request_digest;
+        key.request_digest = request.request_digest;
         // Prefix the transaction's name, so that a command with the same name and body has a different fingerprint.
         let name = command_name(&request.command);
         TransactionRequest {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind};
 use phalanx_actors::runtime::admission::{Admission, AdmissionLimits};
 use phalanx_actors::runtime::model::TypeRegistry;
 use phalanx_actors::runtime::passivation;
@@ -219,18 +219,7 @@ pub fn stream(id: &str) -> StreamName {
 
 /// A command with a body and nothing special.
 pub fn command(name: &str, body: &str) -> CommandRequest {
-    CommandRequest {
-        command: name.to_owned(),
-        body: body.to_owned().into(),
-        idempotency_key: None,
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
-    }
+    CommandRequest::new(name, body.to_owned())
 }
 
 pub fn add(amount: i64) -> CommandRequest {

@@ -13,7 +13,6 @@ use phalanx_actors::format::lasting::{Cause, Outcome, Refusal};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Origin, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_base::telemetry::activity::is_observed;
 use phalanx_base::telemetry::trace::{Span, SpanKind, TraceContext};
 use phalanx_base::util::Backoff;
@@ -196,7 +195,7 @@ impl Deliverer {
         Outcomes {
             router: self.router.clone(),
             target: effect.delivery.target.clone(),
-            envelope: CommandEnvelope::new(request).lasting(Some(cause.clone()), None),
+            request: request.lasting(Some(cause.clone()), None),
         }
     }
 
@@ -226,7 +225,7 @@ impl Deliverer {
         );
         command.precondition = precondition;
         let timer = (delivery.timer.as_ref()).map(|timer| (timer.name.clone(), id.clone()));
-        let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), timer);
+        let command = command.lasting(Some(cause.clone()), timer);
         (self
             .router
             .submit(&delivery.target, &command, ATTEMPT_TIMEOUT))
@@ -249,7 +248,7 @@ impl Deliverer {
         let refusal = Refusal::rejection(GIVEN_UP, "an operator has given the command up");
         let key = effect.key();
         let command = request(effect, &effect.traceparent, refusal.command(), key, None);
-        let command = CommandEnvelope::new(command).lasting(Some(cause.clone()), None);
+        let command = command.lasting(Some(cause.clone()), None);
         let outcome = self.send(&effect.delivery.target, &command).await;
         let outcome = outcome.map_err(Undeliverable::Target)?;
         activity::delivered(effect, &outcome, false);
@@ -305,7 +304,7 @@ impl Deliverer {
                 ..request(effect, "", command, key, None)
             };
             let cause = cause_of(shard, effect);
-            let command = CommandEnvelope::new(command).lasting(Some(cause), None);
+            let command = command.lasting(Some(cause), None);
             let answer = router.submit(&delivery.target, &command, PROBE_TIMEOUT);
             answer.await.map(drop)
         };
@@ -343,10 +342,10 @@ impl Deliverer {
         }
         let key = effects::reply_key(&effect.key());
         let reply = request(effect, traceparent, command, key, None);
-        let reply = CommandEnvelope::new(reply).lasting(Some(cause), None);
+        let reply = reply.lasting(Some(cause), None);
         let replied = self.send(&id.source, &reply).await;
         let replied = replied.map_err(Undeliverable::Reply)?;
-        activity::replied(&id.source, &reply.request.command, &replied);
+        activity::replied(&id.source, &reply.command, &replied);
         if let Some(refusal) = replied.refusal {
             let rejection = refusal.code();
             phalanx_base::info!(effect = %id, rejection, "an aggregate rejected the reply to its effect");
@@ -364,7 +363,7 @@ impl Deliverer {
     async fn send(
         &self,
         target: &StreamName,
-        command: &CommandEnvelope,
+        command: &CommandRequest,
     ) -> Result<Outcome, RequestError> {
         let attempt = || Box::pin(self.router.submit(target, command, ATTEMPT_TIMEOUT));
         persist(target, attempt).await

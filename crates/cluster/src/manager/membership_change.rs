@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use phalanx_actors::request::{Answer, Failure, FailureKind};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_net::NodeId;
 use phalanx_net::rpc::transport::PeerState;
 use phalanx_net::status::{MemberChange, MembershipStatus};
@@ -172,8 +171,7 @@ impl MembersClient {
         let stream = Members::stream()
             .ok_or_else(|| broken("invalid name of the membership stream".to_owned()))?;
         let request = command_request(command).map_err(ChangeError::Failed)?;
-        let command = CommandEnvelope::new(request);
-        let answer = Box::pin(router.submit(&stream, &command, COMMAND_TIMEOUT));
+        let answer = Box::pin(router.submit(&stream, &request, COMMAND_TIMEOUT));
         let answer = with_timeout(answer, FailureKind::OutcomeUnknown).await;
         match answer.map_err(ChangeError::Failed)? {
             Answer::Accepted(_) => Ok(()),

@@ -1,9 +1,8 @@
 //! The node's internal types for stream requests and their replies. A new kind of request is a variant here.
 
 use phalanx_actors::replay::history::{At, Compared, Comparison, HistoryPage};
-use phalanx_actors::request::{Accepted, Answer};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest};
 use phalanx_actors::runtime::audience::Audience;
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::model::{comparison_weight, weight};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_net::leader_cache::LeaderHint;
@@ -13,7 +12,7 @@ use phalanx_net::rpc::transport::{CallKind, Lane};
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum OperationRef<'a> {
     /// Decide a command.
-    Command(&'a CommandEnvelope),
+    Command(&'a CommandRequest),
     /// Decide a transaction. The request is addressed to the stream of its first participant.
     Transaction(&'a TransactionEnvelope),
     /// Read the state from memory.
@@ -58,7 +57,7 @@ impl OperationRef<'_> {
     /// Whether the operation may store something.
     pub(crate) fn stores(self) -> bool {
         match self {
-            Self::Command(command) => !command.request.dry_run,
+            Self::Command(command) => !command.dry_run,
             Self::Transaction(transaction) => !transaction.request.dry_run,
             Self::Read
             | Self::History { .. }
@@ -71,7 +70,7 @@ impl OperationRef<'_> {
     /// The bytes that the operation counts against admission limits.
     pub(crate) fn weight(self) -> usize {
         match self {
-            Self::Command(command) => weight(&command.request),
+            Self::Command(command) => weight(command),
             Self::Transaction(transaction) => transaction.weight(),
             Self::Read | Self::History { .. } | Self::Past(_) | Self::ClientRead(..) => 256,
             Self::Compare(comparison) => comparison_weight(comparison),
@@ -83,7 +82,7 @@ impl OperationRef<'_> {
 #[derive(Debug, Clone)]
 pub(crate) enum Operation {
     /// See [`OperationRef::Command`].
-    Command(CommandEnvelope),
+    Command(CommandRequest),
     /// See [`OperationRef::Transaction`].
     Transaction(TransactionEnvelope),
     /// See [`OperationRef::Read`].

@@ -1,18 +1,23 @@
 //! Encodes and decodes forwarded requests.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::format::codec::{self, HEADER_LEN, ValueType};
+use phalanx_actors::format::effects::EffectId;
+use phalanx_actors::format::lasting::Cause;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::TransactionEnvelope;
 use serde::{Deserialize, Serialize};
 
 use super::{Operation, OperationRef, RequestHeader, WireError, open, seal};
+
+/// The first character of a [`PackedKey`]. Every transport rejects it in clients' keys.
+const PACKED_KEY_MARKER: char = '\0';
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Head<'a> {
@@ -110,19 +115,57 @@ impl<'a> Command<'a> {
 
     fn request(self, body: Bytes) -> CommandRequest {
         CommandRequest {
-            command: self.command.to_owned(),
-            body,
             idempotency_key: self.key.map(str::to_owned),
             // The idempotency key must be looked up, because an earlier attempt may be in flight on another route.
             key_is_new: false,
-            request_id: None,
             precondition: self.precondition.into(),
             representation: self.representation,
             dry_run: self.dry_run,
             traceparent: self.traceparent.map(Box::from),
-            origin: None,
+            ..CommandRequest::new(self.command, body)
         }
     }
+}
+
+/// A lasting idempotency key with the fields of its `Lasting`. It travels as JSON in [`Command::key`], after
+/// [`PACKED_KEY_MARKER`].
+#[derive(Serialize, Deserialize)]
+struct PackedKey {
+    key: String,
+    cause: Option<Cause>,
+    timer: Option<(String, EffectId)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    retryable: Vec<String>,
+}
+
+fn pack_key(request: &CommandRequest) -> Result<Option<Cow<'_, str>>, WireError> {
+    let key = request.idempotency_key.as_deref();
+    let (Some(key), Some(lasting)) = (key, &request.lasting) else {
+        return Ok(key.map(Cow::Borrowed));
+    };
+    let packed = PackedKey {
+        key: key.to_owned(),
+        cause: lasting.cause.clone(),
+        timer: lasting.timer.clone(),
+        retryable: lasting.retryable.clone(),
+    };
+    let json = serde_json::to_string(&packed).map_err(impossible_key)?;
+    Ok(Some(format!("{PACKED_KEY_MARKER}{json}").into()))
+}
+
+fn unpack_key(mut request: CommandRequest) -> Result<CommandRequest, WireError> {
+    let key = request.idempotency_key.as_deref();
+    let Some(json) = key.and_then(|key| key.strip_prefix(PACKED_KEY_MARKER)) else {
+        return Ok(request);
+    };
+    let packed: PackedKey = serde_json::from_str(json).map_err(impossible_key)?;
+    request.idempotency_key = Some(packed.key);
+    let request = request.lasting(packed.cause, packed.timer);
+    Ok(request.with_retryable(packed.retryable))
+}
+
+fn impossible_key(_: serde_json::Error) -> WireError {
+    WireError::Impossible { what: "key" }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -165,9 +208,9 @@ pub(crate) fn encode(
     let key;
     let json;
     let (what, body) = match operation {
-        OperationRef::Command(envelope) => {
-            key = envelope.released_key();
-            (command(envelope, key.as_deref()), &*envelope.request.body)
+        OperationRef::Command(request) => {
+            key = pack_key(request)?;
+            (command(request, key.as_deref()), &*request.body)
         }
         OperationRef::Transaction(envelope) => (transaction(envelope), &*envelope.request.body),
         OperationRef::ClientRead(audience, sequence) => {
@@ -218,8 +261,7 @@ fn impossible_audience(_: serde_json::Error) -> WireError {
     WireError::Impossible { what: "audience" }
 }
 
-fn command<'a>(envelope: &'a CommandEnvelope, key: Option<&'a str>) -> What<'a> {
-    let request = &envelope.request;
+fn command<'a>(request: &'a CommandRequest, key: Option<&'a str>) -> What<'a> {
     let command = Command::of(request, key);
     let (principal, occurred_at_us) = of_origin(request);
     What::Trusted {
@@ -227,8 +269,8 @@ fn command<'a>(envelope: &'a CommandEnvelope, key: Option<&'a str>) -> What<'a> 
         principal,
         occurred_at_us,
         request_id: request.request_id,
-        is_internal: envelope.is_internal,
-        request_digest: envelope.request_digest,
+        is_internal: request.is_internal,
+        request_digest: request.request_digest,
     }
 }
 
@@ -240,7 +282,7 @@ fn transaction(envelope: &TransactionEnvelope) -> What<'_> {
         principal,
         occurred_at_us,
         request_id: request.request_id,
-        request_digest: envelope.request_digest,
+        request_digest: request.request_digest,
     }
 }
 
@@ -285,9 +327,9 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
         return Err(WireError::Impossible { what: "length" });
     }
     let body = || message.slice(HEADER_LEN + payload.len() - rest.len()..);
-    let received = |request| Operation::Command(CommandEnvelope::from_released(request));
+    let received = |request| unpack_key(request).map(Operation::Command);
     let decoded = match head.what {
-        What::Command(command) => received(command.request(body())),
+        What::Command(command) => received(command.request(body()))?,
         What::CommandWith {
             command,
             principal,
@@ -295,7 +337,7 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
         } => received(CommandRequest {
             origin: origin(principal, occurred_at_us)?,
             ..command.request(body())
-        }),
+        })?,
         What::Attempt {
             command,
             principal,
@@ -305,7 +347,7 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
             origin: origin(principal, occurred_at_us)?,
             request_id: Some(request_id),
             ..command.request(body())
-        }),
+        })?,
         What::Trusted {
             command,
             principal,
@@ -313,31 +355,25 @@ pub(crate) fn decode(message: &Bytes) -> Result<(RequestHeader, Operation), Wire
             request_id,
             is_internal,
             request_digest,
-        } => {
-            let mut envelope = CommandEnvelope::from_released(CommandRequest {
-                origin: origin(principal, occurred_at_us)?,
-                request_id,
-                ..command.request(body())
-            });
-            envelope.is_internal = is_internal;
-            envelope.request_digest = request_digest;
-            Operation::Command(envelope)
-        }
+        } => received(CommandRequest {
+            origin: origin(principal, occurred_at_us)?,
+            request_id,
+            is_internal,
+            request_digest,
+            ..command.request(body())
+        })?,
         What::Transaction {
             command,
             principal,
             occurred_at_us,
             request_id,
             request_digest,
-        } => {
-            let mut envelope = TransactionEnvelope::new(CommandRequest {
-                origin: origin(principal, occurred_at_us)?,
-                request_id,
-                ..command.request(body())
-            });
-            envelope.request_digest = request_digest;
-            Operation::Transaction(envelope)
-        }
+        } => Operation::Transaction(TransactionEnvelope::new(CommandRequest {
+            origin: origin(principal, occurred_at_us)?,
+            request_id,
+            request_digest,
+            ..command.request(body())
+        })),
         What::ClientRead(sequence) => {
             let audience = serde_json::from_slice(rest).map_err(impossible_audience)?;
             Operation::ClientRead(audience, sequence)

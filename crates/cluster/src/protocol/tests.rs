@@ -11,7 +11,6 @@ use phalanx_actors::request::{
     Accepted, Answer, CommandRequest, EventView, Failure, FailureKind, Origin, Precondition,
     StateView,
 };
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_net::leader_cache::LeaderHint;
 use proptest::option;
 use proptest::prelude::*;
@@ -55,7 +54,7 @@ fn command() -> impl Strategy<Value = CommandRequest> {
         prop::collection::vec(any::<u8>(), 0..300),
         option::of("[!-~]{1,255}"),
         precondition(),
-        any::<(bool, bool, Option<u64>)>(),
+        any::<(bool, bool, Option<u64>, bool, Option<[u8; 16]>)>(),
         option::of(text()),
         (option::of("\\PC{1,20}"), option::of(moment())),
     )
@@ -72,6 +71,9 @@ fn command() -> impl Strategy<Value = CommandRequest> {
                     dry_run: flags.1,
                     traceparent: traceparent.map(Into::into),
                     origin: Origin::said(said.0, said.1),
+                    lasting: None,
+                    is_internal: flags.3,
+                    request_digest: flags.4,
                 }
             },
         )
@@ -91,7 +93,7 @@ fn time() -> impl Strategy<Value = Timestamp> {
 
 fn asked() -> impl Strategy<Value = Operation> {
     prop_oneof![
-        command().prop_map(|it| Operation::Command(CommandEnvelope::new(it))),
+        command().prop_map(Operation::Command),
         Just(Operation::Read),
         (any::<u64>(), any::<u32>()).prop_map(|(from_sequence, limit)| Operation::History {
             from_sequence,
@@ -343,19 +345,15 @@ fn a_body_is_not_copied() {
         hops: 0,
         time_left: Duration::from_secs(1),
     };
-    let message = encode_operation(
-        &heading,
-        OperationRef::Command(&CommandEnvelope::new(request.clone())),
-    )
-    .unwrap();
+    let message = encode_operation(&heading, OperationRef::Command(&request)).unwrap();
     let (_, asked) = decode_operation(&message).unwrap();
     let Operation::Command(read) = asked else {
         panic!("{asked:?}");
     };
-    assert_eq!(read.request.body, request.body);
-    assert!(message.as_ptr_range().contains(&read.request.body.as_ptr()));
+    assert_eq!(read.body, request.body);
+    assert!(message.as_ptr_range().contains(&read.body.as_ptr()));
     // The receiver cannot know which attempts came before.
-    assert!(!read.request.key_is_new);
+    assert!(!read.key_is_new);
 }
 
 #[test]

@@ -40,7 +40,7 @@ impl Router {
         let parent = TraceContext::parse(write.request().traceparent.as_deref()?)?;
         let aggregate_type = stream.aggregate_type();
         let (subject, separator, name) = match &*write {
-            Write::Command(command) => (aggregate_type, ".", command.request.command.as_str()),
+            Write::Command(command) => (aggregate_type, ".", command.command.as_str()),
             Write::Transaction(transaction) => match transaction.name() {
                 Some(name) => ("transaction", " ", name),
                 None => ("transaction", "", ""),

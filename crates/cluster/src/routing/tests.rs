@@ -9,7 +9,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use phalanx_actors::replay::ports::{BoxFuture, Proposed};
 use phalanx_actors::request::{CommandRequest, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use tokio::time::Instant;
 
 mod answers;
@@ -224,6 +223,24 @@ impl Cell {
             }
             other => panic!("{other:?}"),
         }
+    }
+}
+
+/// Requests whose failures are answers too, so that a test inspects every result in one way.
+impl Router {
+    async fn command(
+        &self,
+        stream: &StreamName,
+        request: &CommandRequest,
+        within: Duration,
+    ) -> Answer {
+        let result = self.submit(stream, request, within).await;
+        result.unwrap_or_else(Answer::from)
+    }
+
+    async fn read(&self, stream: &StreamName, within: Duration) -> (Answer, NodeId) {
+        let (result, node) = self.read_fresh(stream, within).await;
+        (result.unwrap_or_else(Answer::from), node)
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use phalanx_actors::CommandModel;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::runtime::types::InvalidTransaction;
 use phalanx_base::telemetry::trace::SpanKind;
@@ -20,21 +19,21 @@ use crate::protocol::{OperationRef, OperationResult, Reply, RequestError};
 /// A request that may store events.
 #[derive(Debug, Clone)]
 pub(super) enum Write {
-    Command(CommandEnvelope),
+    Command(CommandRequest),
     Transaction(TransactionEnvelope),
 }
 
 impl Write {
     pub(super) fn request(&self) -> &CommandRequest {
         match self {
-            Self::Command(command) => &command.request,
+            Self::Command(command) => command,
             Self::Transaction(transaction) => &transaction.request,
         }
     }
 
     pub(super) fn request_mut(&mut self) -> &mut CommandRequest {
         match self {
-            Self::Command(command) => &mut command.request,
+            Self::Command(command) => command,
             Self::Transaction(transaction) => &mut transaction.request,
         }
     }
@@ -78,8 +77,8 @@ impl Router {
         precondition: Precondition,
         within: Duration,
     ) -> Result<Answer, RequestError> {
-        let mut command = CommandEnvelope::new(command_request(command)?);
-        command.request.precondition = precondition;
+        let mut command = command_request(command)?;
+        command.precondition = precondition;
         Box::pin(self.submit(stream, &command, within)).await
     }
 
@@ -89,13 +88,13 @@ impl Router {
     pub async fn submit(
         &self,
         stream: &StreamName,
-        command: &CommandEnvelope,
+        command: &CommandRequest,
         within: Duration,
     ) -> Result<Answer, RequestError> {
         let write = Write::Command(command.clone());
         let result = self.write(stream, write, within).await;
         let result = result.and_then(expect_answer);
-        result.map_err(|error| unknown_if_key_unchecked(error, &command.request))
+        result.map_err(|error| unknown_if_key_unchecked(error, command))
     }
 
     /// [`Self::submit`] for a transaction, routed to its first participant's shard. `Ok` never holds
@@ -139,31 +138,6 @@ impl Router {
         transaction: &TransactionEnvelope,
     ) -> Result<Vec<StreamName>, InvalidTransaction> {
         self.0.model.participants(transaction).await
-    }
-
-    /// Runs a transaction on its shard's leader, with the timeout `within`. Dropping the future does not undo it.
-    #[doc(hidden)]
-    pub async fn transaction(
-        &self,
-        transaction: &TransactionEnvelope,
-        within: Duration,
-    ) -> TransactionAnswer {
-        let result = self.transact(transaction, within).await;
-        result.unwrap_or_else(|error| TransactionAnswer::Failed(error.into()))
-    }
-
-    /// Erases an aggregate on its shard's leader, with the timeout `within`. The request's name and body are not
-    /// used.
-    #[doc(hidden)]
-    pub async fn erase(
-        &self,
-        stream: &StreamName,
-        request: CommandRequest,
-        within: Duration,
-    ) -> Answer {
-        let command = CommandEnvelope::erase(request);
-        let result = self.submit(stream, &command, within).await;
-        result.unwrap_or_else(Answer::from)
     }
 
     async fn write(

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use http::{Request, StatusCode};
 use phalanx_actors::names::{InvalidId, Position, StreamName};
-use phalanx_actors::request::{Answer, StateView};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::request::{Answer, CommandRequest, StateView};
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_cluster::effects::outcome::Settlement;
 use phalanx_projection::{Freshness, SqlQuery, SqlRows};
@@ -112,19 +111,19 @@ impl LocalApi {
     pub async fn send(
         &self,
         stream: StreamName,
-        mut envelope: CommandEnvelope,
+        mut request: CommandRequest,
         wait_for: Option<Duration>,
     ) -> Result<(Answer, Settlement), Box<Problem>> {
         let app = &*self.app;
         mode::require_serving(app)?;
         self.require_type(&stream).await?;
-        self.check_size("command", &envelope.request.body)?;
-        envelope.is_internal = !command::is_public(app, &stream, &envelope.request.command);
-        envelope.request.traceparent = current_traceparent();
+        self.check_size("command", &request.body)?;
+        request.is_internal = !command::is_public(app, &stream, &request.command);
+        request.traceparent = current_traceparent();
         let (limit, within) = (app.limits.request_timeout(), app.limits.answer_within());
         let wait_until = wait_for.map(|wait| Instant::now() + wait.min(within));
         let mut in_flight = InFlight { is_answered: false };
-        let answer = timeout(limit, app.router.submit(&stream, &envelope, within)).await;
+        let answer = timeout(limit, app.router.submit(&stream, &request, within)).await;
         in_flight.answered();
         let answer = answer.map_err(|_| timed_out(true, limit));
         let answer = answer.and_then(|answer| answer.map_err(Problem::from));

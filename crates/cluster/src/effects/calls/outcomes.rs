@@ -6,8 +6,7 @@ use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, FailureKind, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition};
 use phalanx_actors::runtime::leadership::BookkeepingRejection;
 use phalanx_actors::{Aggregate, Context};
 use schemars::JsonSchema;
@@ -65,7 +64,7 @@ pub(in crate::effects) struct Outcomes {
     pub(in crate::effects) router: Router,
     pub(in crate::effects) target: StreamName,
     /// Carries the effect's key, cause and origin.
-    pub(in crate::effects) envelope: CommandEnvelope,
+    pub(in crate::effects) request: CommandRequest,
 }
 
 impl Outcomes {
@@ -93,9 +92,9 @@ impl Outcomes {
             output: String,
         }
 
-        let mut lookup = self.envelope_of(returned("null"));
-        lookup.request.precondition = Precondition::Never;
-        lookup.request.dry_run = true;
+        let mut lookup = self.request_of(returned("null"));
+        lookup.precondition = Precondition::Never;
+        lookup.dry_run = true;
         let answer = Box::pin(self.router.submit(&self.target, &lookup, within)).await?;
         let Answer::Accepted(reply) = answer else {
             return Ok(None);
@@ -120,19 +119,19 @@ impl Outcomes {
     }
 
     async fn store(&self, command: JsonCommand) -> Result<Outcome, RequestError> {
-        let envelope = self.envelope_of(command);
-        let attempt = || Box::pin(self.router.submit(&self.target, &envelope, ATTEMPT_TIMEOUT));
+        let request = self.request_of(command);
+        let attempt = || Box::pin(self.router.submit(&self.target, &request, ATTEMPT_TIMEOUT));
         persist(&self.target, attempt).await
     }
 
-    fn envelope_of(&self, command: JsonCommand) -> CommandEnvelope {
-        let mut envelope = self.envelope.clone();
-        envelope.request.command = command.name;
-        envelope.request.body = command.body.into();
+    fn request_of(&self, command: JsonCommand) -> CommandRequest {
+        let mut request = self.request.clone();
+        request.command = command.name;
+        request.body = command.body.into();
         // Always ask for event data. `find_within` reads the output from the stored reply, which includes event data
         // only if the request that stored it asked for it.
-        envelope.request.representation = true;
-        envelope
+        request.representation = true;
+        request
     }
 }
 

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use phalanx_actors::format::effects::EffectId;
 use phalanx_actors::format::lasting::Cause;
 use phalanx_actors::names::{Position, StreamName};
-use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind};
 
 use crate::protocol::*;
 
@@ -15,22 +14,14 @@ fn stream() -> StreamName {
     StreamName::new("account", "a-1").unwrap()
 }
 
-fn command(key: Option<&str>) -> CommandEnvelope {
-    CommandEnvelope::new(CommandRequest {
-        command: "Deposit".to_owned(),
-        body: Bytes::from_static(b"{}"),
+fn command(key: Option<&str>) -> CommandRequest {
+    CommandRequest {
         idempotency_key: key.map(str::to_owned),
-        key_is_new: false,
-        request_id: Some(7),
-        precondition: Precondition::Any,
-        representation: false,
-        dry_run: false,
-        traceparent: None,
-        origin: None,
-    })
+        ..CommandRequest::new("Deposit", "{}")
+    }
 }
 
-fn encode(command: &CommandEnvelope) -> Bytes {
+fn encode(command: &CommandRequest) -> Bytes {
     let header = RequestHeader {
         stream: stream(),
         term: 3,
@@ -64,12 +55,12 @@ fn a_lasting_key_is_sent_inside_the_key() {
         r#""timer_due_us":5,"position":{"shard":1,"number":9}},"#,
         r#""timer":["due",{"source":"account\u0000a-1","sequence":4,"number":0}]}"#,
     );
-    for (cause, timer, released) in [
+    for (cause, timer, packed) in [
         (None, None, of_client),
         (Some(cause), Some(("due".to_owned(), id)), of_timer),
     ] {
         let typed = command(Some("k")).lasting(cause, timer);
-        let message = encode(&command(Some(released)));
+        let message = encode(&command(Some(packed)));
         assert_eq!(encode(&typed), message);
 
         let Operation::Command(received) = decode_operation(&message).unwrap().1 else {
@@ -88,11 +79,23 @@ fn retryable_rejections_are_sent_inside_the_key() {
         r#"{"key":"k","cause":null,"timer":null,"retryable":["early"]}"#
     );
     assert_eq!(encode(&typed), encode(&command(Some(key))));
+    let (_, received) = decode_operation(&encode(&typed)).unwrap();
+    let sent = Operation::Command(typed);
+    assert_eq!(format!("{received:?}"), format!("{sent:?}"));
+}
+
+#[test]
+fn a_packed_key_that_cannot_be_read_is_refused() {
+    let refused = decode_operation(&encode(&command(Some("\0{"))));
+    assert!(matches!(
+        refused,
+        Err(WireError::Impossible { what: "key" })
+    ));
 }
 
 #[test]
 fn a_command_without_a_key_is_never_lasting() {
-    assert!(!command(None).lasting(None, None).is_lasting());
+    assert!(command(None).lasting(None, None).lasting.is_none());
 }
 
 #[test]

@@ -9,25 +9,24 @@ use phalanx_actors::presentation::Identity;
 use phalanx_actors::replay::history::{At, Comparison};
 use phalanx_actors::request::{CommandRequest, Origin, Precondition};
 use phalanx_actors::runtime::audience::Audience;
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 
 use super::{Golden, lines};
 use crate::protocol::*;
 
+fn deposit() -> CommandRequest {
+    CommandRequest::new("Deposit", r#"{"amount_cents":5}"#)
+}
+
 fn plain() -> Vec<Operation> {
     let command = |precondition, full: bool| {
-        Operation::Command(CommandEnvelope::new(CommandRequest {
-            command: "Deposit".to_owned(),
-            body: Bytes::from_static(b"{\"amount_cents\":5}"),
+        Operation::Command(CommandRequest {
             idempotency_key: full.then(|| "key".to_owned()),
-            key_is_new: false,
-            request_id: None,
             precondition,
             representation: full,
             dry_run: !full,
             traceparent: full.then(|| "00-trace".into()),
-            origin: None,
-        }))
+            ..deposit()
+        })
     };
     vec![
         command(Precondition::Any, true),
@@ -48,18 +47,12 @@ fn plain() -> Vec<Operation> {
 fn comparisons_and_origins() -> Vec<Operation> {
     let told = |principal: Option<&str>, us: Option<i64>| {
         let time = us.map(|us| Timestamp::from_microsecond(us).unwrap());
-        Operation::Command(CommandEnvelope::new(CommandRequest {
-            command: "Deposit".to_owned(),
-            body: Bytes::from_static(b"{\"amount_cents\":5}"),
+        Operation::Command(CommandRequest {
             idempotency_key: Some("key".to_owned()),
-            key_is_new: false,
-            request_id: None,
-            precondition: Precondition::Any,
             representation: true,
-            dry_run: false,
-            traceparent: None,
             origin: Origin::said(principal.map(str::to_owned), time),
-        }))
+            ..deposit()
+        })
     };
     let what_if = Bytes::from_static(b"{\"insert\":[]}");
     vec![
@@ -78,12 +71,10 @@ fn with_request_ids() -> impl Iterator<Item = Operation> {
     comparisons_and_origins()
         .into_iter()
         .filter_map(|asked| match asked {
-            Operation::Command(command) => {
-                Some(Operation::Command(CommandEnvelope::new(CommandRequest {
-                    request_id: Some(0x0102_0304_0506_0708),
-                    ..command.request
-                })))
-            }
+            Operation::Command(command) => Some(Operation::Command(CommandRequest {
+                request_id: Some(0x0102_0304_0506_0708),
+                ..command
+            })),
             _ => None,
         })
 }

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use jiff::Timestamp;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{
-    Accepted, Answer, CommandRequest, EventView, Failure, FailureKind, Origin, Precondition,
+    Accepted, Answer, CommandRequest, EventView, Failure, FailureKind, Origin,
 };
 use phalanx_actors::runtime::transaction::{TransactionAnswer, TransactionEnvelope};
 use phalanx_actors::runtime::types::InvalidTransaction;
@@ -20,7 +19,7 @@ fn account(id: &str) -> StreamName {
 
 fn named() -> TransactionEnvelope {
     let occurred_at = Timestamp::from_microsecond(5).unwrap();
-    let mut envelope = TransactionEnvelope::new(CommandRequest {
+    TransactionEnvelope::new(CommandRequest {
         command: "MoveMoney".to_owned(),
         idempotency_key: Some("key".to_owned()),
         request_id: Some(0x0102_0304_0506_0708),
@@ -28,24 +27,15 @@ fn named() -> TransactionEnvelope {
         dry_run: false,
         traceparent: Some("00-trace".into()),
         origin: Origin::said(Some("ada".to_owned()), Some(occurred_at)),
+        request_digest: Some([7; 16]),
         ..list().request
-    });
-    envelope.request_digest = Some([7; 16]);
-    envelope
+    })
 }
 
 fn list() -> TransactionEnvelope {
     TransactionEnvelope::new(CommandRequest {
-        command: String::new(),
-        body: Bytes::from_static(b"{}"),
-        idempotency_key: None,
-        key_is_new: false,
-        request_id: None,
-        precondition: Precondition::Any,
-        representation: false,
         dry_run: true,
-        traceparent: None,
-        origin: None,
+        ..CommandRequest::new("", "{}")
     })
 }
 

@@ -19,12 +19,12 @@ async fn every_node_gives_the_leaders_answer() {
         let page = router.history(&tally(), 1, 100, 1 << 20, WITHIN).await;
         assert_eq!(page.unwrap().events.len(), 3);
         let (view, by) = router
-            .state_at(&tally(), At::Sequence(2), WITHIN)
+            .read_past(&tally(), At::Sequence(2), WITHIN)
             .await
             .unwrap();
         assert_eq!((view.unwrap().sequence_number, by), (2, 1));
         let none = router
-            .state_at(&support::stream("none"), At::Sequence(1), WITHIN)
+            .read_past(&support::stream("none"), At::Sequence(1), WITHIN)
             .await;
         assert!(none.unwrap().0.is_none());
     }

@@ -8,7 +8,7 @@ use super::*;
 async fn a_command_takes_effect_in_its_own_term_or_never() {
     let cell = Cell::new().await;
     cell.elect(1, 3).await;
-    let request = CommandEnvelope::new(support::with_key("late", support::add(1)));
+    let request = support::with_key("late", support::add(1));
     let ask = |term, hops| {
         let heading = RequestHeader {
             stream: tally(),
@@ -77,7 +77,7 @@ async fn a_command_that_waited_for_its_shard_does_not_follow_its_own_rejection()
         hops: 0,
         time_left: WITHIN,
     };
-    let take = CommandEnvelope::new(support::with_key("k", support::take(5)));
+    let take = support::with_key("k", support::take(5));
     let ask = || {
         leader.receive(
             2,
@@ -148,10 +148,7 @@ async fn a_command_is_admitted_by_its_first_poll_also_when_the_task_has_had_its_
         hops: 0,
         time_left: WITHIN,
     };
-    let message = protocol::encode_operation(
-        &heading,
-        OperationRef::Command(&CommandEnvelope::new(support::add(1))),
-    );
+    let message = protocol::encode_operation(&heading, OperationRef::Command(&support::add(1)));
     let leader = cell.router(1);
     let mut received = Box::pin(leader.receive(2, message.unwrap()));
     while tokio::task::coop::has_budget_remaining() {

@@ -31,7 +31,8 @@ fn with_key(mut transaction: TransactionEnvelope) -> TransactionEnvelope {
 
 impl Cell {
     async fn transact(&self, node: NodeId, transaction: &TransactionEnvelope) -> TransactionAnswer {
-        self.router(node).transaction(transaction, WITHIN).await
+        let result = self.router(node).transact(transaction, WITHIN).await;
+        result.unwrap_or_else(|error| TransactionAnswer::Failed(error.into()))
     }
 
     /// How many records each of the two tallies has.
@@ -151,10 +152,10 @@ async fn a_rejection_is_not_final_while_a_relayed_attempt_may_follow() {
     cell.net(2).cut.lock().push(1);
     cell.expect(2, &[Fate::Lost]);
     let router = cell.router(2);
-    let sent = tokio::spawn(async move { router.transaction(&add_and("Take"), WITHIN).await });
+    let sent = tokio::spawn(async move { router.transact(&add_and("Take"), WITHIN).await });
     support::eventually(|| !cell.net(2).calls.lock().is_empty()).await;
     cell.net(2).cut.lock().clear();
-    let told = whole_failure(sent.await.unwrap());
+    let told = Failure::from(sent.await.unwrap().unwrap_err());
     assert_eq!(told.kind, FailureKind::OutcomeUnknown);
 
     // An attempt lost on the direct connection cannot arrive later.

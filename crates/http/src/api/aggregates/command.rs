@@ -14,7 +14,6 @@ use http::{HeaderValue, StatusCode, request};
 use hyper::body::Body;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_auth::Need;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::outcome::Settlement;
@@ -158,8 +157,8 @@ pub(super) fn parameters() -> Vec<Value> {
 pub(crate) struct Command {
     pub(crate) stream: StreamName,
     /// The command, with the first `If-Match` sequence number as its precondition.
-    pub(crate) envelope: CommandEnvelope,
-    /// The sequence numbers in `If-Match` after the first, which is in `envelope`.
+    pub(crate) request: CommandRequest,
+    /// The sequence numbers in `If-Match` after the first, which is in `request`.
     pub(crate) others: Vec<u64>,
 }
 
@@ -173,7 +172,7 @@ impl Command {
     ) -> Self {
         Self {
             stream,
-            envelope: CommandEnvelope::new(CommandRequest {
+            request: CommandRequest {
                 idempotency_key: headers.idempotency_key,
                 precondition: headers.condition.first,
                 representation: headers.prefer == Some(Return::Representation),
@@ -181,7 +180,7 @@ impl Command {
                 traceparent: headers.trace.map(|trace| trace.as_str().into()),
                 origin: headers.origin,
                 ..CommandRequest::new(name, body)
-            }),
+            },
             others: headers.condition.others,
         }
     }
@@ -194,7 +193,7 @@ impl Command {
         }
         let shard = self.stream.shard_in(app.router.layout());
         let mut reply =
-            scheduled::create(app, parts, self.stream.clone(), self.envelope.request, when).await?;
+            scheduled::create(app, parts, self.stream.clone(), self.request, when).await?;
         route_hint::add_for(app, &self.stream, shard, &mut reply);
         Ok(reply)
     }
@@ -204,10 +203,10 @@ impl Command {
     pub(crate) async fn route(&self, app: &App, within: Duration) -> Result<Answer, RequestError> {
         let Self {
             stream,
-            envelope,
+            request,
             others,
         } = self;
-        let mut answer = app.router.submit(stream, envelope, within).await?;
+        let mut answer = app.router.submit(stream, request, within).await?;
         // The aggregate's sequence number only grows, so each `If-Match` value needs at most one attempt.
         for _ in others {
             match answer {
@@ -215,9 +214,9 @@ impl Command {
                     current_sequence_number: current,
                 } if others.contains(&current) => {
                     // Boxed, so that this rare path does not enlarge every command's future.
-                    let mut envelope = Box::new(envelope.clone());
-                    envelope.request.precondition = Precondition::AtSequence(current);
-                    answer = Box::pin(app.router.submit(stream, &envelope, within)).await?;
+                    let mut request = Box::new(request.clone());
+                    request.precondition = Precondition::AtSequence(current);
+                    answer = Box::pin(app.router.submit(stream, &request, within)).await?;
                 }
                 _ => break,
             }
@@ -344,7 +343,7 @@ pub(crate) async fn answer(
         Ok(Err(error)) => return Err(Box::new(error.into())),
         Err(_) => return Err(Box::new(timed_out(!dry_run, limit))),
     };
-    let name = &command.envelope.request.command;
+    let name = &command.request.command;
     activity::accepted("command", name, std::slice::from_ref(&accepted), dry_run);
     let state = match state_until {
         Some(until) => Some(Box::pin(state_member(app, parts, &accepted, until)).await),

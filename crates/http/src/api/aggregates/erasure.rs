@@ -14,7 +14,6 @@ use phalanx_actors::format::erasure::{ERASE_COMMAND, NOT_ERASABLE};
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, FailureKind, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::outcome::Settlement;
 use phalanx_erasure::{ClaimCursor, Obstacle, Status};
@@ -202,7 +201,7 @@ async fn erase(
         Box::pin(refuse_impossible(&app, &command)).await?;
         return Box::pin(command.schedule(&app, &parts, when)).await;
     }
-    command.envelope = CommandEnvelope::erase(command.envelope.request);
+    command.request = command.request.into_erasure();
     let limit = app.limits.request_timeout();
     let routed = Box::pin(command.route(&app, app.limits.answer_within()));
     let answer = tokio::time::timeout(limit, routed).await;
@@ -230,12 +229,13 @@ async fn erase(
 
 /// Refuses to schedule an erasure if the aggregate does not exist, or if its type never allows erasure.
 async fn refuse_impossible(app: &App, command: &Command) -> Result<(), Problem> {
-    let dry_run = CommandEnvelope::erase(CommandRequest {
+    let dry_run = CommandRequest {
         dry_run: true,
         idempotency_key: None,
         precondition: Precondition::Any,
-        ..command.envelope.request.clone()
-    });
+        ..command.request.clone()
+    }
+    .into_erasure();
     let within = app.limits.answer_within();
     match app.router.submit(&command.stream, &dry_run, within).await? {
         Answer::Accepted(_) => Ok(()),

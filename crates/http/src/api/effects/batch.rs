@@ -15,7 +15,6 @@ use phalanx_actors::format::lasting;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{InvalidId, StreamName};
 use phalanx_actors::request::{Accepted, Answer, CommandRequest};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_auth::Need;
 use phalanx_base::telemetry::activity::is_observed;
 use phalanx_cluster::protocol::RequestError;
@@ -315,7 +314,7 @@ impl Run<'_> {
         }
         let body = item.body.map_or("{}", RawValue::get);
         access::require_body(app, parts, &stream, &item.command, body.as_bytes())?;
-        let envelope = CommandEnvelope::new(CommandRequest {
+        let request = CommandRequest {
             idempotency_key: own.idempotency_key,
             precondition: own.condition.first,
             representation: self.headers.prefer == Some(Return::Representation),
@@ -329,12 +328,12 @@ impl Run<'_> {
                 item.command.to_string(),
                 Bytes::copy_from_slice(body.as_bytes()),
             )
-        });
+        };
         Ok(Command {
             stream,
-            envelope: match self.is_lasting {
-                true => envelope.lasting(None, None),
-                false => envelope,
+            request: match self.is_lasting {
+                true => request.lasting(None, None),
+                false => request,
             },
             others: own.condition.others,
         })
@@ -354,7 +353,7 @@ impl Run<'_> {
                 .after_write
                 .record_write(&self.app.router, accepted);
         }
-        let name = &command.envelope.request.command;
+        let name = &command.request.command;
         let answer = accepted(answer);
         match &answer {
             Ok(it) => activity::accepted("batch", name, std::slice::from_ref(it), false),

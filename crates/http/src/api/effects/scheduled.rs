@@ -15,7 +15,6 @@ use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Accepted, Answer, CommandRequest, Origin};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_auth::Need;
 use phalanx_base::util::duration;
 use phalanx_cluster::effects::client::{Cursor, Listing};
@@ -341,12 +340,12 @@ async fn send(
 ) -> Result<Answer, Problem> {
     let name = variant::variant_name(command).unwrap_or_default();
     let fields = variant::variant_fields(command, name).map_err(internal)?;
-    let command = CommandEnvelope::new(CommandRequest {
+    let command = CommandRequest {
         representation: true,
         traceparent: sender.traceparent,
         origin: Origin::said(sender.principal, None),
         ..CommandRequest::new(name, fields.get().to_owned())
-    });
+    };
     let limit = app.limits.request_timeout();
     let sent = app
         .router

@@ -14,7 +14,6 @@ use phalanx_actors::format::erasure::ERASED_CODE;
 use phalanx_actors::format::lasting::Outcome;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest, Origin};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use phalanx_actors::runtime::inboxes::{InboxCommand, InboxDefinition};
 use phalanx_base::telemetry::activity::{self, Activity};
 use schemars::JsonSchema;
@@ -122,7 +121,7 @@ impl<'a> Run<'a> {
     ) -> Result<bool, Box<Problem>> {
         let claim = self.inbox.signature_claim(signed, &event.attributes);
         let (target, claim) = claim.map_err(|it| Problem::new(Code::Internal, it.to_string()))?;
-        let claim = CommandEnvelope::new(self.request(event, &claim, None));
+        let claim = self.request(event, &claim, None);
         match self.send(&target, claim).await? {
             Answer::Accepted(_) => Ok(true),
             Answer::Rejected { .. } => Ok(false),
@@ -266,11 +265,11 @@ impl<'a> Run<'a> {
     /// `Answer::Accepted`. A retryable rejection is not stored, and is returned as [`Answer::Rejected`].
     async fn decide(&self, event: &Event, sent: &InboxCommand) -> Result<Answer, Box<Problem>> {
         let request = self.request(event, &sent.command, Some(sent.key.clone()));
-        let mut envelope = CommandEnvelope::new(request).lasting(None, None);
-        envelope.is_internal = sent.command.transaction().is_some()
+        let mut request = request.lasting(None, None);
+        request.is_internal = sent.command.transaction().is_some()
             || (!self.inbox.is_typed() && !is_public(self.app, &sent.target, &sent.command.name));
-        let envelope = envelope.with_retryable(sent.retryable.clone());
-        self.send(&sent.target, envelope).await
+        let request = request.with_retryable(sent.retryable.clone());
+        self.send(&sent.target, request).await
     }
 
     /// Counts the command's outcome in the metrics, and logs a warning if the command was not applied. The reply
@@ -342,11 +341,11 @@ impl<'a> Run<'a> {
     async fn send(
         &self,
         target: &StreamName,
-        envelope: CommandEnvelope,
+        request: CommandRequest,
     ) -> Result<Answer, Box<Problem>> {
         let command = Command {
             stream: target.clone(),
-            envelope,
+            request,
             others: Vec::new(),
         };
         let answer = command.route_by(self.app, self.deadline).await?;

@@ -9,7 +9,6 @@ use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_actors::format::{idempotency, schedule_id};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::request::{Answer, CommandRequest, Precondition};
-use phalanx_actors::runtime::envelope::CommandEnvelope;
 use ring::digest::{SHA256, digest};
 
 use super::{read, stream_of};
@@ -88,7 +87,7 @@ async fn reserve(
     id: String,
 ) -> Result<String, Problem> {
     let reservation = Refusal::rejection(RESERVED, &id).command();
-    let envelope = CommandEnvelope::new(CommandRequest {
+    let request = CommandRequest {
         command: reservation.name,
         body: reservation.body.into(),
         precondition: Precondition::Any,
@@ -96,9 +95,9 @@ async fn reserve(
         traceparent: None,
         idempotency_key: request.idempotency_key.clone().or(Some(id)),
         ..request.clone()
-    });
-    let (envelope, within) = (envelope.lasting(None, None), app.limits.answer_within());
-    match Box::pin(app.router.submit(target, &envelope, within)).await {
+    };
+    let (request, within) = (request.lasting(None, None), app.limits.answer_within());
+    match Box::pin(app.router.submit(target, &request, within)).await {
         Ok(Answer::Accepted(reply)) => match Outcome::of(&reply)?.refusal {
             Some(Refusal::Rejected { code, detail, .. }) if code == RESERVED => Ok(detail),
             _ => Err(refusal(Answer::KeyReused)),
