@@ -411,14 +411,7 @@ impl Client {
 
 /// Whether this is one of the failures that say: nothing was stored, try again.
 pub(crate) fn is_not_applied(kind: FailureKind) -> bool {
-    matches!(
-        kind,
-        FailureKind::NoLeader
-            | FailureKind::Overloaded
-            | FailureKind::ShuttingDown
-            | FailureKind::NotReady
-            | FailureKind::StorageFull
-    )
+    kind.is_unavailable() || kind == FailureKind::StorageFull
 }
 
 fn command(action: Action, key: &str, precondition: Precondition) -> CommandRequest {

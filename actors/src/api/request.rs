@@ -18,19 +18,6 @@ use crate::format::erasure::ERASE_COMMAND;
 use crate::format::lasting::Cause;
 use crate::runtime::admission::Charge;
 
-/// The `pointer` that identifies a [`FailureKind::Internal`] as [`Failure::erased`].
-const ERASED_POINTER: &str = "/erased";
-/// The `pointer` that identifies [`Failure::with_used_key`].
-const ERASED_KEY_POINTER: &str = "/erased/key";
-/// The `pointer` that identifies [`Failure::module_failed`].
-const MODULE_POINTER: &str = "/module";
-/// Nodes recognize [`Failure::sealed`] by this text: never change it.
-const SEALED_DETAIL: &str =
-    "this cluster is sealed for a switch to its standby; nothing was stored";
-/// Nodes recognize [`Failure::standby`] by this text: never change it.
-const STANDBY_DETAIL: &str =
-    "this cluster is a standby that has not been promoted; nothing was stored";
-
 /// A command for an aggregate. Clones share the body.
 #[derive(Debug, Clone)]
 pub struct CommandRequest {
@@ -253,6 +240,19 @@ pub enum Answer {
     Failed(Failure),
 }
 
+impl Answer {
+    /// Separates failures from the other answers.
+    ///
+    /// # Errors
+    /// The failure of an [`Answer::Failed`].
+    pub fn into_result(self) -> Result<Self, Failure> {
+        match self {
+            Self::Failed(failure) => Err(failure),
+            answer => Ok(answer),
+        }
+    }
+}
+
 /// Why a request failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{detail}")]
@@ -294,22 +294,44 @@ pub enum FailureKind {
     Quarantined,
     /// Hypothetical events cannot be folded into the history: 422 `what-if-failed`.
     Hypothesis,
+    /// The aggregate is erased, which is final and no server error: 410 `aggregate-erased`.
+    Erased {
+        /// Whether an earlier request with the same idempotency key may have been applied before the erasure.
+        is_key_used: bool,
+    },
+    /// A module's code failed, and the state is intact: 500 `module-failed`.
+    ModuleFailed,
+    /// The state does not fit into a message between nodes: 500 `state-too-large`.
+    StateTooLarge,
+    /// The shard is sealed for a switch to its standby: 503 `sealed`.
+    Sealed,
+    /// The shard belongs to a standby that has not been promoted: 503 `standby`.
+    Standby,
     /// Any other server error: 500 `internal`.
     Internal,
 }
 
+impl FailureKind {
+    /// Whether the node or shard is unavailable for now. The request was not applied, and may be sent again.
+    #[must_use]
+    pub fn is_unavailable(self) -> bool {
+        matches!(
+            self,
+            Self::Overloaded
+                | Self::NoLeader
+                | Self::ShuttingDown
+                | Self::NotReady
+                | Self::Sealed
+                | Self::Standby
+        )
+    }
+}
+
 impl Failure {
-    /// Creates a failure. Retryable kinds get a `retry_after` of one second.
+    /// Creates a failure. The [unavailable](FailureKind::is_unavailable) kinds get a `retry_after` of one second.
     #[must_use]
     pub fn new(kind: FailureKind, detail: impl Into<String>) -> Self {
-        let retry_after = matches!(
-            kind,
-            FailureKind::Overloaded
-                | FailureKind::NoLeader
-                | FailureKind::ShuttingDown
-                | FailureKind::NotReady
-        )
-        .then_some(Duration::from_secs(1));
+        let retry_after = kind.is_unavailable().then_some(Duration::from_secs(1));
         Self {
             kind,
             detail: detail.into(),
@@ -332,84 +354,42 @@ impl Failure {
     #[doc(hidden)]
     #[must_use]
     pub fn sealed() -> Self {
-        Self::new(FailureKind::NotReady, SEALED_DETAIL)
-    }
-
-    /// Whether this failure was created by [`Self::sealed`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_sealed(&self) -> bool {
-        self.kind == FailureKind::NotReady && self.detail == SEALED_DETAIL
+        let detail = "this cluster is sealed for a switch to its standby; nothing was stored";
+        Self::new(FailureKind::Sealed, detail)
     }
 
     /// The failure with which a standby's shard refuses a request.
     #[doc(hidden)]
     #[must_use]
     pub fn standby() -> Self {
-        Self::new(FailureKind::NotReady, STANDBY_DETAIL)
-    }
-
-    /// Whether this failure was created by [`Self::standby`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_standby(&self) -> bool {
-        self.kind == FailureKind::NotReady && self.detail == STANDBY_DETAIL
+        let detail = "this cluster is a standby that has not been promoted; nothing was stored";
+        Self::new(FailureKind::Standby, detail)
     }
 
     /// The failure of any request for an erased aggregate.
     #[doc(hidden)]
     #[must_use]
     pub fn erased(stream: &StreamName) -> Self {
-        Self {
-            pointer: Some(ERASED_POINTER.to_owned()),
-            ..Self::new(FailureKind::Internal, format!("{stream} is erased"))
-        }
+        let kind = FailureKind::Erased { is_key_used: false };
+        Self::new(kind, format!("{stream} is erased"))
     }
 
-    /// Whether the aggregate is erased: 410 `aggregate-erased`. That is final and not a server error, although the
-    /// kind is [`FailureKind::Internal`].
+    /// Whether the kind is [`FailureKind::Erased`].
     #[must_use]
     pub fn is_erased(&self) -> bool {
-        self.kind == FailureKind::Internal
-            && matches!(
-                self.pointer.as_deref(),
-                Some(ERASED_POINTER | ERASED_KEY_POINTER)
-            )
+        matches!(self.kind, FailureKind::Erased { .. })
     }
 
     /// Extends a [`Self::erased`] failure to say that the request may have been applied before the erasure.
     pub(crate) fn with_used_key(self) -> Self {
-        Self {
-            detail: format!(
-                "{}; an earlier request with this key may have been applied",
-                self.detail
-            ),
-            pointer: Some(ERASED_KEY_POINTER.to_owned()),
-            ..self
-        }
-    }
-
-    /// Whether the aggregate is erased, and the request may have been stored before that.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_used_key(&self) -> bool {
-        self.is_erased() && self.pointer.as_deref() == Some(ERASED_KEY_POINTER)
+        let detail = format!("{self}; an earlier request with this key may have been applied");
+        Self::new(FailureKind::Erased { is_key_used: true }, detail)
     }
 
     /// A module's code failed on a command. The state is intact.
     #[doc(hidden)]
     #[must_use]
     pub fn module_failed(detail: impl Into<String>) -> Self {
-        Self {
-            pointer: Some(MODULE_POINTER.to_owned()),
-            ..Self::new(FailureKind::Internal, detail)
-        }
-    }
-
-    /// Whether this failure was created by [`Self::module_failed`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_of_module(&self) -> bool {
-        self.kind == FailureKind::Internal && self.pointer.as_deref() == Some(MODULE_POINTER)
+        Self::new(FailureKind::ModuleFailed, detail)
     }
 }

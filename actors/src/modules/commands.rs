@@ -327,7 +327,7 @@ impl Scripted {
 
 impl Decider for Scripted {
     fn log_refusal(&self, failure: &Failure) {
-        if failure.is_of_module() {
+        if failure.kind == FailureKind::ModuleFailed {
             self.0.code.script.log_refusal(&failure.detail);
         }
     }

@@ -440,7 +440,7 @@ async fn a_transaction_with_an_erased_participant_is_gone_even_as_a_retry() {
             let answer = transact(&world, with_key(key, list.clone())).await;
             assert!(
                 matches!(&answer, TransactionAnswer::Failed(it)
-                    if it.is_erased() && it.has_used_key() == (key == "k")),
+                    if it.kind == FailureKind::Erased { is_key_used: key == "k" }),
                 "{answer:?}"
             );
             world.lead(term).await;

@@ -121,7 +121,10 @@ async fn a_seal_answers_earlier_commands_and_hides_the_state_of_later_ones() {
     world.replicator.let_go();
     accepted(soon(earlier).await);
     leadership(&world).await;
-    assert!(failure(world.ask("b", add(1)).await).is_sealed());
+    assert_eq!(
+        failure(world.ask("b", add(1)).await).kind,
+        FailureKind::Sealed
+    );
     assert_eq!(world.journal.last_position(), 3);
     change(&world, PhaseChange::Unseal(1)).await;
     assert_eq!(world.total("b").await, 1);
@@ -157,12 +160,18 @@ async fn a_seal_fits_on_a_full_disk_and_binds_the_next_leader() {
 
     let next = World::on(Arc::clone(&first.journal), Options::default()).await;
     for request in [add(1), with_key("k", add(1)), dry_run(add(1))] {
-        assert!(failure(next.ask("a", request).await).is_sealed());
+        assert_eq!(
+            failure(next.ask("a", request).await).kind,
+            FailureKind::Sealed
+        );
     }
-    assert!(failure(soon(next.send_read("a")).await).is_sealed());
+    assert_eq!(
+        failure(soon(next.send_read("a")).await).kind,
+        FailureKind::Sealed
+    );
     let term = leadership(&next).await;
     let updated = term.update_effects(Vec::new(), Vec::new()).await;
-    assert!(updated.unwrap_err().is_sealed());
+    assert_eq!(updated.unwrap_err().kind, FailureKind::Sealed);
     let history = next.model.history(&stream("a"), 1, 10, 1 << 20).await;
     assert_eq!(history.unwrap().events.len(), 1);
 }
@@ -226,7 +235,10 @@ async fn a_batch_is_one_entry_and_is_stored_once_even_if_its_caller_gives_up() {
     world.replicator.let_go();
     let mark = soon(second).await.unwrap().unwrap();
     assert_eq!((mark.number, mark.position, mark.content), (1, 11, vec![1]));
-    assert!(failure(world.ask("a", add(1)).await).is_standby());
+    assert_eq!(
+        failure(world.ask("a", add(1)).await).kind,
+        FailureKind::Standby
+    );
 
     let promoted = change(&world, promote()).await;
     assert_eq!(world.total("a").await, 9);

@@ -10,7 +10,6 @@
 //! envelope (codec) | response: responding node, result
 //! ```
 
-mod error;
 mod feed;
 pub(crate) mod leader_calls;
 mod operation;
@@ -26,11 +25,10 @@ use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError, ValueType};
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::RecordedEvent;
-use phalanx_actors::request::Answer;
+use phalanx_actors::request::{Answer, Failure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::error::RequestError;
 pub use self::feed::{
     RecordsRequest, RecordsResponse, ReplicasRequest, ReplicasResponse, StreamRequest,
     read_records, records,
@@ -95,13 +93,13 @@ pub struct RequestHeader {
 
 /// An operation's result. A failed command or transaction is always an `Err`, never an `Ok` that holds a `Failed`
 /// variant.
-pub(crate) type OperationResult = Result<Reply, RequestError>;
+pub(crate) type OperationResult = Result<Reply, Failure>;
 
 /// Encodes `node`'s result.
 pub(crate) fn encode_result(node: NodeId, result: &OperationResult) -> Result<Bytes, WireError> {
     match result {
         Ok(reply) => responses::encode(node, reply),
-        Err(error) => responses::encode(node, &Reply::Answer(error.clone().into())),
+        Err(failure) => responses::encode(node, &Reply::Answer(Answer::Failed(failure.clone()))),
     }
 }
 
@@ -111,7 +109,7 @@ pub(crate) fn decode_result(
     message: &[u8],
 ) -> Result<(NodeId, OperationResult), WireError> {
     Ok(match responses::decode(stream, message)? {
-        (node, Reply::Answer(Answer::Failed(failure))) => (node, Err(failure.into())),
+        (node, Reply::Answer(Answer::Failed(failure))) => (node, Err(failure)),
         (node, reply) => (node, Ok(reply)),
     })
 }

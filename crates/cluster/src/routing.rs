@@ -60,9 +60,7 @@ use self::readiness::Readiness;
 use self::writes::Write;
 #[doc(hidden)]
 pub use self::writes::command_request;
-use super::protocol::{
-    OperationRef, OperationResult, PAGE_BYTES, Reply, RequestError, history_weight,
-};
+use super::protocol::{OperationRef, OperationResult, PAGE_BYTES, Reply, history_weight};
 
 /// The router's timeouts and response size limit.
 #[derive(Debug, Clone, Copy)]
@@ -245,7 +243,7 @@ impl Router {
         &self,
         stream: &StreamName,
         within: Duration,
-    ) -> (Result<Answer, RequestError>, NodeId) {
+    ) -> (Result<Answer, Failure>, NodeId) {
         self.read_fresh_for(stream, None, within).await
     }
 
@@ -257,11 +255,11 @@ impl Router {
         stream: &StreamName,
         audience: Option<&Audience>,
         within: Duration,
-    ) -> (Result<Answer, RequestError>, NodeId) {
+    ) -> (Result<Answer, Failure>, NodeId) {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
             return (
-                RequestError::check(model.read_for(stream.clone(), audience).await),
+                model.read_for(stream.clone(), audience).await.into_result(),
                 model.node_id(),
             );
         };
@@ -271,10 +269,9 @@ impl Router {
             let result = tokio::select! {
                 biased;
                 answer = model.read_for(stream.clone(), audience) => cluster.limit_answer(answer),
-                failure = cluster.cut_off(shard) => Err(failure.into()),
+                failure = cluster.cut_off(shard) => Err(failure),
             };
-            let passes = [FailureKind::NoLeader, FailureKind::NotReady];
-            if !failed(&result).is_some_and(|kind| passes.contains(&kind)) {
+            if !failed(&result).is_some_and(is_not_served_here) {
                 return (result, model.node_id());
             }
         }
@@ -312,7 +309,7 @@ impl Router {
             };
             let attempts = ForwardingAttempts::new(self, cluster, stream, operation, span);
             let Reply::History(page) = self.follow(attempts, operation, false).await.0? else {
-                return Err(wrong_response_type().into());
+                return Err(wrong_response_type());
             };
             bytes += page.events.iter().map(history_weight).sum::<usize>();
             let came = !page.events.is_empty();
@@ -335,7 +332,7 @@ impl Router {
         stream: &StreamName,
         at: At,
         within: Duration,
-    ) -> Result<(Option<StateView>, NodeId), RequestError> {
+    ) -> Result<(Option<StateView>, NodeId), Failure> {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
             let view = model.state_at(stream, at).await?;
@@ -361,7 +358,7 @@ impl Router {
         stream: &StreamName,
         comparison: &Comparison,
         within: Duration,
-    ) -> Result<(Option<Compared>, NodeId), RequestError> {
+    ) -> Result<(Option<Compared>, NodeId), Failure> {
         let model = &self.0.model;
         let Some(cluster) = &self.0.cluster else {
             let found = model.compare(stream, comparison).await?;
@@ -387,7 +384,7 @@ impl Router {
         stream: &StreamName,
         operation: OperationRef<'_>,
         span: Span,
-    ) -> (Result<Answer, RequestError>, NodeId) {
+    ) -> (Result<Answer, Failure>, NodeId) {
         let attempts = ForwardingAttempts::new(self, cluster, stream, operation, span);
         let (result, node) = self.follow(attempts, operation, false).await;
         (result.and_then(expect_answer), node)
@@ -403,7 +400,7 @@ impl Router {
     ) -> (OperationResult, NodeId) {
         let mut ended = self.0.ended.subscribe();
         if *ended.borrow_and_update() && !may_be_stored {
-            let refused = Err(shutting_down().into());
+            let refused = Err(shutting_down());
             return (refused, self.node_id());
         }
         tokio::select! {
@@ -415,7 +412,7 @@ impl Router {
                     FailureKind::ShuttingDown
                 };
                 let reason = "the node is shutting down and stopped waiting for an answer";
-                (Err(RequestError::new(kind, reason)), self.node_id())
+                (Err(Failure::new(kind, reason)), self.node_id())
             }
             // Boxed to keep the local path's future small.
             outcome = Box::pin(attempts.run()) => outcome,
@@ -439,7 +436,7 @@ impl Router {
         tokio::select! {
             biased;
             result = self.here(stream, operation, term) => cluster.limit_response(result?),
-            failure = cluster.cut_off(stream.shard_in(self.layout())) => Err(failure.into()),
+            failure = cluster.cut_off(stream.shard_in(self.layout())) => Err(failure),
         }
     }
 
@@ -461,9 +458,11 @@ impl Router {
                 let write = Write::Transaction(transaction.clone());
                 self.commit(SpanKind::Server, term, stream, write).await
             }
-            OperationRef::Read => {
-                RequestError::check(model.read(stream.clone()).await).map(Reply::Answer)
-            }
+            OperationRef::Read => model
+                .read(stream.clone())
+                .await
+                .into_result()
+                .map(Reply::Answer),
             OperationRef::History {
                 from_sequence,
                 limit,
@@ -473,7 +472,7 @@ impl Router {
             }
             OperationRef::ClientRead(audience, None) => {
                 let answer = model.read_for(stream.clone(), Some(audience)).await;
-                RequestError::check(answer).map(Reply::Answer)
+                answer.into_result().map(Reply::Answer)
             }
             OperationRef::ClientRead(audience, Some(sequence)) => {
                 let at = At::Sequence(sequence);
@@ -539,11 +538,19 @@ fn no_majority(shard: ShardId) -> String {
     format!("this node leads shard {shard} but has no connection to a majority of its voters")
 }
 
-fn failed<T>(result: &Result<T, RequestError>) -> Option<FailureKind> {
-    result.as_ref().err().map(RequestError::kind)
+fn failed<T>(result: &Result<T, Failure>) -> Option<FailureKind> {
+    result.as_ref().err().map(|failure| failure.kind)
 }
 
-fn expect_answer(reply: Reply) -> Result<Answer, RequestError> {
+/// Whether this node did nothing because it does not serve the shard, which another node may.
+fn is_not_served_here(kind: FailureKind) -> bool {
+    matches!(
+        kind,
+        FailureKind::NoLeader | FailureKind::NotReady | FailureKind::Sealed | FailureKind::Standby
+    )
+}
+
+fn expect_answer(reply: Reply) -> Result<Answer, Failure> {
     match reply {
         Reply::Answer(answer) => Ok(answer),
         Reply::Transaction(_) | Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. } => {
@@ -576,8 +583,8 @@ fn truncate_page(mut page: HistoryPage) -> HistoryPage {
     page
 }
 
-fn wrong_response_type() -> RequestError {
-    RequestError::new(
+fn wrong_response_type() -> Failure {
+    Failure::new(
         FailureKind::Internal,
         "another node sent a response of the wrong type",
     )

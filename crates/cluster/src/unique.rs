@@ -157,7 +157,10 @@ fn unavailable(reason: &str) -> Failure {
 /// Reports a failure to claim a unique value as "nothing was stored". That is true even if the claim's outcome is
 /// unknown, because the command's events are dropped.
 fn not_stored(failure: Failure) -> Failure {
-    if failure.kind == FailureKind::StorageFull || failure.is_sealed() || failure.is_standby() {
+    if matches!(
+        failure.kind,
+        FailureKind::StorageFull | FailureKind::Sealed | FailureKind::Standby
+    ) {
         return failure;
     }
     let reason = failure.detail.trim_end_matches("; nothing was stored");

@@ -11,9 +11,8 @@ use phalanx_actors::format::record::{Record, RecordView};
 use phalanx_actors::format::version::SHAPES_TYPE;
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::fold;
-use phalanx_actors::request::{Answer, Precondition};
+use phalanx_actors::request::{Answer, Failure, FailureKind, Precondition};
 use phalanx_actors::{Aggregate, Context};
-use phalanx_cluster::protocol::RequestError;
 use phalanx_cluster::routing::Router;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -75,7 +74,7 @@ impl Aggregate for ShapeLog {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LogError {
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Request(#[from] Failure),
     #[error("the catalog of event shapes cannot be read: {0}")]
     Json(#[from] serde_json::Error),
     #[error("another node has changed the catalog of event shapes")]
@@ -125,7 +124,7 @@ pub(super) async fn write(
     match answer.await {
         Ok(Answer::Accepted(_)) => Ok(()),
         Ok(_) => Err(LogError::Outdated),
-        Err(RequestError::Plain(failure)) if failure.is_standby() => Err(LogError::NotCopied),
+        Err(failure) if failure.kind == FailureKind::Standby => Err(LogError::NotCopied),
         Err(error) => Err(error.into()),
     }
 }

@@ -90,14 +90,7 @@ impl CopyError {
 }
 
 pub(super) fn is_transient(failure: &Failure) -> bool {
-    matches!(
-        failure.kind,
-        FailureKind::NoLeader
-            | FailureKind::NotReady
-            | FailureKind::Overloaded
-            | FailureKind::OutcomeUnknown
-            | FailureKind::ShuttingDown
-    )
+    failure.kind.is_unavailable() || failure.kind == FailureKind::OutcomeUnknown
 }
 
 impl From<BackupError> for FollowError {

@@ -12,7 +12,7 @@ use phalanx_actors::format::erasure::{ERASE_COMMAND, REFUSED_CODE};
 use phalanx_actors::format::lasting::{Cause, Outcome, Refusal};
 use phalanx_actors::names::{Position, ShardId, StreamName};
 use phalanx_actors::replay::ports::Clock;
-use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Origin, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Origin, Precondition};
 use phalanx_base::telemetry::activity::is_observed;
 use phalanx_base::telemetry::trace::{Span, SpanKind, TraceContext};
 use phalanx_base::util::Backoff;
@@ -23,7 +23,6 @@ use super::metrics::EffectMetrics;
 use super::schedule::authorization::PermissionCheck;
 use super::undeliverable::{Undeliverable, involves_presented, is_undeployed};
 use super::{activity, guard};
-use crate::protocol::RequestError;
 use crate::routing::Router;
 
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -169,7 +168,7 @@ impl Deliverer {
             let outcomes = Box::new(self.outcomes(effect, traceparent, &cause));
             Box::pin(self.calls.perform(effect, traceparent, &outcomes)).await?
         } else {
-            let note = |answer: &Result<Answer, RequestError>| {
+            let note = |answer: &Result<Answer, Failure>| {
                 let replayed = matches!(answer, Ok(Answer::Accepted(it)) if it.replayed);
                 is_repeated.store(replayed, Ordering::Relaxed);
             };
@@ -206,7 +205,7 @@ impl Deliverer {
         effect: &PendingEffect,
         traceparent: &str,
         cause: &Cause,
-    ) -> Result<Answer, RequestError> {
+    ) -> Result<Answer, Failure> {
         let (id, delivery) = (&effect.id, &effect.delivery);
         let refusal = self
             .permissions
@@ -266,7 +265,7 @@ impl Deliverer {
         &self,
         shard: ShardId,
         effect: &PendingEffect,
-    ) -> Result<(), RequestError> {
+    ) -> Result<(), Failure> {
         let (router, delivery) = (&self.router, &effect.delivery);
         let probed = async {
             let is_call = delivery.call_name().is_some();
@@ -308,7 +307,7 @@ impl Deliverer {
             let answer = router.submit(&delivery.target, &command, PROBE_TIMEOUT);
             answer.await.map(drop)
         };
-        let probed: Result<(), RequestError> = Box::pin(probed).await;
+        let probed: Result<(), Failure> = Box::pin(probed).await;
         probed.or_else(filter_probe_error)
     }
 
@@ -364,7 +363,7 @@ impl Deliverer {
         &self,
         target: &StreamName,
         command: &CommandRequest,
-    ) -> Result<Outcome, RequestError> {
+    ) -> Result<Outcome, Failure> {
         let attempt = || Box::pin(self.router.submit(target, command, ATTEMPT_TIMEOUT));
         persist(target, attempt).await
     }
@@ -406,17 +405,17 @@ impl Deliverer {
 }
 
 /// Retries until the command has a stored outcome, or has had too many non-transient failures.
-pub(super) async fn persist<F: Future<Output = Result<Answer, RequestError>>>(
+pub(super) async fn persist<F: Future<Output = Result<Answer, Failure>>>(
     target: &StreamName,
     attempt: impl Fn() -> F,
-) -> Result<Outcome, RequestError> {
+) -> Result<Outcome, Failure> {
     keep_trying(target, move || attempt().map(outcome_of)).await
 }
 
-fn outcome_of(answer: Result<Answer, RequestError>) -> Result<Outcome, RequestError> {
+fn outcome_of(answer: Result<Answer, Failure>) -> Result<Outcome, Failure> {
     match answer? {
-        Answer::Accepted(reply) => Ok(Outcome::of(&reply)?),
-        _ => Err(RequestError::new(
+        Answer::Accepted(reply) => Outcome::of(&reply),
+        _ => Err(Failure::new(
             FailureKind::Internal,
             "the target did not store the effect's outcome",
         )),
@@ -424,10 +423,10 @@ fn outcome_of(answer: Result<Answer, RequestError>) -> Result<Outcome, RequestEr
 }
 
 /// Retries a request to `target` until it succeeds, or has had too many non-transient failures.
-pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
+pub(super) async fn keep_trying<T, F: Future<Output = Result<T, Failure>>>(
     target: &StreamName,
     attempt: impl Fn() -> F,
-) -> Result<T, RequestError> {
+) -> Result<T, Failure> {
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     let mut permanent_failures = 0;
     loop {
@@ -435,11 +434,11 @@ pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        permanent_failures += u32::from(!is_transient(failure.kind()));
+        permanent_failures += u32::from(!is_transient(failure.kind));
         if permanent_failures >= ATTEMPTS_BEFORE_PARKING {
             return Err(failure);
         }
-        let kind = failure.kind();
+        let kind = failure.kind;
         phalanx_base::debug!(%target, ?kind, "failed to deliver an effect; trying again");
         tokio::time::sleep(backoff.next()).await;
     }
@@ -447,8 +446,8 @@ pub(super) async fn keep_trying<T, F: Future<Output = Result<T, RequestError>>>(
 
 /// Returns the error if the effect should stay parked, because the failure is transient or the code is still not
 /// deployed. Ignores other errors.
-fn filter_probe_error(error: RequestError) -> Result<(), RequestError> {
-    if is_undeployed(&error) || is_transient(error.kind()) {
+fn filter_probe_error(error: Failure) -> Result<(), Failure> {
+    if is_undeployed(&error) || is_transient(error.kind) {
         return Err(error);
     }
     Ok(())
@@ -461,6 +460,8 @@ pub(super) fn is_transient(kind: FailureKind) -> bool {
         | FailureKind::NoLeader
         | FailureKind::ShuttingDown
         | FailureKind::NotReady
+        | FailureKind::Sealed
+        | FailureKind::Standby
         | FailureKind::OutcomeUnknown
         | FailureKind::StorageFull => true,
         FailureKind::MalformedBody
@@ -468,6 +469,9 @@ pub(super) fn is_transient(kind: FailureKind) -> bool {
         | FailureKind::UnknownCommand
         | FailureKind::Quarantined
         | FailureKind::Hypothesis
+        | FailureKind::Erased { .. }
+        | FailureKind::ModuleFailed
+        | FailureKind::StateTooLarge
         | FailureKind::Internal => false,
     }
 }
@@ -513,15 +517,13 @@ fn filled(reply: &Reply, outcome: &Outcome) -> JsonCommand {
 
 #[cfg(test)]
 mod tests {
-    use phalanx_actors::request::Failure;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn an_effect_for_a_sealed_shard_or_a_standby_is_never_parked() {
         let target = StreamName::new("a", "b").unwrap();
         for refusal in [Failure::sealed(), Failure::standby()] {
-            let attempt = || std::future::ready(Err(RequestError::from(refusal.clone())));
+            let attempt = || std::future::ready(Err(refusal.clone()));
             let delivery = tokio::time::timeout(MAX_BACKOFF * 100, persist(&target, attempt));
             assert!(delivery.await.is_err());
         }

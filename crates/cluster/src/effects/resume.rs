@@ -145,7 +145,7 @@ async fn is_deployed(
         return true;
     };
     // These failures are specific to one body or aggregate, so are not cached.
-    if ![FailureKind::MalformedBody, FailureKind::Quarantined].contains(&error.kind()) {
+    if ![FailureKind::MalformedBody, FailureKind::Quarantined].contains(&error.kind) {
         failing.insert(probe_key);
     }
     false

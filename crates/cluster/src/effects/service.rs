@@ -296,7 +296,7 @@ impl Effects {
         let (answer, _) = Box::pin(router.read_fresh(target, PROBE_TIMEOUT)).await;
         match answer {
             Err(error) if error.is_erased() => Some(ERASED_REASON),
-            Err(error) if is_transient(error.kind()) => {
+            Err(error) if is_transient(error.kind) => {
                 Some("not shown, because the aggregate cannot be read now and may have been erased")
             }
             Ok(_) | Err(_) => None,

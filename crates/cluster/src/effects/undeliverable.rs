@@ -3,10 +3,9 @@
 use phalanx_actors::evolution::{NEWER_BUILD, needs_newer_build};
 use phalanx_actors::format::effects::PendingEffect;
 use phalanx_actors::format::schedule_id::SCHEDULE_TYPE;
-use phalanx_actors::request::FailureKind;
+use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::runtime::types::complaint;
 
-use crate::protocol::RequestError;
 use crate::routing::Router;
 
 /// Prefix of the parking reason of an effect that resumes by itself after a deployment. It is stored, so never
@@ -35,9 +34,9 @@ pub(super) enum Undeliverable {
     )]
     TooWide,
     #[error("its target cannot take it: {0}")]
-    Target(RequestError),
+    Target(Failure),
     #[error("it has its outcome, but its source cannot take the reply: {0}")]
-    Reply(RequestError),
+    Reply(Failure),
     #[error("an earlier effect for the same target is parked")]
     Behind,
     /// The call's `give_up_after_s` has passed. The message omits the handler's error, because anyone who can read
@@ -77,8 +76,8 @@ impl Undeliverable {
     /// because an erasure cannot purge logs.
     pub(super) fn summary(&self) -> String {
         match self {
-            Self::Target(error) => format!("its target cannot take it: {:?}", error.kind()),
-            Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind()),
+            Self::Target(error) => format!("its target cannot take it: {:?}", error.kind),
+            Self::Reply(error) => format!("its source cannot take the reply: {:?}", error.kind),
             Self::UnderRevision(_, failure) | Self::Withheld(failure) => failure.summary(),
             Self::ModuleCall(_) => "a module failed while handling the call".to_owned(),
             Self::Unstorable(_) => "the result of the call cannot be stored".to_owned(),
@@ -161,15 +160,14 @@ fn without_failure(reason: &str) -> String {
 }
 
 /// Whether a request failed because a node's code does not know an aggregate type, a command or a stored event.
-pub(super) fn is_undeployed(error: &RequestError) -> bool {
+pub(super) fn is_undeployed(error: &Failure) -> bool {
     let is_unknown = matches!(
-        error.kind(),
+        error.kind,
         FailureKind::UnknownAggregateType
             | FailureKind::UnknownCommand
             | FailureKind::MalformedBody
     );
-    is_unknown
-        || (error.kind() == FailureKind::Quarantined && needs_newer_build(&error.to_string()))
+    is_unknown || (error.kind == FailureKind::Quarantined && needs_newer_build(&error.detail))
 }
 
 #[cfg(test)]
@@ -178,7 +176,7 @@ mod tests {
 
     #[test]
     fn the_log_gets_no_text_of_a_failure() {
-        let error = || RequestError::new(FailureKind::MalformedBody, "invalid type: \"Ada\"");
+        let error = || Failure::new(FailureKind::MalformedBody, "invalid type: \"Ada\"");
         for parked in [
             Undeliverable::Target(error()),
             Undeliverable::Reply(error()),
@@ -190,14 +188,14 @@ mod tests {
 
     #[test]
     fn a_withheld_reason_quotes_nothing_and_resumes_like_the_whole_one() {
-        let target = |kind, text| Undeliverable::Target(RequestError::new(kind, text));
+        let target = |kind, text| Undeliverable::Target(Failure::new(kind, text));
         let thrown = || target(FailureKind::Internal, "Ada: its target cannot take it: Ada");
         for parked in [
             thrown(),
             Undeliverable::UnderRevision(7, Box::new(thrown())),
             target(FailureKind::MalformedBody, "invalid type: \"Ada\""),
             target(FailureKind::Quarantined, "Ada: a newer build wrote it"),
-            Undeliverable::Reply(RequestError::new(FailureKind::Internal, "Ada")),
+            Undeliverable::Reply(Failure::new(FailureKind::Internal, "Ada")),
             Undeliverable::Unstorable("Ada".to_owned()),
             Undeliverable::ModuleCall("Ada".to_owned()),
         ] {

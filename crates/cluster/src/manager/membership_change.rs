@@ -19,7 +19,6 @@ use super::bootstrap::Bootstrap;
 use super::local_node::LocalNode;
 use crate::membership::cache::MembershipSnapshot;
 use crate::membership::members::{Members, MembersCommand, MembersRejection, MembersState};
-use crate::protocol::RequestError;
 use crate::routing::{Router, command_request};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -307,17 +306,16 @@ impl MembersClient {
 /// Awaits `answer`, and fails with `kind` on a timeout. This is needed because the router enforces no timeout when
 /// this node is the leader.
 async fn with_timeout(
-    answer: impl Future<Output = Result<Answer, RequestError>>,
+    answer: impl Future<Output = Result<Answer, Failure>>,
     kind: FailureKind,
 ) -> Result<Answer, Failure> {
     // Wait slightly longer than the router does, so that its own timeout fires first.
     let max_wait = COMMAND_TIMEOUT + COMMAND_TIMEOUT / 10;
     let answered = tokio::time::timeout(max_wait, answer).await;
-    let answer = answered.map_err(|_| {
+    answered.map_err(|_| {
         let seconds = max_wait.as_secs();
         let detail =
             format!("the leader of the membership shard did not answer within {seconds} s");
         Failure::new(kind, detail)
-    })?;
-    Ok(answer?)
+    })?
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use phalanx_actors::names::Position;
-use phalanx_actors::request::{Accepted, Answer, FailureKind};
+use phalanx_actors::request::{Accepted, Answer, Failure, FailureKind};
 use phalanx_base::settings::values::roles;
 use phalanx_net::handshake::peer_addresses::PeerAddresses;
 use phalanx_net::leader_cache::LeaderInfo;
@@ -18,7 +18,7 @@ use super::local_node::STATUS_TIMEOUT;
 use super::*;
 use crate::membership::cache::MembershipSnapshot;
 use crate::membership::members::{MemberState as MemberNote, MembersCommand, MembersState};
-use crate::protocol::{Reply, RequestError};
+use crate::protocol::Reply;
 use crate::routing::tests::support::{Options, World};
 use crate::routing::{Router, RouterLimits};
 use crate::test_peers::{Answering, impl_peers};

@@ -6,11 +6,15 @@
 //! call    'L' | shard, service (bincode) | request        with 'M': to any member
 //! answer  0 | response        or        1 + the failure's index in KINDS | detail
 //! ```
+//!
+//! An answer has no pointer, so a kind that is marked by one arrives as `Internal`.
 
 use bytes::Bytes;
 use phalanx_actors::format::codec::{self, CodecError};
 use phalanx_actors::names::ShardId;
 use phalanx_actors::request::{Failure, FailureKind};
+
+use super::responses::{mark, unmark};
 
 const MARKER: u8 = b'L';
 const MEMBER_MARKER: u8 = b'M';
@@ -76,8 +80,9 @@ pub(crate) fn answer(answer: &Result<Bytes, Failure>) -> Bytes {
     let (tag, rest) = match answer {
         Ok(response) => (0, &response[..]),
         Err(failure) => {
-            let known = (1..).zip(KINDS).find(|(_, kind)| *kind == failure.kind);
-            (known.map_or(1, |(tag, _)| tag), failure.detail.as_bytes())
+            let (kind, detail, _) = mark(failure);
+            let known = (1..).zip(KINDS).find(|(_, known)| *known == kind);
+            (known.map_or(1, |(tag, _)| tag), detail.as_bytes())
         }
     };
     [&[tag][..], rest].concat().into()
@@ -89,7 +94,7 @@ pub(crate) fn read_answer(message: &Bytes) -> Result<Bytes, Failure> {
         Some((tag, detail)) => {
             let kind = KINDS.get(usize::from(*tag) - 1).copied();
             let detail = String::from_utf8_lossy(detail);
-            Err(Failure::new(kind.unwrap_or(FailureKind::Internal), detail))
+            Err(unmark(kind.unwrap_or(FailureKind::Internal), &detail, None))
         }
         None => Err(Failure::new(
             FailureKind::Internal,

@@ -1,4 +1,7 @@
 //! Encodes and decodes the responses to forwarded requests.
+//!
+//! The protocol has codes for only some kinds of failure. The others travel as `Internal` or `NotReady`, with a mark in
+//! the pointer or the detail. Only this file knows those marks.
 
 mod transactions;
 
@@ -104,6 +107,54 @@ impl<'a> Rejection<'a> {
     }
 }
 
+/// The kinds that travel as `Internal`, and the pointers that mark them.
+const MARKED_BY_POINTER: [(FailureKind, &str); 4] = [
+    (FailureKind::Erased { is_key_used: false }, "/erased"),
+    (FailureKind::Erased { is_key_used: true }, "/erased/key"),
+    (FailureKind::ModuleFailed, "/module"),
+    (FailureKind::StateTooLarge, "/state"),
+];
+
+/// The kinds that travel as `NotReady`, and the details that mark them.
+const MARKED_BY_DETAIL: [(FailureKind, &str); 2] = [
+    (
+        FailureKind::Sealed,
+        "this cluster is sealed for a switch to its standby; nothing was stored",
+    ),
+    (
+        FailureKind::Standby,
+        "this cluster is a standby that has not been promoted; nothing was stored",
+    ),
+];
+
+/// The kind, detail and pointer with which a failure travels. The kind is one that has a code.
+pub(super) fn mark(failure: &Failure) -> (FailureKind, &str, Option<&str>) {
+    let is_its = |(kind, _): &(FailureKind, &str)| *kind == failure.kind;
+    if let Some((_, pointer)) = MARKED_BY_POINTER.into_iter().find(is_its) {
+        (FailureKind::Internal, &failure.detail, Some(pointer))
+    } else if let Some((_, detail)) = MARKED_BY_DETAIL.into_iter().find(is_its) {
+        (FailureKind::NotReady, detail, None)
+    } else {
+        (failure.kind, &failure.detail, failure.pointer.as_deref())
+    }
+}
+
+/// The inverse of [`mark`].
+pub(super) fn unmark(kind: FailureKind, detail: &str, pointer: Option<&str>) -> Failure {
+    let marked = match kind {
+        FailureKind::Internal => MARKED_BY_POINTER.iter().find(|it| Some(it.1) == pointer),
+        FailureKind::NotReady => MARKED_BY_DETAIL.iter().find(|it| it.1 == detail),
+        _ => None,
+    };
+    match marked {
+        Some((kind, _)) => Failure::new(*kind, detail),
+        None => Failure {
+            pointer: pointer.map(str::to_owned),
+            ..Failure::new(kind, detail)
+        },
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 struct Failed<'a> {
     kind: u8,
@@ -114,14 +165,15 @@ struct Failed<'a> {
 
 impl<'a> Failed<'a> {
     fn new(failure: &'a Failure) -> Self {
-        let number = KINDS.iter().find(|(kind, _)| *kind == failure.kind);
+        let (kind, detail, pointer) = mark(failure);
+        let number = KINDS.iter().find(|(known, _)| *known == kind);
         Self {
             kind: number.map_or(0, |(_, number)| *number),
-            detail: &failure.detail,
+            detail,
             retry_after_ms: failure
                 .retry_after
                 .map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
-            pointer: failure.pointer.as_deref(),
+            pointer,
         }
     }
 
@@ -129,10 +181,8 @@ impl<'a> Failed<'a> {
         let known = KINDS.iter().find(|(_, number)| *number == self.kind);
         let (kind, _) = known.ok_or(WireError::Impossible { what: "failure" })?;
         Ok(Failure {
-            kind: *kind,
-            detail: self.detail.to_owned(),
             retry_after: self.retry_after_ms.map(Duration::from_millis),
-            pointer: self.pointer.map(str::to_owned),
+            ..unmark(*kind, self.detail, self.pointer)
         })
     }
 }
@@ -180,7 +230,7 @@ struct Recorded<'a> {
     traceparent: &'a str,
 }
 
-/// The wire code of each failure kind. These codes are part of the protocol.
+/// The wire code of each failure kind that needs no mark. These codes are part of the protocol.
 const KINDS: [(FailureKind, u8); 12] = [
     (FailureKind::MalformedBody, 1),
     (FailureKind::UnknownAggregateType, 2),

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use phalanx_actors::names::StreamName;
 use phalanx_actors::replay::history::At;
-use phalanx_actors::request::{Answer, StateView};
+use phalanx_actors::request::{Answer, Failure, StateView};
 use phalanx_actors::runtime::audience::Audience;
 
 use super::forwarding::Span;
 use super::{Router, wrong_response_type};
-use crate::protocol::{OperationRef, RequestError};
+use crate::protocol::OperationRef;
 
 impl Router {
     /// Whether this node's code defines a `present` function for the aggregate type. For Rust types, the lookup
@@ -29,10 +29,10 @@ impl Router {
         sequence: u64,
         audience: &Audience,
         within: Duration,
-    ) -> Result<Option<StateView>, RequestError> {
+    ) -> Result<Option<StateView>, Failure> {
         let Some(cluster) = &self.0.cluster else {
             let at = At::Sequence(sequence);
-            return Ok(self.0.model.state_for(stream, at, Some(audience)).await?);
+            return self.0.model.state_for(stream, at, Some(audience)).await;
         };
         let operation = OperationRef::ClientRead(audience, Some(sequence));
         let span = Span::from_now(within);

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::writes::stores_nothing;
 use super::{Cluster, Router, no_majority, removed};
-use crate::protocol::{self, OperationRef, OperationResult, Reply, RequestError, RequestHeader};
+use crate::protocol::{self, OperationRef, OperationResult, Reply, RequestHeader};
 
 /// The first pause between two attempts; each further one is twice as long.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
@@ -167,7 +167,7 @@ impl<'a> ForwardingAttempts<'a> {
     pub(super) async fn run(mut self) -> (OperationResult, NodeId) {
         let me = self.router.node_id();
         let Some(mut leader_changes) = self.cluster.leaders.watch(self.shard) else {
-            let failed = Err(RequestError::new(
+            let failed = Err(Failure::new(
                 FailureKind::Internal,
                 "there is no such shard",
             ));
@@ -175,7 +175,7 @@ impl<'a> ForwardingAttempts<'a> {
         };
         loop {
             if self.is_too_late() {
-                return (Err(self.final_failure().into()), me);
+                return (Err(self.final_failure()), me);
             }
             let known = *leader_changes.borrow_and_update();
             match self.attempt(known, &mut leader_changes).await {
@@ -197,7 +197,7 @@ impl<'a> ForwardingAttempts<'a> {
                 }
             }
             if let Some(failure) = self.give_up() {
-                return (Err(failure.into()), me);
+                return (Err(failure), me);
             }
             self.back_off(&mut leader_changes).await;
         }
@@ -226,12 +226,12 @@ impl<'a> ForwardingAttempts<'a> {
             return Step::Answered(Box::pin(result).await, me);
         }
         if self.attempts == 1 && !self.unresolved.any() && model.is_stopping() {
-            return Step::Answered(Err(shutting_down().into()), me);
+            return Step::Answered(Err(shutting_down()), me);
         }
         if self.permit.is_none() {
             match model.admit_elsewhere(self.stream, self.operation.weight()) {
                 Ok(permit) => self.permit = Some(permit),
-                Err(failure) => return Step::Answered(Err(failure.into()), me),
+                Err(failure) => return Step::Answered(Err(failure), me),
             }
         }
         match known.led() {
@@ -302,7 +302,7 @@ impl<'a> ForwardingAttempts<'a> {
         let message = match protocol::encode_operation(&header, self.operation) {
             Ok(message) => message,
             Err(error) => {
-                let failed = Err(RequestError::new(FailureKind::Internal, error.to_string()));
+                let failed = Err(Failure::new(FailureKind::Internal, error.to_string()));
                 return Step::Answered(failed, self.router.node_id());
             }
         };
@@ -327,16 +327,13 @@ impl<'a> ForwardingAttempts<'a> {
             },
             Err(error @ CallError::NotSent { .. }) => Step::NoLeader(error.to_string()),
             Err(error @ CallError::Busy { .. }) => {
-                let failed = Err(RequestError::new(
-                    FailureKind::Overloaded,
-                    error.to_string(),
-                ));
+                let failed = Err(Failure::new(FailureKind::Overloaded, error.to_string()));
                 Step::Answered(failed, self.router.node_id())
             }
             Err(error @ CallError::Unknown { .. }) => Step::Unknown(error.to_string()),
             Err(CallError::Refused(reason)) => {
                 let detail = format!("node {to} refused the request: {reason}");
-                Step::Answered(Err(RequestError::new(FailureKind::Internal, detail)), to)
+                Step::Answered(Err(Failure::new(FailureKind::Internal, detail)), to)
             }
         }
     }
@@ -403,12 +400,11 @@ impl<'a> ForwardingAttempts<'a> {
             return None;
         }
         match result {
-            // A sealed or standby shard looks up no idempotency keys, so it cannot resolve an earlier attempt.
-            Err(error) if error.is_refused_by_phase() => Some(Err(match self.unresolved.any() {
-                true => unknown("the shard no longer accepts commands").into(),
-                false => error,
-            })),
-            Err(error) => match error.kind() {
+            Err(error) => match error.kind {
+                // A sealed or standby shard looks up no idempotency keys, so it cannot resolve an earlier attempt.
+                FailureKind::Sealed | FailureKind::Standby if self.unresolved.any() => {
+                    Some(Err(unknown("the shard no longer accepts commands")))
+                }
                 FailureKind::ShuttingDown if here && !self.unresolved.any() => Some(Err(error)),
                 FailureKind::Overloaded if !self.unresolved.any() => Some(Err(error)),
                 FailureKind::NoLeader
@@ -426,20 +422,28 @@ impl<'a> ForwardingAttempts<'a> {
                 // An earlier attempt may have committed. These failures do not rule that out, because they can occur
                 // before the idempotency key is looked up. So report the outcome as unknown.
                 FailureKind::Internal
+                | FailureKind::Erased { .. }
+                | FailureKind::ModuleFailed
+                | FailureKind::StateTooLarge
                 | FailureKind::Quarantined
                 | FailureKind::MalformedBody
                 | FailureKind::UnknownAggregateType
                 | FailureKind::UnknownCommand
                     if self.unresolved.any() =>
                 {
-                    Some(Err(unknown(&error.to_string()).into()))
+                    Some(Err(unknown(&error.to_string())))
                 }
                 FailureKind::Internal
+                | FailureKind::Erased { .. }
+                | FailureKind::ModuleFailed
+                | FailureKind::StateTooLarge
                 | FailureKind::Quarantined
                 | FailureKind::MalformedBody
                 | FailureKind::UnknownAggregateType
                 | FailureKind::UnknownCommand
                 | FailureKind::Hypothesis
+                | FailureKind::Sealed
+                | FailureKind::Standby
                 | FailureKind::StorageFull => Some(Err(error)),
             },
             Ok(Reply::NotHere { leader, reason }) => {
@@ -452,7 +456,7 @@ impl<'a> ForwardingAttempts<'a> {
             Ok(Reply::Transaction(answer)) => match &*answer {
                 // Validation precedes the idempotency key lookup, so an earlier attempt stays unresolved.
                 TransactionAnswer::Invalid(invalid) if self.unresolved.any() => {
-                    Some(Err(unknown(&invalid.to_string()).into()))
+                    Some(Err(unknown(&invalid.to_string())))
                 }
                 _ => Some(Ok(Reply::Transaction(answer))),
             },
@@ -556,10 +560,7 @@ impl<'a> ForwardingAttempts<'a> {
 fn ignore_relay_failure(step: Step) -> Step {
     match step {
         Step::Answered(Err(error), _)
-            if matches!(
-                error.kind(),
-                FailureKind::NoLeader | FailureKind::Overloaded
-            ) =>
+            if matches!(error.kind, FailureKind::NoLeader | FailureKind::Overloaded) =>
         {
             Step::NoLeader(error.to_string())
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_actors::names::ShardId;
-use phalanx_actors::request::{Answer, EventView, FailureKind};
+use phalanx_actors::request::{Answer, EventView, Failure, FailureKind};
 use phalanx_actors::runtime::admission::Charge;
 use phalanx_net::NodeId;
 use phalanx_net::leader_cache::LeaderHint;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::forwarding::{TERM_START_TIMEOUT, superseded};
 use super::{Cluster, Router};
-use crate::protocol::{self, Operation, OperationResult, Reply, RequestError, RequestHeader};
+use crate::protocol::{self, Operation, OperationResult, Reply, RequestHeader};
 
 /// Why a forwarded request is refused instead of answered. The sender receives the error's message.
 #[derive(Debug, thiserror::Error)]
@@ -128,7 +128,7 @@ impl Router {
         };
         phalanx_base::warn!(%reason, "a response is too long to send to another node");
         let Some(results) = result.as_mut().ok().and_then(Reply::results_mut) else {
-            return self.encode(&Err(RequestError::new(FailureKind::Internal, reason)));
+            return self.encode(&Err(Failure::new(FailureKind::Internal, reason)));
         };
         // The write is stored, so acknowledge it without the events' data, which the client can read later.
         let bare = |event: &EventView| EventView {
@@ -142,7 +142,7 @@ impl Router {
         if message.len() <= max_bytes {
             return Ok(message);
         }
-        self.encode(&Err(RequestError::new(FailureKind::OutcomeUnknown, reason)))
+        self.encode(&Err(Failure::new(FailureKind::OutcomeUnknown, reason)))
     }
 
     fn encode(&self, result: &OperationResult) -> Result<Bytes, ReceiveError> {
@@ -218,10 +218,7 @@ impl Router {
             .admit_elsewhere(&header.stream, operation.weight());
         let _permit = match admitted {
             Ok(permit) => permit,
-            Err(failure) => {
-                let result = Err(failure.into());
-                return self.encode(&result);
-            }
+            Err(failure) => return self.encode(&Err(failure)),
         };
         let shard = header.stream.shard_in(self.layout());
         let header = RequestHeader {
@@ -236,12 +233,11 @@ impl Router {
         let result = match call.await {
             Ok(bytes) => return Ok(bytes),
             Err(CallError::NotSent { .. } | CallError::Busy { .. }) => Ok(not_here(cluster, shard)),
-            Err(error @ CallError::Unknown { .. }) if operation.stores() => Err(RequestError::new(
-                FailureKind::OutcomeUnknown,
-                error.to_string(),
-            )),
+            Err(error @ CallError::Unknown { .. }) if operation.stores() => {
+                Err(Failure::new(FailureKind::OutcomeUnknown, error.to_string()))
+            }
             Err(error @ CallError::Unknown { .. }) => {
-                Err(RequestError::new(FailureKind::NoLeader, error.to_string()))
+                Err(Failure::new(FailureKind::NoLeader, error.to_string()))
             }
             Err(CallError::Refused(reason)) => return Err(ReceiveError::Refused(reason)),
         };

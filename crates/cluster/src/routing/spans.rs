@@ -75,11 +75,7 @@ pub(super) fn record(span: &mut Span, result: &OperationResult) {
         Ok(Reply::Answer(answer)) => of_command(span, answer),
         Ok(Reply::Transaction(answer)) => of_transaction(span, answer),
         Ok(Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. }) => None,
-        Err(error) if error.is_erased() => {
-            span.set("phalanx.rejection", ERASED_CODE);
-            Some("rejected")
-        }
-        Err(error) => Some(failed(span, error.kind())),
+        Err(error) => Some(failed(span, error.kind)),
     };
     if let Some(outcome) = outcome {
         span.set("phalanx.outcome", outcome);
@@ -126,6 +122,10 @@ fn accepted(span: &mut Span, position: Position, replayed: bool) -> &'static str
 }
 
 fn failed(span: &mut Span, kind: FailureKind) -> &'static str {
+    if let FailureKind::Erased { .. } = kind {
+        span.set("phalanx.rejection", ERASED_CODE);
+        return "rejected";
+    }
     span.fail(format!("{kind:?}"));
     "failed"
 }

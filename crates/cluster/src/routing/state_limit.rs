@@ -3,10 +3,10 @@
 //! A state that does not fit into a message cannot be forwarded. The leader applies the same limit to its
 //! own clients, so that the answer does not depend on which node is asked.
 
-use phalanx_actors::request::Answer;
+use phalanx_actors::request::{Answer, Failure, FailureKind};
 
 use super::Cluster;
-use crate::protocol::{OperationResult, Reply, RequestError};
+use crate::protocol::{OperationResult, Reply};
 
 /// When a reply's size is estimated, this many bytes are added for everything other than aggregate states, and as many
 /// again for each event in a `Reply::Compared`.
@@ -14,11 +14,11 @@ const ENVELOPE_BYTES: usize = 1024;
 
 impl Cluster {
     /// Returns `Err` if the answer is a failure or its state is too large.
-    pub(super) fn limit_answer(&self, answer: Answer) -> Result<Answer, RequestError> {
+    pub(super) fn limit_answer(&self, answer: Answer) -> Result<Answer, Failure> {
         if let Answer::State(view) = &answer {
             self.check_size(view.state.get().len())?;
         }
-        RequestError::check(answer)
+        answer.into_result()
     }
 
     /// [`Self::limit_answer`] for any response.
@@ -34,7 +34,7 @@ impl Cluster {
         }
     }
 
-    fn check_size(&self, bytes: usize) -> Result<(), RequestError> {
+    fn check_size(&self, bytes: usize) -> Result<(), Failure> {
         let limit = self.limits.answer_bytes.saturating_sub(ENVELOPE_BYTES);
         if bytes <= limit {
             return Ok(());
@@ -42,6 +42,6 @@ impl Cluster {
         let detail = format!(
             "the response has {bytes} bytes of state; transport.max_message_bytes allows {limit}"
         );
-        Err(RequestError::StateTooLarge { detail })
+        Err(Failure::new(FailureKind::StateTooLarge, detail))
     }
 }

@@ -235,12 +235,12 @@ impl Router {
         within: Duration,
     ) -> Answer {
         let result = self.submit(stream, request, within).await;
-        result.unwrap_or_else(Answer::from)
+        result.unwrap_or_else(Answer::Failed)
     }
 
     async fn read(&self, stream: &StreamName, within: Duration) -> (Answer, NodeId) {
         let (result, node) = self.read_fresh(stream, within).await;
-        (result.unwrap_or_else(Answer::from), node)
+        (result.unwrap_or_else(Answer::Failed), node)
     }
 }
 

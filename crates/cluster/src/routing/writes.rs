@@ -13,8 +13,8 @@ use serde::Serialize;
 
 use super::calls::internal;
 use super::forwarding::{ForwardingAttempts, Span};
-use super::{Router, expect_answer, failed, spans, wrong_response_type};
-use crate::protocol::{OperationRef, OperationResult, Reply, RequestError};
+use super::{Router, expect_answer, failed, is_not_served_here, spans, wrong_response_type};
+use crate::protocol::{OperationRef, OperationResult, Reply};
 
 /// A request that may store events.
 #[derive(Debug, Clone)]
@@ -76,7 +76,7 @@ impl Router {
         command: &impl Serialize,
         precondition: Precondition,
         within: Duration,
-    ) -> Result<Answer, RequestError> {
+    ) -> Result<Answer, Failure> {
         let mut command = command_request(command)?;
         command.precondition = precondition;
         Box::pin(self.submit(stream, &command, within)).await
@@ -90,7 +90,7 @@ impl Router {
         stream: &StreamName,
         command: &CommandRequest,
         within: Duration,
-    ) -> Result<Answer, RequestError> {
+    ) -> Result<Answer, Failure> {
         let write = Write::Command(command.clone());
         let result = self.write(stream, write, within).await;
         let result = result.and_then(expect_answer);
@@ -104,13 +104,13 @@ impl Router {
         &self,
         transaction: &TransactionEnvelope,
         within: Duration,
-    ) -> Result<TransactionAnswer, RequestError> {
+    ) -> Result<TransactionAnswer, Failure> {
         let (name, request) = (transaction.name(), &transaction.request);
         // Without peers or tracing, skip finding the participants. The model validates them anyway.
         if name.is_some() && self.0.cluster.is_none() && self.tracer().is_none() {
             return match Box::pin(self.0.model.transact(None, transaction.clone())).await {
                 TransactionAnswer::Failed(failure) => {
-                    Err(unknown_if_key_unchecked(failure.into(), request))
+                    Err(unknown_if_key_unchecked(failure, request))
                 }
                 answer => Ok(answer),
             };
@@ -121,7 +121,7 @@ impl Router {
         };
         let Some(first) = participants.first() else {
             let detail = "the transaction has no participant";
-            return Err(RequestError::new(FailureKind::Internal, detail));
+            return Err(Failure::new(FailureKind::Internal, detail));
         };
         let write = Write::Transaction(transaction.clone());
         match Box::pin(self.write(first, write, within)).await {
@@ -163,7 +163,7 @@ impl Router {
             match failed(&result) {
                 Some(FailureKind::OutcomeUnknown) => unknown_in = Some(term),
                 // Nothing was stored, and another node may lead the shard soon.
-                Some(FailureKind::NoLeader | FailureKind::NotReady) => {}
+                Some(kind) if is_not_served_here(kind) => {}
                 Some(_) | None => return result,
             }
         }
@@ -199,12 +199,12 @@ impl Router {
         let result = match write {
             Write::Command(command) => {
                 let answer = model.submit(term, stream.clone(), command).await;
-                RequestError::check(answer).map(Reply::Answer)
+                answer.into_result().map(Reply::Answer)
             }
             // Boxed to keep a command's future small.
             Write::Transaction(transaction) => {
                 match Box::pin(model.transact(term, transaction)).await {
-                    TransactionAnswer::Failed(failure) => Err(failure.into()),
+                    TransactionAnswer::Failed(failure) => Err(failure),
                     answer => Ok(Reply::Transaction(Box::new(answer))),
                 }
             }
@@ -218,24 +218,17 @@ impl Router {
 
 /// Reports an internal failure as "outcome unknown" if the idempotency key may not have been looked up. A client
 /// that was told "not applied" could repeat a stored command under a new key.
-fn unknown_if_key_unchecked(error: RequestError, request: &CommandRequest) -> RequestError {
+fn unknown_if_key_unchecked(failure: Failure, request: &CommandRequest) -> Failure {
     let may_be_known = request.idempotency_key.is_some() && !request.dry_run;
-    match error {
-        // A failure with a `pointer` is about an event that `decide` returned. The idempotency key is looked up
-        // before that, so the outcome is known.
-        RequestError::Plain(failure)
-            if failure.kind == FailureKind::Internal
-                && failure.pointer.is_none()
-                && may_be_known =>
-        {
-            let detail = format!(
-                "{}; it is unknown whether an earlier command with this idempotency key was stored",
-                failure.detail
-            );
-            RequestError::new(FailureKind::OutcomeUnknown, detail)
-        }
-        error => error,
+    // A failure with a `pointer` is about an event that `decide` returned. The idempotency key is looked up
+    // before that, so the outcome is known.
+    if failure.kind != FailureKind::Internal || failure.pointer.is_some() || !may_be_known {
+        return failure;
     }
+    let detail = format!(
+        "{failure}; it is unknown whether an earlier command with this idempotency key was stored"
+    );
+    Failure::new(FailureKind::OutcomeUnknown, detail)
 }
 
 fn mark_as_original(reply: &mut Reply) {
@@ -265,6 +258,6 @@ pub(super) fn stores_nothing(result: &OperationResult) -> bool {
         Ok(Reply::Answer(_) | Reply::History(_) | Reply::Compared(_) | Reply::NotHere { .. }) => {
             false
         }
-        Err(error) => error.kind() == FailureKind::StorageFull,
+        Err(error) => error.kind == FailureKind::StorageFull,
     }
 }

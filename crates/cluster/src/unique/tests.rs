@@ -3,7 +3,7 @@
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::format::codec;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::Failure;
+use phalanx_actors::request::{Failure, FailureKind};
 use phalanx_actors::testkit::given;
 use serde::Serialize;
 use serde_json::json;
@@ -167,6 +167,12 @@ fn a_successor_inherits_the_passes_once_and_repeats_those_with_findings() {
 
 #[test]
 fn a_claim_in_a_shard_that_does_not_serve_keeps_that_refusal() {
-    assert!(super::not_stored(Failure::sealed()).is_sealed());
-    assert!(super::not_stored(Failure::standby()).is_standby());
+    assert_eq!(
+        super::not_stored(Failure::sealed()).kind,
+        FailureKind::Sealed
+    );
+    assert_eq!(
+        super::not_stored(Failure::standby()).kind,
+        FailureKind::Standby
+    );
 }

@@ -6,7 +6,6 @@ use phalanx_actors::format::erasure::{NOT_FOUND_CODE, REFUSED_CODE};
 use phalanx_actors::request::{Answer, Failure, FailureKind};
 use phalanx_actors::runtime::transaction::TransactionAnswer;
 use phalanx_actors::runtime::types::{InvalidTransaction, complaint};
-use phalanx_cluster::protocol::RequestError;
 
 use super::code::Code;
 use super::problem::Problem;
@@ -26,36 +25,16 @@ pub(crate) fn code_of(kind: FailureKind) -> Code {
         FailureKind::Quarantined => Code::AggregateQuarantined,
         FailureKind::Internal => Code::Internal,
         FailureKind::Hypothesis => Code::WhatIfFailed,
+        FailureKind::Erased { .. } => Code::AggregateErased,
+        FailureKind::ModuleFailed => Code::ModuleFailed,
+        FailureKind::StateTooLarge => Code::StateTooLarge,
+        FailureKind::Sealed => Code::Sealed,
+        FailureKind::Standby => Code::Standby,
     }
 }
 
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
-        RequestError::from(failure).into()
-    }
-}
-
-impl From<RequestError> for Problem {
-    fn from(error: RequestError) -> Self {
-        let failure = match error {
-            RequestError::StateTooLarge { detail } => {
-                return Self::new(Code::StateTooLarge, detail);
-            }
-            RequestError::ModuleFailed { detail } => return Self::new(Code::ModuleFailed, detail),
-            RequestError::Plain(failure) => failure,
-        };
-        if failure.has_used_key() {
-            return Self::new(Code::AggregateErased, failure.detail).outcome_unknown();
-        }
-        if failure.is_erased() {
-            return Self::new(Code::AggregateErased, failure.detail);
-        }
-        if failure.is_standby() {
-            return Self::new(Code::Standby, failure.detail);
-        }
-        if failure.is_sealed() {
-            return Self::new(Code::Sealed, failure.detail);
-        }
         let code = code_of(failure.kind);
         let problem = match failure.kind {
             FailureKind::MalformedBody
@@ -67,16 +46,13 @@ impl From<RequestError> for Problem {
                 let detail = "nothing was stored: the application's code failed";
                 Self::new(code, detail).caused_by(failure.detail)
             }
+            FailureKind::Erased { is_key_used: true } => {
+                Self::new(code, failure.detail).outcome_unknown()
+            }
             _ => Self::new(code, failure.detail),
         };
         // Only 503s carry `Retry-After`.
-        let waits = matches!(
-            failure.kind,
-            FailureKind::Overloaded
-                | FailureKind::NoLeader
-                | FailureKind::ShuttingDown
-                | FailureKind::NotReady
-        );
+        let waits = failure.kind.is_unavailable();
         let problem = problem.retry_after(failure.retry_after.filter(|_| waits));
         match failure.pointer {
             Some(pointer) => problem.with("pointer", pointer),
@@ -236,6 +212,12 @@ mod tests {
             (FailureKind::Quarantined, 500),
             (FailureKind::Internal, 500),
             (FailureKind::Hypothesis, 422),
+            (FailureKind::Erased { is_key_used: false }, 410),
+            (FailureKind::Erased { is_key_used: true }, 410),
+            (FailureKind::ModuleFailed, 500),
+            (FailureKind::StateTooLarge, 500),
+            (FailureKind::Sealed, 503),
+            (FailureKind::Standby, 503),
         ] {
             assert_eq!(status(kind), expected, "{kind:?}");
         }

@@ -6,7 +6,7 @@ use phalanx_actors::format::calls::CALL_TYPE;
 use phalanx_actors::format::effects::JsonCommand;
 use phalanx_actors::format::lasting::{Outcome, Refusal};
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Answer, CommandRequest, FailureKind, Precondition};
+use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind, Precondition};
 use phalanx_actors::runtime::leadership::BookkeepingRejection;
 use phalanx_actors::{Aggregate, Context};
 use schemars::JsonSchema;
@@ -15,7 +15,6 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use crate::effects::delivery::{ATTEMPT_TIMEOUT, keep_trying, persist};
-use crate::protocol::RequestError;
 use crate::routing::Router;
 
 /// Stores call outputs, per source aggregate and call name. Rejections are stored as receipts, without
@@ -69,16 +68,15 @@ pub(in crate::effects) struct Outcomes {
 
 impl Outcomes {
     /// Looks up the outcome, retrying for as long as an outage lasts.
-    pub(super) async fn find(&self) -> Result<Option<Stored>, RequestError> {
+    pub(super) async fn find(&self) -> Result<Option<Stored>, Failure> {
         keep_trying(&self.target, || Box::pin(self.find_within(ATTEMPT_TIMEOUT))).await
     }
 
     /// The output of a call that is known to be done.
-    pub(in crate::effects) async fn output(&self) -> Result<Box<RawValue>, RequestError> {
+    pub(in crate::effects) async fn output(&self) -> Result<Box<RawValue>, Failure> {
         let output = self.find().await?.and_then(|stored| stored.output);
-        output.ok_or_else(|| {
-            RequestError::new(FailureKind::Internal, "failed to read the call's output")
-        })
+        output
+            .ok_or_else(|| Failure::new(FailureKind::Internal, "failed to read the call's output"))
     }
 
     /// Makes one attempt to look up the outcome. It sends a dry run with an impossible precondition. If a reply is
@@ -86,7 +84,7 @@ impl Outcomes {
     pub(in crate::effects) async fn find_within(
         &self,
         within: Duration,
-    ) -> Result<Option<Stored>, RequestError> {
+    ) -> Result<Option<Stored>, Failure> {
         #[derive(Deserialize)]
         struct Fields {
             output: String,
@@ -108,17 +106,17 @@ impl Outcomes {
     }
 
     /// Stores the output and returns the outcome. If an earlier attempt has stored an outcome, returns that instead.
-    pub(super) async fn store_output(&self, output: &RawValue) -> Result<Outcome, RequestError> {
+    pub(super) async fn store_output(&self, output: &RawValue) -> Result<Outcome, Failure> {
         self.store(returned(output.get())).await
     }
 
     /// Like [`Self::store_output`], but stores a rejection.
-    pub(super) async fn store_rejection(&self, code: &str) -> Result<Outcome, RequestError> {
+    pub(super) async fn store_rejection(&self, code: &str) -> Result<Outcome, Failure> {
         let refusal = Refusal::rejection(code, "the handler of the call has rejected it");
         self.store(refusal.command()).await
     }
 
-    async fn store(&self, command: JsonCommand) -> Result<Outcome, RequestError> {
+    async fn store(&self, command: JsonCommand) -> Result<Outcome, Failure> {
         let request = self.request_of(command);
         let attempt = || Box::pin(self.router.submit(&self.target, &request, ATTEMPT_TIMEOUT));
         persist(&self.target, attempt).await

@@ -123,7 +123,7 @@ async fn unless_erased(
     let (answer, _) = Box::pin(client.router.read_fresh(&scheduled.target, client.within)).await;
     match answer {
         Err(error) if error.is_erased() => Ok(None),
-        Err(error) if delivery::is_transient(error.kind()) => Err(error.into()),
+        Err(error) if delivery::is_transient(error.kind) => Err(error),
         Ok(_) | Err(_) => Ok(Some(scheduled)),
     }
 }

@@ -35,7 +35,7 @@ impl Answering for Taker {
                 events: Arc::new([]),
             })))
         } else {
-            Err(RequestError::new(FailureKind::NoLeader, "an election"))
+            Err(Failure::new(FailureKind::NoLeader, "an election"))
         };
         let answer = protocol::encode_result(to, &said).unwrap();
         Box::pin(std::future::ready(Ok(answer)))

@@ -7,6 +7,7 @@ use phalanx_actors::format::effects::EffectId;
 use phalanx_actors::format::lasting::Cause;
 use phalanx_actors::names::{Position, StreamName};
 use phalanx_actors::request::{Answer, CommandRequest, Failure, FailureKind};
+use phalanx_actors::runtime::transaction::TransactionAnswer;
 
 use crate::protocol::*;
 
@@ -98,24 +99,61 @@ fn a_command_without_a_key_is_never_lasting() {
     assert!(command(None).lasting(None, None).lasting.is_none());
 }
 
+/// Each kind without a code, and the failure that stands for it between nodes.
+fn marked_failures() -> [(Failure, Failure); 6] {
+    let by_pointer = |kind, pointer: &str| {
+        let marked = Failure {
+            pointer: Some(pointer.to_owned()),
+            ..Failure::new(FailureKind::Internal, "why")
+        };
+        (Failure::new(kind, "why"), marked)
+    };
+    let by_detail = |typed, detail| (typed, Failure::new(FailureKind::NotReady, detail));
+    [
+        by_pointer(FailureKind::Erased { is_key_used: false }, "/erased"),
+        by_pointer(FailureKind::Erased { is_key_used: true }, "/erased/key"),
+        by_pointer(FailureKind::ModuleFailed, "/module"),
+        by_pointer(FailureKind::StateTooLarge, "/state"),
+        by_detail(
+            Failure::sealed(),
+            "this cluster is sealed for a switch to its standby; nothing was stored",
+        ),
+        by_detail(
+            Failure::standby(),
+            "this cluster is a standby that has not been promoted; nothing was stored",
+        ),
+    ]
+}
+
 #[test]
-fn a_typed_failure_is_sent_as_a_kind_and_a_pointer() {
-    let pointing = |kind, pointer: &str, detail: &str| Failure {
-        pointer: Some(pointer.to_owned()),
-        ..Failure::new(kind, detail)
+fn a_kind_without_a_code_is_sent_as_a_mark_also_inside_a_transactions_answer() {
+    let aborted = |failure| {
+        Ok(Reply::Transaction(Box::new(TransactionAnswer::Aborted {
+            item: None,
+            answer: Answer::Failed(failure),
+        })))
     };
-    let too_large = RequestError::StateTooLarge {
-        detail: "x".to_owned(),
-    };
-    let unstorable = pointing(FailureKind::Internal, "/events/0", "x");
-    for (typed, released) in [
-        (too_large, pointing(FailureKind::Internal, "/state", "x")),
-        (RequestError::Plain(unstorable.clone()), unstorable),
-    ] {
-        assert_eq!(typed.kind(), released.kind);
-        let message = encode_result(2, &Ok(Reply::Answer(Answer::Failed(released)))).unwrap();
-        assert_eq!(encode_result(2, &Err(typed.clone())).unwrap(), message);
-        let received = decode_result(&stream(), &message).unwrap().1.unwrap_err();
-        assert_eq!(format!("{received:?}"), format!("{typed:?}"));
+    let forms: [fn(Failure) -> OperationResult; 2] = [Err, aborted];
+    for form in forms {
+        for (typed, marked) in marked_failures() {
+            let (typed, message) = (form(typed), encode_result(2, &form(marked)).unwrap());
+            assert_eq!(encode_result(2, &typed).unwrap(), message);
+            let (_, received) = decode_result(&stream(), &message).unwrap();
+            assert_eq!(format!("{received:?}"), format!("{typed:?}"));
+        }
+    }
+}
+
+#[test]
+fn the_answer_to_a_leader_call_keeps_the_marks_in_its_detail() {
+    for (typed, marked) in marked_failures() {
+        let arrives_as = match marked.pointer {
+            Some(_) => FailureKind::Internal,
+            None => typed.kind,
+        };
+        let message = leader_calls::answer(&Err(marked));
+        assert_eq!(leader_calls::answer(&Err(typed)), message);
+        let received = leader_calls::read_answer(&message).unwrap_err();
+        assert_eq!(received.kind, arrives_as);
     }
 }

@@ -24,9 +24,12 @@ async fn every_node_reports_a_seal_after_one_attempt_unless_an_earlier_one_is_un
         assert_eq!(sealed.head, 2);
     }
     for node in [1, 2] {
-        assert!(failure(cell.send(node, support::add(1)).await).is_sealed());
+        assert_eq!(
+            failure(cell.send(node, support::add(1)).await).kind,
+            FailureKind::Sealed
+        );
         let (read, _) = cell.router(node).read(&tally(), WITHIN).await;
-        assert!(failure(read).is_sealed());
+        assert_eq!(failure(read).kind, FailureKind::Sealed);
     }
     assert_eq!(cell.net(2).calls.lock().len(), 2);
 

@@ -32,7 +32,7 @@ fn with_key(mut transaction: TransactionEnvelope) -> TransactionEnvelope {
 impl Cell {
     async fn transact(&self, node: NodeId, transaction: &TransactionEnvelope) -> TransactionAnswer {
         let result = self.router(node).transact(transaction, WITHIN).await;
-        result.unwrap_or_else(|error| TransactionAnswer::Failed(error.into()))
+        result.unwrap_or_else(TransactionAnswer::Failed)
     }
 
     /// How many records each of the two tallies has.
@@ -155,7 +155,7 @@ async fn a_rejection_is_not_final_while_a_relayed_attempt_may_follow() {
     let sent = tokio::spawn(async move { router.transact(&add_and("Take"), WITHIN).await });
     support::eventually(|| !cell.net(2).calls.lock().is_empty()).await;
     cell.net(2).cut.lock().clear();
-    let told = Failure::from(sent.await.unwrap().unwrap_err());
+    let told = sent.await.unwrap().unwrap_err();
     assert_eq!(told.kind, FailureKind::OutcomeUnknown);
 
     // An attempt lost on the direct connection cannot arrive later.

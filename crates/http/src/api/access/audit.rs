@@ -12,6 +12,7 @@ use axum::extract::State;
 use http::Uri;
 use http::{StatusCode, request};
 use jiff::Timestamp;
+use phalanx_actors::request::FailureKind;
 use phalanx_auth::Need;
 use phalanx_auth::audit::{self, AuditWriter, Entry};
 use phalanx_base::timeline::Mode;
@@ -202,7 +203,7 @@ async fn store(app: Arc<App>, entry: Entry) {
         let append = writer.append(&app.router, &entry, &key, app.limits.answer_within());
         match Box::pin(append).await {
             Ok(()) => return audit_entries("stored").increment(1),
-            Err(failure) if failure.is_standby() || failure.is_sealed() => {
+            Err(failure) if matches!(failure.kind, FailureKind::Standby | FailureKind::Sealed) => {
                 return log_outcome(&entry);
             }
             Err(failure) => reason = failure.detail,

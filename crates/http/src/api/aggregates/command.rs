@@ -13,12 +13,11 @@ use http::header::{CONTENT_TYPE, ETAG, LOCATION};
 use http::{HeaderValue, StatusCode, request};
 use hyper::body::Body;
 use phalanx_actors::names::StreamName;
-use phalanx_actors::request::{Accepted, Answer, CommandRequest, Precondition};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure, Precondition};
 use phalanx_auth::Need;
 use phalanx_base::util::failpoints::crash_point;
 use phalanx_cluster::effects::outcome::Settlement;
 use phalanx_cluster::effects::schedule::When;
-use phalanx_cluster::protocol::RequestError;
 use serde_json::Value;
 use serde_json::json;
 use tokio::time::Instant;
@@ -200,7 +199,7 @@ impl Command {
 
     /// Submits the command. After a sequence mismatch, retries with the aggregate's current sequence number if
     /// `If-Match` lists that number too.
-    pub(crate) async fn route(&self, app: &App, within: Duration) -> Result<Answer, RequestError> {
+    pub(crate) async fn route(&self, app: &App, within: Duration) -> Result<Answer, Failure> {
         let Self {
             stream,
             request,
@@ -230,7 +229,7 @@ impl Command {
         &self,
         app: &App,
         deadline: Instant,
-    ) -> Result<Result<Answer, RequestError>, Box<Problem>> {
+    ) -> Result<Result<Answer, Failure>, Box<Problem>> {
         let limit = app.limits.request_timeout();
         let within = deadline.saturating_duration_since(Instant::now());
         if within.is_zero() {

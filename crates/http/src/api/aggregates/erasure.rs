@@ -310,13 +310,12 @@ pub(crate) async fn refuse_erased(app: &App, stream: &StreamName) -> Result<(), 
     let undecodable = [
         FailureKind::Quarantined,
         FailureKind::Internal,
+        FailureKind::ModuleFailed,
         FailureKind::UnknownAggregateType,
     ];
     let within = app.limits.answer_within();
     match Box::pin(app.router.history(stream, 1, 1, 1, within)).await {
-        Err(failure) if failure.is_erased() || !undecodable.contains(&failure.kind) => {
-            Err(failure.into())
-        }
+        Err(failure) if !undecodable.contains(&failure.kind) => Err(failure.into()),
         Ok(_) | Err(_) => Ok(()),
     }
 }

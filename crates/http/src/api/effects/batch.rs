@@ -14,10 +14,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, request};
 use phalanx_actors::format::lasting;
 use phalanx_actors::format::variant;
 use phalanx_actors::names::{InvalidId, StreamName};
-use phalanx_actors::request::{Accepted, Answer, CommandRequest};
+use phalanx_actors::request::{Accepted, Answer, CommandRequest, Failure};
 use phalanx_auth::Need;
 use phalanx_base::telemetry::activity::is_observed;
-use phalanx_cluster::protocol::RequestError;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::json;
@@ -344,7 +343,7 @@ impl Run<'_> {
         let (answer, replayed) = match answer {
             Ok(Answer::Accepted(reply)) => {
                 let replayed = reply.replayed;
-                (RequestError::check(lasting::open_receipt(reply)), replayed)
+                (lasting::open_receipt(reply).into_result(), replayed)
             }
             other => (other, false),
         };
@@ -417,7 +416,7 @@ impl Item<'_> {
     }
 }
 
-pub(super) fn accepted(answer: Result<Answer, RequestError>) -> Result<Accepted, Box<Problem>> {
+pub(super) fn accepted(answer: Result<Answer, Failure>) -> Result<Accepted, Box<Problem>> {
     match answer {
         Ok(Answer::Accepted(accepted)) => Ok(accepted),
         other => Err(Box::new(other.map_or_else(Problem::from, refusal))),
