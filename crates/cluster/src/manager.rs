@@ -530,10 +530,9 @@ impl ClusterManager {
                     protocol::read_housekeeping(request).map_err(|error| error.to_string())?;
                 protocol::housekeeping(&self.rebalancer.change_membership_here(shard, voters).await)
             }
-            _ if request == protocol::WITHOUT_SHARDS => protocol::node_view(
-                &self.node.view_with(Vec::new()),
-                self.node.peers.protocol(from),
-            ),
+            _ if request == protocol::WITHOUT_SHARDS => {
+                protocol::node_view(&self.node.view_with(Vec::new()))
+            }
             _ => {
                 if request == protocol::WITH_DAMAGE {
                     self.sync.damage_reported.store(true, Ordering::Release);
@@ -542,7 +541,7 @@ impl ClusterManager {
                     Some(shards) => self.node.view_about(&shards),
                     None => self.node.node_view(),
                 };
-                protocol::node_view(&view, self.node.peers.protocol(from))
+                protocol::node_view(&view)
             }
         };
         answer.map_err(|error| error.to_string())

@@ -20,7 +20,6 @@ pub mod authorizer;
 #[doc(hidden)]
 pub mod calls;
 mod client_reads;
-mod format_gate;
 mod forwarding;
 mod head;
 mod leader_calls;
@@ -203,6 +202,12 @@ impl Router {
     #[must_use]
     pub fn revisions(&self) -> &Arc<Revisions> {
         self.0.model.revisions()
+    }
+
+    /// See [`CommandModel::require_format`].
+    #[doc(hidden)]
+    pub fn require_format(&self, format: u32, what: &str) -> Result<(), Failure> {
+        self.0.model.require_format(format, what)
     }
 
     /// The cluster's time. Compare the times of events with this, not with the wall clock.

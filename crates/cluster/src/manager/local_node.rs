@@ -175,7 +175,7 @@ impl LocalNode {
             STATUS_TIMEOUT,
         );
         let answer = call.await.ok()?;
-        protocol::read_node_view(&answer, self.peers.protocol(peer)).ok()
+        protocol::read_node_view(&answer).ok()
     }
 
     /// See [`super::ClusterManager::member_ids`].

@@ -124,8 +124,7 @@ impl Answering for There {
             let voters = voters.into_iter().collect();
             self.leaders.set_voters(shard, &[voters]);
         }
-        let protocol = self.protocol(to);
-        Box::pin(async move { Ok(protocol::node_view(&view, protocol).unwrap()) })
+        Box::pin(async move { Ok(protocol::node_view(&view).unwrap()) })
     }
 }
 

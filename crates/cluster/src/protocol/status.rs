@@ -35,7 +35,7 @@ pub(crate) fn read_about_shards(request: &[u8]) -> Option<Vec<ShardId>> {
 ///
 /// # Errors
 /// When it cannot be represented.
-pub fn node_view(view: &NodeView, _protocol: u32) -> Result<Bytes, WireError> {
+pub fn node_view(view: &NodeView) -> Result<Bytes, WireError> {
     housekeeping(view)
 }
 
@@ -43,7 +43,7 @@ pub fn node_view(view: &NodeView, _protocol: u32) -> Result<Bytes, WireError> {
 ///
 /// # Errors
 /// See [`WireError`].
-pub fn read_node_view(message: &[u8], _protocol: u32) -> Result<NodeView, WireError> {
+pub fn read_node_view(message: &[u8]) -> Result<NodeView, WireError> {
     read_housekeeping(message)
 }
 

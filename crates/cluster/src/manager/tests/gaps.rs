@@ -204,7 +204,7 @@ async fn a_status_request_that_names_shards_is_answered_with_those_only() {
     assert_eq!(&named[..], b"shards\x01\0\0\0\x03\0\0\0\x02\x01\0\0");
     for (request, expected) in [(named, vec![1, 3]), (Bytes::new(), vec![0, 1, 2, 3])] {
         let answer = house.manager.receive(2, CallKind::Status, &request).await;
-        let view = protocol::read_node_view(&answer.unwrap(), house.there.protocol(2)).unwrap();
+        let view = protocol::read_node_view(&answer.unwrap()).unwrap();
         let shards: Vec<ShardId> = view.shards.iter().map(|at| at.shard).collect();
         assert_eq!(shards, expected);
     }

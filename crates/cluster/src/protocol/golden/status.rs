@@ -1,6 +1,5 @@
-//! Golden tests for the node status messages, in every protocol version.
+//! Golden tests for the node status messages.
 
-use phalanx_net::handshake::{PROTOCOL_MAX, PROTOCOL_MIN};
 use phalanx_net::status::{FollowerView, NodeView, ShardView};
 
 use super::Golden;
@@ -57,26 +56,24 @@ fn sample() -> NodeView {
 }
 
 #[test]
-fn how_a_node_is_in_every_version() {
-    for version in PROTOCOL_MIN..=PROTOCOL_MAX {
-        let mut golden = Golden::version(version);
-        for (draining, full) in [(true, false), (false, false), (false, true)] {
-            let view = NodeView {
-                draining,
-                full,
-                reached: Some(vec![2, 4]),
-                ..sample()
-            };
-            let name = match (draining, full) {
-                (false, false) => "status.answer.takes_shards",
-                (_, true) => "status.answer.full",
-                _ => "status.answer",
-            };
-            let stored = golden.check(name, &node_view(&view, version).unwrap());
-            assert_eq!(read_node_view(&stored, version).unwrap(), view);
-        }
-        golden.check("status.ask", &WITH_DAMAGE);
-        golden.check("status.ask.brief", &WITHOUT_SHARDS);
-        golden.end();
+fn a_nodes_status_keeps_its_bytes() {
+    let mut golden = Golden::version(11);
+    for (draining, full) in [(true, false), (false, false), (false, true)] {
+        let view = NodeView {
+            draining,
+            full,
+            reached: Some(vec![2, 4]),
+            ..sample()
+        };
+        let name = match (draining, full) {
+            (false, false) => "status.answer.takes_shards",
+            (_, true) => "status.answer.full",
+            _ => "status.answer",
+        };
+        let stored = golden.check(name, &node_view(&view).unwrap());
+        assert_eq!(read_node_view(&stored).unwrap(), view);
     }
+    golden.check("status.ask", &WITH_DAMAGE);
+    golden.check("status.ask.brief", &WITHOUT_SHARDS);
+    golden.end();
 }

@@ -1,5 +1,6 @@
 //! The responses that clients get from any node.
 
+use phalanx_actors::format::version::NEWEST;
 use phalanx_actors::names::Position;
 use phalanx_actors::replay::history::RecordedEvent;
 
@@ -135,4 +136,12 @@ async fn an_answer_that_is_too_long_to_travel_goes_without_its_data() {
     assert!(long.events.iter().all(|event| event.data.is_none()));
     let here = accepted(cell.send(1, many(120_000)).await);
     assert!(here.events.iter().all(|event| event.data.is_some()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_data_format_is_refused_until_every_member_reads_it() {
+    let router = Cell::new().await.router(2);
+    router.require_format(NEWEST, "a feature").unwrap();
+    let refused = router.require_format(NEWEST + 1, "a feature").unwrap_err();
+    assert_eq!(refused.kind, FailureKind::NotReady);
 }
