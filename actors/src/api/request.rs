@@ -256,6 +256,7 @@ impl Answer {
 /// Why a request failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{detail}")]
+#[non_exhaustive]
 pub struct Failure {
     /// The kind of failure, which determines how the caller should react.
     pub kind: FailureKind,
@@ -271,6 +272,7 @@ pub struct Failure {
 
 /// The kinds of failure, split by how a caller should react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum FailureKind {
     /// The body does not fit the command: 400 `malformed-body`.
     MalformedBody,

@@ -455,25 +455,7 @@ fn filter_probe_error(error: Failure) -> Result<(), Failure> {
 
 /// Whether a failure can clear without a code change.
 pub(super) fn is_transient(kind: FailureKind) -> bool {
-    match kind {
-        FailureKind::Overloaded
-        | FailureKind::NoLeader
-        | FailureKind::ShuttingDown
-        | FailureKind::NotReady
-        | FailureKind::Sealed
-        | FailureKind::Standby
-        | FailureKind::OutcomeUnknown
-        | FailureKind::StorageFull => true,
-        FailureKind::MalformedBody
-        | FailureKind::UnknownAggregateType
-        | FailureKind::UnknownCommand
-        | FailureKind::Quarantined
-        | FailureKind::Hypothesis
-        | FailureKind::Erased { .. }
-        | FailureKind::ModuleFailed
-        | FailureKind::StateTooLarge
-        | FailureKind::Internal => false,
-    }
+    kind.is_unavailable() || matches!(kind, FailureKind::OutcomeUnknown | FailureKind::StorageFull)
 }
 
 fn cause_of(shard: ShardId, effect: &PendingEffect) -> Cause {

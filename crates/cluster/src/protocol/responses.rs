@@ -146,13 +146,12 @@ pub(super) fn unmark(kind: FailureKind, detail: &str, pointer: Option<&str>) -> 
         FailureKind::NotReady => MARKED_BY_DETAIL.iter().find(|it| it.1 == detail),
         _ => None,
     };
-    match marked {
-        Some((kind, _)) => Failure::new(*kind, detail),
-        None => Failure {
-            pointer: pointer.map(str::to_owned),
-            ..Failure::new(kind, detail)
-        },
+    if let Some((kind, _)) = marked {
+        return Failure::new(*kind, detail);
     }
+    let mut failure = Failure::new(kind, detail);
+    failure.pointer = pointer.map(str::to_owned);
+    failure
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -180,10 +179,9 @@ impl<'a> Failed<'a> {
     fn to_failure(&self) -> Result<Failure, WireError> {
         let known = KINDS.iter().find(|(_, number)| *number == self.kind);
         let (kind, _) = known.ok_or(WireError::Impossible { what: "failure" })?;
-        Ok(Failure {
-            retry_after: self.retry_after_ms.map(Duration::from_millis),
-            ..unmark(*kind, self.detail, self.pointer)
-        })
+        let mut failure = unmark(*kind, self.detail, self.pointer);
+        failure.retry_after = self.retry_after_ms.map(Duration::from_millis);
+        Ok(failure)
     }
 }
 

@@ -148,12 +148,10 @@ fn failure() -> impl Strategy<Value = Answer> {
     ]);
     (kind, text(), option::of(0..100_000_u64), option::of(text())).prop_map(
         |(kind, detail, after, pointer)| {
-            Answer::Failed(Failure {
-                kind,
-                detail,
-                retry_after: after.map(Duration::from_millis),
-                pointer,
-            })
+            let mut failure = Failure::new(kind, detail);
+            failure.retry_after = after.map(Duration::from_millis);
+            failure.pointer = pointer;
+            Answer::Failed(failure)
         },
     )
 }

@@ -419,32 +419,11 @@ impl<'a> ForwardingAttempts<'a> {
                     self.last = Some(error.to_string());
                     None
                 }
-                // An earlier attempt may have committed. These failures do not rule that out, because they can occur
-                // before the idempotency key is looked up. So report the outcome as unknown.
-                FailureKind::Internal
-                | FailureKind::Erased { .. }
-                | FailureKind::ModuleFailed
-                | FailureKind::StateTooLarge
-                | FailureKind::Quarantined
-                | FailureKind::MalformedBody
-                | FailureKind::UnknownAggregateType
-                | FailureKind::UnknownCommand
-                    if self.unresolved.any() =>
-                {
-                    Some(Err(unknown(&error.to_string())))
-                }
-                FailureKind::Internal
-                | FailureKind::Erased { .. }
-                | FailureKind::ModuleFailed
-                | FailureKind::StateTooLarge
-                | FailureKind::Quarantined
-                | FailureKind::MalformedBody
-                | FailureKind::UnknownAggregateType
-                | FailureKind::UnknownCommand
-                | FailureKind::Hypothesis
-                | FailureKind::Sealed
-                | FailureKind::Standby
-                | FailureKind::StorageFull => Some(Err(error)),
+                FailureKind::Hypothesis | FailureKind::StorageFull => Some(Err(error)),
+                // An earlier attempt may have committed. The other failures do not rule that out, because they can
+                // occur before the idempotency key is looked up. So report the outcome as unknown.
+                _ if self.unresolved.any() => Some(Err(unknown(&error.detail))),
+                _ => Some(Err(error)),
             },
             Ok(Reply::NotHere { leader, reason }) => {
                 if let Some(led) = leader {

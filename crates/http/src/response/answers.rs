@@ -23,13 +23,13 @@ pub(crate) fn code_of(kind: FailureKind) -> Code {
         FailureKind::OutcomeUnknown => Code::OutcomeUnknown,
         FailureKind::StorageFull => Code::StorageFull,
         FailureKind::Quarantined => Code::AggregateQuarantined,
-        FailureKind::Internal => Code::Internal,
         FailureKind::Hypothesis => Code::WhatIfFailed,
         FailureKind::Erased { .. } => Code::AggregateErased,
         FailureKind::ModuleFailed => Code::ModuleFailed,
         FailureKind::StateTooLarge => Code::StateTooLarge,
         FailureKind::Sealed => Code::Sealed,
         FailureKind::Standby => Code::Standby,
+        _ => Code::Internal,
     }
 }
 

@@ -102,10 +102,8 @@ fn a_command_without_a_key_is_never_lasting() {
 /// Each kind without a code, and the failure that stands for it between nodes.
 fn marked_failures() -> [(Failure, Failure); 6] {
     let by_pointer = |kind, pointer: &str| {
-        let marked = Failure {
-            pointer: Some(pointer.to_owned()),
-            ..Failure::new(FailureKind::Internal, "why")
-        };
+        let mut marked = Failure::new(FailureKind::Internal, "why");
+        marked.pointer = Some(pointer.to_owned());
         (Failure::new(kind, "why"), marked)
     };
     let by_detail = |typed, detail| (typed, Failure::new(FailureKind::NotReady, detail));

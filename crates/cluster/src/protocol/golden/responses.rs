@@ -69,12 +69,10 @@ fn answers() -> Vec<Reply> {
         FailureKind::Internal,
     ];
     all.extend(kinds.into_iter().map(|kind| {
-        Reply::Answer(Answer::Failed(Failure {
-            kind,
-            detail: "why".to_owned(),
-            retry_after: Some(Duration::from_millis(1_500)),
-            pointer: Some("/amount_cents".to_owned()),
-        }))
+        let mut failure = Failure::new(kind, "why");
+        failure.retry_after = Some(Duration::from_millis(1_500));
+        failure.pointer = Some("/amount_cents".to_owned());
+        Reply::Answer(Answer::Failed(failure))
     }));
     all
 }

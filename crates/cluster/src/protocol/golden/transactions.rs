@@ -81,10 +81,8 @@ fn answers() -> Vec<TransactionAnswer> {
     let mismatch = Answer::SequenceMismatch {
         current_sequence_number: 9,
     };
-    let malformed = Failure {
-        pointer: Some("/a".to_owned()),
-        ..Failure::new(FailureKind::MalformedBody, "why")
-    };
+    let mut malformed = Failure::new(FailureKind::MalformedBody, "why");
+    malformed.pointer = Some("/a".to_owned());
     vec![
         accepted(),
         aborted(None, rejected),
