@@ -58,7 +58,7 @@ fn restored_balance(setup: NodeSetup, url: &str, more: &[&str]) -> i64 {
 }
 
 #[test]
-fn a_single_node_compresses_its_own_timeline_and_not_that_of_an_earlier_release() {
+fn a_node_compresses_its_timeline_and_raises_the_manifest_of_an_old_one() {
     let site = BackupSite::new();
     let setup = one_shard(site.node("a"));
     let compresses = |name: &str| {
@@ -71,19 +71,18 @@ fn a_single_node_compresses_its_own_timeline_and_not_that_of_an_earlier_release(
     assert!(compresses("new"));
     assert!(compresses("restarted"));
     lower_format(&site.store);
-    assert!(!compresses("upgraded"));
+    assert!(compresses("upgraded"));
+    let manifest = fs::read_to_string(site.store.join("timeline-0/manifest")).unwrap();
+    assert!(manifest.contains(r#""format":3"#), "{manifest}");
 }
 
 #[test]
 fn old_segments_become_a_pack_that_keeps_every_point() {
     let site = BackupSite::new();
     let setup = aged(&site);
-    let manifest = || fs::read_to_string(site.store.join("timeline-0/manifest")).unwrap();
     lower_format(&site.store);
     let (node, pack) = merging(&site, &setup);
     assert!(pack.ends_with(format!("{:020}-{:020}.pack", 1, 256)));
-    // Format 2 makes releases without pack support report the backup as too new.
-    assert!(manifest().contains(r#""format":2"#));
     drop(node);
 
     let node = setup.start();

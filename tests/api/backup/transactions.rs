@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use harness::backup::segments::lower_format;
 use harness::backup::{balance, ended, point, restore, transfer};
 use harness::http::{Client, Request};
 use harness::node::NodeSetup;
@@ -45,8 +44,6 @@ pub(super) fn verify(setup: &NodeSetup) {
 fn every_target_and_shard_count_keeps_totals_and_keys() {
     let site = BackupSite::new();
     let setup = site.node("a");
-    point(&mut setup.start().client(), "begun");
-    lower_format(&site.store);
     let node = setup.start();
     let mut http = node.client();
     let replies = TENANTS.map(|tenant| {
@@ -61,9 +58,6 @@ fn every_target_and_shard_count_keeps_totals_and_keys() {
     point(&mut http, "end");
     drop(node);
     phalanx(&["backup", "verify", "--from", &site.url]).ok();
-    // Format 2 lets release 0.2.0 explain why it cannot read the backup.
-    let manifest = fs::read_to_string(site.store.join("timeline-0/manifest")).unwrap();
-    assert!(manifest.contains(r#""format":2"#), "{manifest}");
 
     let cases: [(&[&str], u32, i64); 3] = [
         (&["--to", &time], 4, 1),
