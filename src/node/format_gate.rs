@@ -34,7 +34,7 @@ pub(super) async fn watch(
     while journal.format_version() < version::NEWEST {
         rounds.next().await;
         for peer in peers.peers() {
-            if let Some(protocol) = peers.last_protocol(peer) {
+            if let Some(protocol) = peers.protocol(peer) {
                 protocols.insert(peer, protocol);
             }
         }

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
 use phalanx_actors::format::lasting::{Cause, Outcome};
-use phalanx_actors::format::version;
 use phalanx_actors::names::Position;
 use phalanx_actors::prelude::*;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
@@ -81,9 +80,6 @@ impl Aggregate for Probe {
             }
             "invalid id" => {
                 effects.send::<Self>("no id", plain());
-            }
-            "partition" => {
-                effects.send::<Self>("p!other", plain());
             }
             "unknown type" => {
                 effects.send::<Seat>("12a", SeatCommand::Reserve {});
@@ -249,15 +245,6 @@ async fn a_cached_participant_waits_until_its_timer_is_indexed() {
     world.journal.index_all();
     assert!(matches!(soon(read).await, Answer::State(view) if view.sequence_number == 1));
     assert_eq!(world.journal.reads.load(Ordering::Relaxed), reads);
-}
-
-#[tokio::test]
-async fn an_effect_for_a_partition_needs_format_3() {
-    let world = World::of::<Probe>(Arc::default()).await;
-    accepted(world.ask("a", run("send")).await);
-    accepted(world.ask("a", run("partition")).await);
-    let formats: Vec<u32> = world.journal.log().iter().map(version::required).collect();
-    assert_eq!(formats, [2, 3]);
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@ pub(crate) use std::time::Duration;
 pub(crate) use bytes::Bytes;
 pub(crate) use phalanx_actors::replay::ports::BoxFuture;
 pub(crate) use phalanx_net::NodeId;
-use phalanx_net::handshake::PROTOCOL_MAX;
 pub(crate) use phalanx_net::handshake::peer_addresses::PeerAddresses;
 pub(crate) use phalanx_net::rpc::peers::Peers;
 pub(crate) use phalanx_net::rpc::transport::{CallError, CallKind, Lane, PeerState, Pending};
@@ -28,11 +27,6 @@ pub(crate) trait Answering: Debug + Send + Sync + 'static {
 
     /// See [`Peers::follow`].
     fn is_told(&self, _contacts: &PeerAddresses) {}
-
-    /// See [`Peers::protocol`].
-    fn speaks(&self, _peer: NodeId) -> u32 {
-        PROTOCOL_MAX
-    }
 
     /// See [`Peers::call`].
     fn answer(
@@ -65,10 +59,6 @@ macro_rules! impl_peers {
                         },
                         false => PeerState::Connected,
                     })
-                }
-
-                fn protocol(&self, peer: NodeId) -> u32 {
-                    self.speaks(peer)
                 }
 
                 fn follow(&self, contacts: &PeerAddresses) {

@@ -63,7 +63,7 @@ pub struct NodeView {
     pub shards: Vec<ShardView>,
     /// Whether the node's disk is too full to store commands.
     pub full: bool,
-    /// The nodes that the reporting node can call, including itself. Older releases do not report this.
+    /// The nodes that the reporting node can call, including itself.
     /// Reachability can be one-way, because each node opens its own connections.
     pub reached: Option<Vec<NodeId>>,
 }

@@ -112,7 +112,7 @@ impl Answering for There {
         self.told_of_damage.fetch_or(damage, Ordering::AcqRel);
         let led = self.leaders.led_by(to).into_iter();
         let led = led.map(|shard| view(&self.leaders, shard, to));
-        let view = NodeView {
+        let mut view = NodeView {
             node: to,
             incarnation: format!("incarnation {to}"),
             draining: self.others.draining.contains(&to),
@@ -120,6 +120,9 @@ impl Answering for There {
             full: self.others.full.contains(&to),
             reached: self.others.mute.contains(&to).then(|| vec![to]),
         };
+        if let Some(asked) = protocol::read_about_shards(&request) {
+            view.shards.retain(|at| asked.contains(&at.shard));
+        }
         if let Some((shard, voters)) = self.meanwhile.lock().take() {
             let voters = voters.into_iter().collect();
             self.leaders.set_voters(shard, &[voters]);

@@ -21,14 +21,9 @@ pub trait Peers: Debug + Send + Sync + 'static {
     /// A peer's connection state; `None` for an unknown node.
     fn state(&self, peer: NodeId) -> Option<PeerState>;
 
-    /// The protocol version for encoding messages to a peer. Defaults to this release's newest if none was negotiated.
-    fn protocol(&self, _peer: NodeId) -> u32 {
-        PROTOCOL_MAX
-    }
-
     /// The last protocol version negotiated with a peer, if known, even after a disconnect.
-    fn last_protocol(&self, peer: NodeId) -> Option<u32> {
-        self.is_connected(peer).then(|| self.protocol(peer))
+    fn protocol(&self, peer: NodeId) -> Option<u32> {
+        self.is_connected(peer).then_some(PROTOCOL_MAX)
     }
 
     /// A peer's lease duration; `None` before the first handshake.
@@ -116,11 +111,7 @@ impl Peers for Transport {
         self.peer_state(peer)
     }
 
-    fn protocol(&self, peer: NodeId) -> u32 {
-        self.protocol_of(peer).unwrap_or(PROTOCOL_MAX)
-    }
-
-    fn last_protocol(&self, peer: NodeId) -> Option<u32> {
+    fn protocol(&self, peer: NodeId) -> Option<u32> {
         self.protocol_of(peer)
     }
 

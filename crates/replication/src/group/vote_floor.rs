@@ -7,7 +7,7 @@
 //! for no candidate, not even itself, whose log ends before the floor, and follows no leader of an older term.
 //!
 //! If all directories were copied, all replicas do this, and the one with the longest log is elected. The request to
-//! the other voters is an ordinary pre-vote that cannot win, so older releases answer it too.
+//! the other voters is an ordinary pre-vote that cannot win.
 
 use std::time::Duration;
 
