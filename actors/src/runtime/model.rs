@@ -50,8 +50,6 @@ pub struct CommandModel(Arc<Inner>);
 struct Inner {
     node_id: u64,
     types: Arc<TypeRegistry>,
-    /// Keeps alive the registries that [`CommandModel::types`] has returned.
-    lent_types: boxcar::Vec<Arc<TypeRegistry>>,
     layout: Layout,
     shards: Vec<ShardHandle>,
     services: Arc<Services>,
@@ -80,7 +78,6 @@ impl CommandModel {
         Self(Arc::new(Inner {
             node_id,
             types,
-            lent_types: boxcar::Vec::new(),
             layout,
             shards,
             services,
@@ -125,20 +122,7 @@ impl CommandModel {
         }
     }
 
-    /// The currently served types, including those of modules. Every returned registry stays in memory as long as
-    /// the model.
-    #[must_use]
-    pub fn types(&self) -> &TypeRegistry {
-        let (types, lent) = (self.current_types(), &self.0.lent_types);
-        let newest = lent.count().checked_sub(1).and_then(|last| lent.get(last));
-        match newest.filter(|it| Arc::ptr_eq(it, &types)) {
-            Some(same) => same,
-            None => &lent[lent.push(types)],
-        }
-    }
-
-    /// Like [`Self::types`], but does not keep the registry alive for the model's lifetime.
-    #[doc(hidden)]
+    /// The types that are served now, including those of modules.
     #[must_use]
     pub fn current_types(&self) -> Arc<TypeRegistry> {
         let deployed = self.revisions().current();

@@ -200,7 +200,7 @@ async fn its_past_is_gone_and_no_fault() {
             .compare(&a, &Comparison::Between { from: 1, to: 2 })
             .await,
     );
-    let (types, journal) = (model.types(), &*world.journal);
+    let (types, journal) = (model.current_types(), &*world.journal);
     let checked = types.verify(journal, 0, &a).unwrap().unwrap();
     assert_eq!((checked.events, checked.failure), (0, None));
     let saved = journal.snapshots_saved.load(Ordering::Relaxed);

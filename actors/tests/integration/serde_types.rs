@@ -158,7 +158,8 @@ async fn survives<T: Item>(items: &[Value]) -> Vec<u8> {
     let loaded = Folded::<Shelf<T>>::from_snapshot(&snapshot).expect("it loads");
     assert_eq!(loaded.state, expected, "from a snapshot");
     world.journal.put_snapshot(&name, snapshot);
-    let check = world.model.types().verify(&*world.journal, 0, &name);
+    let types = world.model.current_types();
+    let check = types.verify(&*world.journal, 0, &name);
     let check = check.expect("a known type").expect("a journal");
     assert_eq!((check.divergence, check.failure), (None, None));
     assert!(check.compared > 0);

@@ -167,12 +167,6 @@ impl Router {
         peers.filter(|peer| cluster.reaches(*peer)).collect()
     }
 
-    /// The types that are served. See [`CommandModel::types`].
-    #[must_use]
-    pub fn types(&self) -> &TypeRegistry {
-        self.0.model.types()
-    }
-
     /// See [`CommandModel::current_types`].
     #[doc(hidden)]
     #[must_use]
