@@ -228,7 +228,7 @@ impl Core {
             },
         ));
         if routing.router.has_peers() || guard.is_some() {
-            let agree = Arc::clone(&routing.manager).bootstrap_guarded(placed, consent, guard);
+            let agree = Arc::clone(&routing.manager).bootstrap(placed, consent, guard);
             background.push(tasks.spawn("bootstrap", agree));
         }
         if routing.router.has_peers() {
@@ -332,7 +332,7 @@ fn spawn_cluster_tasks(settings: &Settings, routing: &Routing) -> Vec<JoinHandle
     let election_wait = lease * 2;
     let key_lifetime = Duration::from_secs(settings.journal.idempotency_retention_s);
     let tasks = Tasks::current();
-    let balance = manager().balance_in_zones(
+    let balance = manager().balance(
         Duration::from_millis(settings.cluster.balance_interval_ms),
         routing.router.clone(),
         settings.cluster.leader_zones.clone(),

@@ -1,5 +1,6 @@
 //! Turns events from another store into records. The events are also folded, to check that they can be replayed.
 
+use std::fmt;
 use std::sync::Arc;
 
 use serde_json::value::RawValue;
@@ -39,52 +40,20 @@ pub struct ForeignEvent<'a> {
 }
 
 /// One aggregate whose history is being imported.
-pub trait StreamImport {
-    /// Applies the aggregate's next event to its state, and returns the log record to store. The record triggers no
-    /// effects, such as timers or commands.
-    ///
-    /// # Errors
-    /// When the event does not fit its type, or folding it panics. The import cannot go on then.
-    fn append(&mut self, event: &ForeignEvent<'_>) -> Result<Draft, Failure>;
-
-    /// Like [`Self::append`], with an optional correlation id. Without one, the event's correlation id is derived from
-    /// its trace id or idempotency key, as for a command.
-    ///
-    /// # Errors
-    /// As [`Self::append`]. The default implementation also refuses any correlation id.
-    fn append_correlated(
-        &mut self,
-        event: &ForeignEvent<'_>,
-        correlation_id: Option<&str>,
-    ) -> Result<Draft, Failure> {
-        let detail = "this import does not support correlation ids";
-        match correlation_id {
-            Some(_) => Err(Failure::new(FailureKind::MalformedBody, detail)),
-            None => self.append(event),
-        }
-    }
-
-    /// Like [`Self::append_correlated`], for an event from a Phalanx export. Such an event may have been stored under
-    /// a looser schema, so a module's event is accepted even if it violates the current schema. Also returns whether
-    /// the event satisfies that schema.
-    #[doc(hidden)]
-    fn append_exported(
-        &mut self,
-        event: &ForeignEvent<'_>,
-        correlation_id: Option<&str>,
-    ) -> Result<(Draft, bool), Failure> {
-        Ok((self.append_correlated(event, correlation_id)?, true))
-    }
-}
-
-pub(crate) struct Importing {
+pub struct StreamImport {
     rules: Arc<dyn Rules>,
     state: DynState,
     sequence: u64,
     hasher: Hasher,
 }
 
-impl Importing {
+impl fmt::Debug for StreamImport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StreamImport({} events)", self.sequence)
+    }
+}
+
+impl StreamImport {
     pub(crate) fn new(rules: Arc<dyn Rules>) -> Self {
         Self {
             state: rules.initial(),
@@ -93,14 +62,14 @@ impl Importing {
             hasher: Hasher::default(),
         }
     }
-}
 
-impl StreamImport for Importing {
-    fn append(&mut self, foreign: &ForeignEvent<'_>) -> Result<Draft, Failure> {
-        self.append_correlated(foreign, None)
-    }
-
-    fn append_correlated(
+    /// Applies the aggregate's next event to its state, and returns the log record to store. The record triggers no
+    /// effects, such as timers or commands. Without a `correlation_id`, the event's is derived from its trace id or
+    /// idempotency key, as for a command.
+    ///
+    /// # Errors
+    /// When the event does not fit its type, or folding it panics. The import cannot go on then.
+    pub fn append(
         &mut self,
         foreign: &ForeignEvent<'_>,
         correlation_id: Option<&str>,
@@ -109,7 +78,10 @@ impl StreamImport for Importing {
         self.fold(event, foreign, correlation_id)
     }
 
-    fn append_exported(
+    /// Like [`Self::append`], for an event from a Phalanx export. Such an event may have been stored under a looser
+    /// schema, so a module's event is accepted even if it violates the current schema. Also returns whether the event
+    /// satisfies that schema.
+    pub fn append_exported(
         &mut self,
         foreign: &ForeignEvent<'_>,
         correlation_id: Option<&str>,
@@ -122,9 +94,7 @@ impl StreamImport for Importing {
         let event = unchecked.map_or(checked, Ok)?;
         Ok((self.fold(event, foreign, correlation_id)?, conforms))
     }
-}
 
-impl Importing {
     fn fold(
         &mut self,
         event: DynEvent,

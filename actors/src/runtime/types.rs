@@ -402,7 +402,7 @@ impl TypeRegistry {
 
     /// Starts importing the history of one aggregate. Returns `None` if the type is hidden or not registered.
     #[must_use]
-    pub fn import(&self, aggregate_type: &str) -> Option<Box<dyn StreamImport>> {
+    pub fn import(&self, aggregate_type: &str) -> Option<StreamImport> {
         let (_, known) = self.types.get(aggregate_type)?;
         Some(known.import())
     }

@@ -147,7 +147,7 @@ pub struct Imported {
 }
 
 struct Stream {
-    folded: Box<dyn StreamImport>,
+    folded: StreamImport,
     last_time_us: i64,
     newest_given_us: i64,
     /// The `sequence` and `part` attributes of the aggregate's last input event.
@@ -337,7 +337,7 @@ impl Importer<'_> {
                 draft
             })
         } else {
-            (stream.folded).append_correlated(&foreign, correlation_id.as_deref())
+            (stream.folded).append(&foreign, correlation_id.as_deref())
         };
         let draft = draft.map_err(|failure| match failure.pointer {
             Some(pointer) => EventError::Refused(format!("{pointer}: {}", failure.detail)),

@@ -272,17 +272,8 @@ impl ClusterManager {
     }
 
     /// Sets `consent` to true once this node may bootstrap its shards. `placed` holds the initial voters, by shard.
+    /// `guard` can object that the cluster already exists.
     pub async fn bootstrap(
-        self: Arc<Self>,
-        placed: Vec<Vec<NodeId>>,
-        consent: watch::Sender<bool>,
-    ) {
-        self.bootstrap_guarded(placed, consent, None).await;
-    }
-
-    /// Like [`Self::bootstrap`], but proceeds only if `guard` finds no sign that the cluster already exists.
-    #[doc(hidden)]
-    pub async fn bootstrap_guarded(
         self: Arc<Self>,
         placed: Vec<Vec<NodeId>>,
         consent: watch::Sender<bool>,
@@ -390,25 +381,14 @@ impl ClusterManager {
         self.drain.stand_by(max_wait).await;
     }
 
-    /// Checks every `interval` whether this node leads too many shards. Runs until dropped.
-    pub async fn balance(self: Arc<Self>, interval: Duration) {
-        self.balancer.balance(interval, None).await;
-    }
-
-    /// Like [`Self::balance`], but honors `cluster.leader_zones`. If `interval` is zero, balancing is off, but this
-    /// node still reports its `cluster.leader_zones` to peers.
-    #[doc(hidden)]
-    pub async fn balance_in_zones(
-        self: Arc<Self>,
-        interval: Duration,
-        router: Router,
-        zones: Vec<String>,
-    ) {
+    /// Checks every `interval` whether this node leads too many shards, and honors `cluster.leader_zones`. If `interval`
+    /// is zero, balancing is off, but this node still reports those `zones` to peers. Runs until dropped.
+    pub async fn balance(self: Arc<Self>, interval: Duration, router: Router, zones: Vec<String>) {
         let zones = LeaderZones::serve(&router, zones);
         if interval.is_zero() {
             std::future::pending::<()>().await;
         }
-        self.balancer.balance(interval, Some(&zones)).await;
+        self.balancer.balance(interval, &zones).await;
     }
 
     /// Checks disk space every `interval`. Runs until dropped.

@@ -176,7 +176,7 @@ fn read_effects(
         let Some(name) = command.transaction() else {
             continue;
         };
-        match types.participants_in(Some(name), command.body.as_bytes(), &Layout::new(1)) {
+        match types.participants(Some(name), command.body.as_bytes(), &Layout::new(1)) {
             Ok(mut participants) => {
                 // The effect's target, such as a timer's owner, participates too.
                 participants.push(effect.delivery.target.clone());

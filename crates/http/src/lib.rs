@@ -40,7 +40,6 @@ pub use self::response::answers::{
 };
 pub use self::response::code::Code;
 pub use self::response::problem::Problem;
-pub use self::server::accept::serve;
 pub use self::server::accept::serve_app;
 pub use self::server::local::LocalApi;
 pub use self::server::mounts::{Mounts, OwnRoutes};

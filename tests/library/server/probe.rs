@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use harness::{ports, wait};
 use phalanx::node::Node;
 use phalanx::settings::Settings;
 use phalanx_actors::{Aggregate, Context, Justification};
-use phalanx_http::{HttpApp, HttpLimits};
+use phalanx_http::{App, HttpApp, HttpLimits, Mounts};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -208,7 +208,7 @@ impl Listener {
 
     fn serving(limits: HttpLimits, events: bool) -> Self {
         let running = running();
-        let metrics = phalanx::telemetry::metrics::install().unwrap();
+        let metrics = phalanx_base::telemetry::metrics::install().unwrap();
         let node = &running.node;
         let mut app = HttpApp::new(node.router().clone(), node.manager().clone(), metrics);
         app.feed = events.then(|| node.feed());
@@ -217,11 +217,11 @@ impl Listener {
         let bound = tokio::net::TcpListener::bind(address);
         let listener = running.runtime.block_on(bound).unwrap();
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        let ended = running
-            .runtime
-            .spawn(phalanx_http::serve(listener, app, limits, async {
-                stopped.await.ok();
-            }));
+        let ended = running.runtime.spawn(async move {
+            let app = Arc::new(App::new(app, limits));
+            let stop = async { stopped.await.unwrap_or_default() };
+            phalanx_http::serve_app(listener, app, Mounts::default(), stop).await;
+        });
         Self {
             address,
             stop: Some(stop),

@@ -55,7 +55,7 @@ impl CommandModel {
         let (name, body) = (transaction.name(), &transaction.request.body);
         let types = self.current_types();
         let Some(name) = name.filter(|it| self.needs_module(it)) else {
-            return types.participants_in(name, body, self.layout());
+            return types.participants(name, body, self.layout());
         };
         // Boxed to keep the common path's future small.
         let prepared = Box::pin(types.prepare_named(name, body, self.layout(), self.revisions()));

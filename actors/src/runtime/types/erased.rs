@@ -23,7 +23,7 @@ use crate::format::variant::Mismatch;
 use crate::replay::compare;
 use crate::replay::fold::{self, Bound, LoadError, Replayed};
 use crate::replay::history::{At, Compared, Comparison, RecordedEvent};
-use crate::replay::import::{Importing, StreamImport};
+use crate::replay::import::StreamImport;
 use crate::replay::ports::{BoxFuture, Journal, JournalError};
 use crate::replay::refresh::{Refresh, SnapshotRefresh, Target};
 use crate::replay::rules::{DynState, RuleError, Rules};
@@ -303,8 +303,8 @@ impl ErasedType {
     }
 
     /// Starts importing the history of one aggregate, from the initial state.
-    pub(crate) fn import(&self) -> Box<dyn StreamImport> {
-        Box::new(Importing::new(self.rules.clone()))
+    pub(crate) fn import(&self) -> StreamImport {
+        StreamImport::new(self.rules.clone())
     }
 
     /// The version in which events of this type are stored now.

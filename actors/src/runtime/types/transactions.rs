@@ -248,25 +248,13 @@ impl TypeRegistry {
         self.transactions.values().map(Named::description)
     }
 
-    /// Returns the aggregates that take part in a transaction, in a cluster of `shards` shards. They are distinct, at
+    /// Returns the aggregates that take part in a transaction, in a cluster with this layout. They are distinct, at
     /// least one, and in the order in which they are first named. Without a `name`, the body is a list of commands
     /// and conditions.
     ///
     /// # Errors
     /// When the transaction or a type is unknown, the body does not parse, or the aggregates share no partition.
     pub fn participants(
-        &self,
-        name: Option<&str>,
-        body: &[u8],
-        shards: u32,
-    ) -> Result<Vec<StreamName>, InvalidTransaction> {
-        self.participants_in(name, body, &Layout::new(shards))
-    }
-
-    /// Returns the aggregates that take part in a transaction, like [`Self::participants`], but takes the cluster's
-    /// shard layout instead of a shard count.
-    #[doc(hidden)]
-    pub fn participants_in(
         &self,
         name: Option<&str>,
         body: &[u8],

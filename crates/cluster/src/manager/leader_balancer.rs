@@ -88,7 +88,7 @@ impl LeaderBalancer {
     }
 
     /// See [`super::ClusterManager::balance`].
-    pub(super) async fn balance(&self, interval: Duration, zones: Option<&LeaderZones>) {
+    pub(super) async fn balance(&self, interval: Duration, zones: &LeaderZones) {
         let mut rounds = tokio::time::interval(interval);
         // A peer is a candidate only if it was also connected last round.
         let mut settled = BTreeSet::new();
@@ -107,11 +107,7 @@ impl LeaderBalancer {
             if self.node.is_draining() {
                 continue;
             }
-            let ranks = match zones {
-                Some(zones) => zones.ranks(&self.node).await,
-                None => Some(Ranks::default()),
-            };
-            if let Some(ranks) = ranks {
+            if let Some(ranks) = zones.ranks(&self.node).await {
                 self.move_some(candidates, &ranks, &mut backoffs).await;
             }
         }

@@ -55,7 +55,7 @@ pub struct HttpApp {
     pub router: Router,
     /// Members, shards, and who leads them.
     pub steward: Arc<ClusterManager>,
-    /// Renders `/metrics`. Its recorder must be installed before [`crate::server::accept::serve`] is called,
+    /// Renders `/metrics`. Its recorder must be installed before [`crate::server::accept::serve_app`] is called,
     /// and its owner must call `run_upkeep` periodically.
     pub metrics: PrometheusHandle,
     /// Read models; `None` when this node has none.

@@ -27,9 +27,8 @@ use super::mounts::Mounts;
 use super::query_handler::SiteQueryHandler;
 use super::service::Site;
 use super::tls::{self, Protocol};
-use crate::api::app::{App, HttpApp};
+use crate::api::app::App;
 use crate::request::connection_state::ConnectionState;
-use crate::request::limits::HttpLimits;
 use crate::request::trace::new_trace_id;
 use crate::response::code::Code;
 use crate::response::problem::Problem;
@@ -49,17 +48,6 @@ const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// connection, closes connections that stay idle, and returns.
 ///
 /// The caller must bound the shutdown time. Dropping the future leaves the connection tasks running.
-pub async fn serve(
-    listener: TcpListener,
-    app: HttpApp,
-    limits: HttpLimits,
-    shutdown: impl Future<Output = ()>,
-) {
-    let app = Arc::new(App::new(app, limits));
-    serve_app(listener, app, Mounts::default(), shutdown).await;
-}
-
-/// Like [`serve`], but takes an [`App`] that is already built, and also serves the application's own routes.
 pub async fn serve_app(
     listener: TcpListener,
     app: Arc<App>,

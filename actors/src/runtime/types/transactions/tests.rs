@@ -179,7 +179,7 @@ fn run(name: Option<&str>, body: &[u8]) -> String {
         }
     };
     assert_eq!(
-        types().participants(name, body, 8).unwrap(),
+        types().participants(name, body, &Layout::new(8)).unwrap(),
         prepared.streams()
     );
     let mut counters = Counters(vec![(0, 0); prepared.streams().len()], Vec::new());
@@ -235,7 +235,11 @@ fn a_mistake_in_a_transaction_is_a_failure_with_a_known_outcome() {
 
     let mut types = TypeRegistry::default();
     types.register_transaction::<Script>().unwrap();
-    let refused = types.participants(Some("Script"), br#"{"ids":["a"],"then":""}"#, 8);
+    let refused = types.participants(
+        Some("Script"),
+        br#"{"ids":["a"],"then":""}"#,
+        &Layout::new(8),
+    );
     let detail = refused.unwrap_err().to_string();
     assert!(
         detail.contains("`counter`, which is not registered"),
@@ -247,7 +251,7 @@ fn a_mistake_in_a_transaction_is_a_failure_with_a_known_outcome() {
 fn participants_are_distinct_and_of_one_partition() {
     let participants = |ids: &[&str], shards: u32| {
         let body = json!({"ids": ids, "then": ""}).to_string();
-        let streams = types().participants(Some("Script"), body.as_bytes(), shards);
+        let streams = types().participants(Some("Script"), body.as_bytes(), &Layout::new(shards));
         streams.map(|all| all.iter().map(|s| s.id().to_owned()).collect::<Vec<_>>())
     };
     assert_eq!(
@@ -400,7 +404,10 @@ fn a_list_cannot_reach_a_hidden_type() {
         .register_hidden::<crate::api::effects::claims::Claim>()
         .unwrap();
     let body = br#"{"commands":[{"aggregate_type":"_claim","aggregate_id":"a","if_match":0}]}"#;
-    let detail = types.participants(None, body, 1).unwrap_err().to_string();
+    let detail = types
+        .participants(None, body, &Layout::new(1))
+        .unwrap_err()
+        .to_string();
     assert!(detail.contains("no aggregate type `_claim`"), "{detail}");
 }
 

@@ -146,7 +146,7 @@ pub(crate) fn require_transaction(
     if matches!(verdict, Verdict::Unreadable) {
         let (types, layout) = (app.router.current_types(), app.router.layout());
         types
-            .participants_in(Some(name), body, layout)
+            .participants(Some(name), body, layout)
             .map_err(Problem::from)?;
     }
     Err(unmet_conditions(app, parts, need, "transaction"))
@@ -161,7 +161,7 @@ fn require_one_partition(
     body: &[u8],
 ) -> Result<(), Box<Problem>> {
     let (types, layout) = (app.router.current_types(), app.router.layout());
-    let participants = types.participants_in(Some(name), body, layout);
+    let participants = types.participants(Some(name), body, layout);
     let participants = participants.map_err(Problem::from)?;
     let first = participants.first().and_then(StreamName::partition);
     if participants.iter().all(|it| it.partition() == first) {
