@@ -12,7 +12,6 @@ use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use phalanx::domain::views::{AccountTotals, Accounts};
 use phalanx::domain::{Account, AccountEvent};
-use phalanx::projection::{Freshness, StoreAddress};
 use phalanx_actors::Aggregate as _;
 use phalanx_actors::evolution::schema_of;
 use phalanx_actors::format::record::{Draft, Record, RecordHead, RecordTrailer};
@@ -23,7 +22,7 @@ use phalanx_journal::{
     Applied, AppliedRecord, Identity, Journal, JournalOptions, LogEntry, LogPayload, MemoryDisk,
     Storage,
 };
-use phalanx_projection::{ProjectionDeps, ProjectionOptions, Projections};
+use phalanx_projection::{Freshness, ProjectionDeps, ProjectionOptions, Projections, StoreAddress};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tempfile::TempDir;

@@ -105,18 +105,21 @@ impl Node {
     }
 
     /// The command model: direct access to aggregates, without HTTP.
+    #[doc(hidden)]
     #[must_use]
     pub fn model(&self) -> &CommandModel {
         &self.model
     }
 
     /// The router, which reaches any aggregate in the cluster.
+    #[doc(hidden)]
     #[must_use]
     pub fn router(&self) -> &Router {
         &self.router
     }
 
     /// The cluster manager: members, shards and leaders.
+    #[doc(hidden)]
     #[must_use]
     pub fn manager(&self) -> &Arc<ClusterManager> {
         &self.manager
@@ -130,6 +133,7 @@ impl Node {
     }
 
     /// The committed events of the shards with a replica on this node.
+    #[doc(hidden)]
     #[must_use]
     pub fn feed(&self) -> Arc<dyn Feed> {
         let feed: Arc<dyn Feed> = Arc::new(self.journal.clone());
@@ -153,7 +157,7 @@ impl Node {
     }
 
     /// Returns when a background task of this node has panicked. `/livez` and `/readyz` fail from then on:
-    /// call [`Self::shutdown`] and end the process, as [`NodeBuilder::run`] does. Safe to cancel.
+    /// call [`Self::shutdown`] and end the process, as [`cli::run`](crate::cli::run) does. Safe to cancel.
     pub async fn panicked(&self) -> TaskPanic {
         self.tasks.panicked().await
     }

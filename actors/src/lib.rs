@@ -76,12 +76,11 @@ pub mod runtime;
 pub mod testkit;
 
 pub use crate::api::aggregate::{Aggregate, Context, Justification};
-#[doc(hidden)]
-pub use crate::api::layout;
 pub use crate::api::{
-    effects, evolution, inbox, names, presentation, projection, publication, request, transaction,
-    unique,
+    effects, evolution, inbox, names, presentation, projection, publication, transaction, unique,
 };
+#[doc(hidden)]
+pub use crate::api::{layout, request};
 #[doc(hidden)]
 pub use crate::runtime::model::CommandModel;
 pub use {jiff, schemars};

@@ -41,6 +41,8 @@ pub use self::what_if::{WhatIf, what_if};
 pub use self::world::{CommandError, TransactionError, World, world};
 pub use crate::api::presentation::Identity;
 #[doc(inline)]
+pub use crate::api::request::{Failure, FailureKind};
+#[doc(inline)]
 pub use crate::format::json_patch::Operation;
 
 /// Starts a test with the aggregate's past events.

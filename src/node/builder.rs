@@ -238,6 +238,7 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// When a registration was invalid.
+    #[doc(hidden)]
     pub fn types_for_reading(self) -> Result<TypeRegistry, NodeError> {
         let Self {
             refused, mut types, ..

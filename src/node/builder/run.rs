@@ -34,14 +34,14 @@ enum Stopped {
 }
 
 impl NodeBuilder {
-    /// Runs the node until SIGTERM or SIGINT. Call it last in `main`: it starts the runtime, logs errors and
+    /// Runs the node until SIGTERM or SIGINT. It starts the runtime, logs errors and
     /// returns the exit code. To rebuild a damaged index, it re-executes the program with the same arguments.
     ///
     /// Startup waits until a network interface has each listen address. If `/etc/fstab` lists a volume for the data
     /// directory, it also waits until that is mounted. SIGHUP does not stop the node. systemd's `Type=notify` is
     /// supported.
     #[must_use]
-    pub fn run(self, settings: Settings) -> ExitCode {
+    pub(crate) fn run(self, settings: Settings) -> ExitCode {
         restart::allow();
         let outcome = tokio::runtime::Builder::new_multi_thread()
             .enable_all()

@@ -1,6 +1,6 @@
 //! The PostgreSQL URLs of providers are accepted, and a refusal names its cause.
 
-use phalanx::projection::StoreAddress;
+use phalanx_projection::StoreAddress;
 use sqlx::postgres::PgSslMode;
 
 #[test]

@@ -131,6 +131,7 @@ impl LoadedSettings {
     }
 
     /// Where the value of a key came from; [`Origin::Default`] for a key that nothing set.
+    #[doc(hidden)]
     #[must_use]
     pub fn origin(&self, key: &str) -> Origin {
         self.origins.get(key).cloned().unwrap_or(Origin::Default)
@@ -163,6 +164,7 @@ impl LoadedSettings {
     }
 
     /// Every key with its value and origin, sorted by key; a list is one entry. `[app]` is left out.
+    #[doc(hidden)]
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
         let mut entries = Vec::new();
