@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use crate::client;
 use crate::http::{Client, Request, Response};
 use crate::node::{Node, NodeSetup};
-use crate::{ports, settled, wait};
+use crate::{build, client, ports, settled, wait};
 
 /// For an election, with room for a busy machine.
 pub const SOON: Duration = Duration::from_secs(60);
@@ -35,14 +34,17 @@ pub struct Served {
 }
 
 impl Cluster {
-    /// Three members that are not started yet.
+    /// Three members that are not started yet. If `PHALANX_MIXED` names a binary, node 2 runs that.
     pub fn new(directory: &Path) -> Self {
         let members: Vec<(u64, SocketAddr)> =
             (1..=3).map(|id| (id, ports::free_address())).collect();
-        let setups = members
+        let mut setups: Vec<NodeSetup> = members
             .iter()
             .map(|(id, _)| NodeSetup::member(directory, *id, &members))
             .collect();
+        if let Some(binary) = build::named_by("PHALANX_MIXED") {
+            setups[1] = setups[1].clone().built_as(&binary);
+        }
         Self {
             setups,
             nodes: vec![None, None, None],
