@@ -13,20 +13,7 @@ pub struct Golden {
 impl Golden {
     pub fn version(version: u32) -> Self {
         let lines = match version {
-            // Version 6 differs in the ids that it accepts, and in no message. The leader calls of
-            // version 7 are pinned in `leader_calls`, and version 8 keeps their envelope.
-            5..=7 => include_str!("../../golden/protocol_5.txt"),
-            // Version 9 says that a node reads data format 4.
-            8..=9 => concat!(
-                include_str!("../../golden/protocol_5.txt"),
-                include_str!("../../golden/protocol_8.txt"),
-            ),
-            // Version 11 says that a node withholds the text of failures from its clients.
-            10..=11 => concat!(
-                include_str!("../../golden/protocol_5.txt"),
-                include_str!("../../golden/protocol_8.txt"),
-                include_str!("../../golden/protocol_10.txt"),
-            ),
+            11 => include_str!("../../golden/protocol_11.txt"),
             _ => panic!("version {version} has no file"),
         };
         Self {

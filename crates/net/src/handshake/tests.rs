@@ -45,7 +45,7 @@ fn hello(change: impl FnOnce(&mut Hello)) -> Vec<u8> {
 
 #[test]
 fn every_version_introduces_itself_alike() {
-    let mut golden = Golden::version(5);
+    let mut golden = Golden::version(11);
     let from = Introduction {
         protocol_min: 1,
         protocol_max: 1,

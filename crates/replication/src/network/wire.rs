@@ -405,7 +405,7 @@ mod tests {
     }
     #[test]
     fn raft_of_version_5() {
-        let mut golden = Golden::version(5);
+        let mut golden = Golden::version(11);
         let request = request();
         let mut append = golden.check("append.ask", &append_to_bytes(9, &request).unwrap());
         assert_eq!(take_shard(&mut append).unwrap(), 9);

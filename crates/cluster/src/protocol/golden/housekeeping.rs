@@ -18,7 +18,7 @@ use crate::protocol::*;
 
 #[test]
 fn transfers_drains_and_membership_changes() {
-    let mut golden = Golden::version(5);
+    let mut golden = Golden::version(11);
     check_housekeeping(&mut golden, "transfer.ask", &(3_u32, 2_u64));
     let moved = Moved {
         shard: 3,
@@ -83,7 +83,7 @@ fn transfers_drains_and_membership_changes() {
 
 #[test]
 fn how_a_drain_is_taken_back() {
-    let mut golden = Golden::version(5);
+    let mut golden = Golden::version(11);
     let undrained = Undrained {
         node: 2,
         draining: false,
@@ -104,7 +104,7 @@ fn how_a_drain_is_taken_back() {
 
 #[test]
 fn committed_events() {
-    let mut golden = Golden::version(5);
+    let mut golden = Golden::version(11);
     let wanted = vec![(0, Some(70_000)), (3, None)];
     let wait_ms = 5_000;
     check_housekeeping(
@@ -149,7 +149,7 @@ fn committed_events() {
 
 #[test]
 fn a_ping_and_its_answers() {
-    let mut golden = Golden::version(5);
+    let mut golden = Golden::version(11);
     let member = MemberState {
         address: "host-4:1".to_owned(),
         zone: "east".to_owned(),
@@ -175,7 +175,7 @@ fn a_ping_and_its_answers() {
 
 #[test]
 fn a_question_that_is_handed_on_and_its_answers() {
-    let mut golden = Golden::version(5);
+    let mut golden = Golden::version(11);
     let relayed = Relayed {
         to: 300,
         kind: CallKind::Transfer as u8,
