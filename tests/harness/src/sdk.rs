@@ -21,7 +21,7 @@ pub fn link_packages(test: &str, directory: &Path) -> Option<()> {
     for name in [".bin", "zod"] {
         symlink(tools.join("node_modules").join(name), packages.join(name)).unwrap();
     }
-    // Not the copy in `tools`, which each installation deletes and writes again.
+    // Not the copy in `tools`, which an installation may delete and write again.
     let sdk = repository().join("modules/sdk");
     symlink(sdk, packages.join("phalanx-sdk")).unwrap();
     Some(())
