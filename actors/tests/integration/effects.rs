@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use phalanx_actors::format::effects::{self, Change, PendingEffect, Update};
 use phalanx_actors::format::lasting::{Cause, Outcome};
+use phalanx_actors::format::record::RecordView;
 use phalanx_actors::names::Position;
 use phalanx_actors::prelude::*;
 use phalanx_actors::request::{Answer, CommandRequest, FailureKind};
@@ -295,13 +296,20 @@ async fn the_stored_bytes_of_effects_causes_and_receipts_are_unchanged() {
     let effect = newest_effect(&world);
     accepted(world.ask("b", delivery(&effect, run("cancel"))).await);
     accepted(world.ask("c", delivery(&effect, run(""))).await);
-    let names = ["timer", "send", "caused", "receipt"];
-    let lines = names.iter().zip(world.journal.log()).map(|(name, record)| {
+    let names = ["timer", "send", "caused_with_step_id", "receipt"];
+    let recorded = include_str!("../golden/effects.txt");
+    let log = world.journal.log();
+    assert_eq!(log.len(), names.len());
+    for (name, record) in names.iter().zip(log) {
         let hex: String = record.bytes.iter().map(|b| format!("{b:02x}")).collect();
-        format!("{name} {hex}\n")
-    });
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/effects.txt");
-    let recorded = std::fs::read_to_string(file).unwrap();
-    let now: String = lines.collect();
-    assert!(now == recorded, "{file} differs from:\n{now}");
+        let line = format!("{name} {hex}");
+        assert!(recorded.lines().any(|it| it == line), "not pinned: {line}");
+    }
+
+    // Records before format 3 have a cause, but no step id.
+    let hex = recorded.lines().find_map(|it| it.strip_prefix("caused "));
+    let digits = hex.unwrap().as_bytes().chunks(2);
+    let byte = |pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
+    let old: Vec<u8> = digits.map(byte).collect();
+    assert_eq!(RecordView::open(&old).unwrap().step_id().unwrap(), None);
 }

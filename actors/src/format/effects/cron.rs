@@ -1,7 +1,7 @@
 //! The stored form of a cron timer.
 //!
-//! One pending effect covers all occurrences. The effect types were published in earlier releases and cannot get new
-//! fields, so existing fields are reused. The schedule is stored in the `done` reply, which timers do not need. The
+//! One pending effect covers all occurrences. The stored form of an effect has no fields for a schedule, so
+//! existing ones are reused. The schedule is stored in the `done` reply, which timers do not need. The
 //! next due time is set by an `Update::Park` with a reserved reason. That time is stored rather than computed, so
 //! replicas agree even if their time zone databases differ.
 //!
