@@ -77,7 +77,7 @@ pub struct Core {
     pub router: Router,
     /// The cluster manager: members, shards and leaders.
     pub steward: Arc<ClusterManager>,
-    /// The committed events of all shards. The caller must run [`ClusterFeed::run`] to keep it up to date.
+    /// The committed events of all shards. The caller must run [`ClusterFeed::follow_shards`] to keep it up to date.
     pub feed: ClusterFeed,
     /// Reads any aggregate's records from a replica.
     pub streams: ClusterStreams,

@@ -175,7 +175,7 @@ struct State {
 
 impl ClusterFeed {
     /// A feed over this node's replicas, read through `local`, and those of its peers. Needs a Tokio runtime. Peers
-    /// are followed only while [`ClusterFeed::run`] runs.
+    /// are followed only while [`ClusterFeed::follow_shards`] runs.
     #[must_use]
     pub fn new(
         shards: u32,
