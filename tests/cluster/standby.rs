@@ -6,10 +6,11 @@ use std::fs;
 use std::time::Duration;
 
 use harness::backup::{Ran, point};
+use harness::cluster::SOON;
 use harness::http::Request;
 use harness::standby::traffic::Traffic;
 use harness::standby::{Site, follow, promote, unseal_request};
-use harness::{client, views};
+use harness::{client, views, wait};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -60,11 +61,13 @@ fn a_standby_goes_on_without_the_node_that_copied_and_takes_a_new_member() {
 }
 
 #[test]
-fn a_node_that_does_not_know_its_clusters_format_confirms_no_unseal() {
+fn a_node_without_a_quorum_confirms_no_unseal() {
     let mut source = Site::new(3, 1);
     source.cluster.start(1);
-    source.status_when(|_| true);
-    assert_eq!(source.http().send_once(&unseal_request()).status, 503);
+    let refused = wait::until("the node listens", SOON, || {
+        source.http().try_send(&unseal_request()).ok()
+    });
+    assert_eq!((refused.status, &*refused.code()), (503, "no-leader"));
 }
 
 #[test]
