@@ -167,8 +167,7 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
     fill(&before);
     before.stop();
     let newer = Running::new(&data_dir);
-    let unreadable = newer.done("a", "Pay", &json!({"amount": 9, "fee": 1}));
-    let position = unreadable.header("Phalanx-Position").unwrap();
+    newer.done("a", "Pay", &json!({"amount": 9, "fee": 1}));
     newer.stop();
 
     let node = Running::old(&data_dir);
@@ -215,7 +214,8 @@ fn an_event_of_a_newer_build_stops_its_aggregate_and_nothing_else() {
         let error = told.json();
         assert_eq!(error["code"], "aggregate-quarantined", "{error}");
         assert_eq!(error["aggregate"], "books/a", "{error}");
-        assert_eq!(error["position"], position, "{error}");
+        // Seven events and the record of the shapes precede it.
+        assert_eq!(error["position"], "0:9", "{error}");
         assert!(error["detail"].as_str().unwrap().contains(newer), "{error}");
         let behind = error["resume_after"].as_str().unwrap().to_owned();
         let mut rest = Stream::open(node.address, "/v1/events", Some(&behind));
