@@ -8,7 +8,7 @@ pub const SHAPES_TYPE: &str = "_shapes";
 /// The format of the last release. Every member reads it, so a new directory starts there.
 pub const BASE: u32 = 6;
 /// The newest format that this release reads and writes.
-pub const NEWEST: u32 = 6;
+pub const NEWEST: u32 = 7;
 
 /// The format to which a replica raises its directory before it stores this record.
 ///

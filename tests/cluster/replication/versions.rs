@@ -6,7 +6,7 @@ use harness::http::Request;
 use harness::{build, temp_dir, wait};
 
 /// Versions that this release speaks, from and to.
-const OURS: (u32, u32) = (11, 11);
+const OURS: (u32, u32) = (11, 12);
 
 /// Lets a node speak these versions instead.
 fn speaking(cluster: &mut Cluster, node: u64, (least, most): (u32, u32)) {

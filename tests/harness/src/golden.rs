@@ -14,6 +14,7 @@ impl Golden {
     pub fn version(version: u32) -> Self {
         let lines = match version {
             11 => include_str!("../../golden/protocol_11.txt"),
+            12 => include_str!("../../golden/protocol_12.txt"),
             _ => panic!("version {version} has no file"),
         };
         Self {

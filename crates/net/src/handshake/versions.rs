@@ -3,9 +3,9 @@
 /// The oldest supported version of the protocol between nodes: the newest one of the last release.
 pub const PROTOCOL_MIN: u32 = 11;
 /// The newest supported version. Consecutive releases share at least one version, which allows rolling upgrades.
-pub const PROTOCOL_MAX: u32 = 11;
+pub const PROTOCOL_MAX: u32 = 12;
 /// Pairs of a data format and the first protocol version whose nodes read it, in ascending order.
-pub const FORMAT_PROTOCOLS: &[(u32, u32)] = &[(6, 11)];
+pub const FORMAT_PROTOCOLS: &[(u32, u32)] = &[(6, 11), (7, 12)];
 
 /// The oldest and newest supported protocol versions. Tests simulate other releases with
 /// `FAILPOINTS='cluster::protocol=return(12-13)'`.
