@@ -13,6 +13,10 @@ pub struct AuthSettings {
     ///
     /// Default "": no authentication.
     pub policy_file: PathBuf,
+    /// Whether the node is meant to serve everybody who reaches it, without a token. It has no effect with a policy file.
+    ///
+    /// Default false.
+    pub open: bool,
     /// The OpenID Connect providers whose JWTs are accepted, as `[[auth.issuers]]` blocks.
     ///
     /// Default none.

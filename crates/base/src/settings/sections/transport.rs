@@ -43,6 +43,10 @@ pub struct TransportSettings {
     /// Default 16777216 (16 MiB), range 4194304 to 1073741824. Larger allows larger batches, histories and
     /// events; smaller limits the memory per connection.
     pub max_message_bytes: usize,
+    /// Whether members are meant to talk without TLS beyond loopback. It has no effect with `[transport.tls]`.
+    ///
+    /// Default false.
+    pub plaintext: bool,
     /// `[transport.tls]`: mutual TLS between members.
     pub tls: TlsSettings,
 }
@@ -98,6 +102,7 @@ impl Default for TransportSettings {
             keepalive_timeout_ms: 1000,
             max_calls_in_flight: 4096,
             max_message_bytes: 16 * 1024 * 1024,
+            plaintext: false,
             tls: TlsSettings::default(),
         }
     }
