@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 120
 METRIC = re.compile(r'((?:^///.*\n)*)^(?:pub\S* )?const (\w+): &str =\s+"(phalanx_\w+)";', re.MULTILINE)
 GLOBAL_OPTION = re.compile(r"^ +--(?:token-file|ca) <FILE> .*\n", re.MULTILINE)
+KEY_LINE = re.compile(r"(?m)^#?(\w+ = .*)")
 URL_OPTION = re.compile(r"^ +--url <URL> .*PHALANX_URL.*\n", re.MULTILINE)
 HELP_OPTION = re.compile(r"^ +-h, --help .*\n", re.MULTILINE)
 # The sections of the page of metrics, and the source folders of each.
@@ -67,18 +68,19 @@ def settings() -> Iterator[str]:
     yield "[`config/node.toml`](../../config/node.toml) has the same text as a file to start from."
     section = ""
     for block in blocks:
+        lines = [] if "\n#[[" in block else KEY_LINE.findall(block)
         if found := re.search(r"(?m)^\[(.+)\]$", block):
             section = found[1]
             yield f"## `[{section}]`"
-        elif keys := re.findall(r"(?m)^(\w+) = ", block):
-            yield "### " + ", ".join(f"`{section}.{key}`" for key in keys)
+        elif lines:
+            yield "### " + ", ".join(f"`{section}.{line.partition(' ')[0]}`" for line in lines)
         elif found := re.search(r"(?m)^#\[\[(.+)\]\]$", block) or re.search(r"(?m)^# {2,}\[(cluster\.\w+)\]$", block):
             yield f"### `{found[1]}`"
         elif found := re.search(r"(?m)^# {2,}\[(\w+)(\.)?", block):
             yield f"## `[{found[1]}{'.NAME' if found[2] else ''}]`"
-        yield from comment(block.splitlines())
+        yield from comment([line for line in block.splitlines() if line[1:] not in lines])
         # With this line, the site's search also finds a key without its section.
-        yield from (f"`{line}`" for line in re.findall(r"(?m)^\w+ = .*", block))
+        yield from (f"`{line}`" for line in lines)
 
 
 def command(binary: Path, words: list[str]) -> Iterator[str]:

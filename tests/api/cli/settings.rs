@@ -100,10 +100,7 @@ fn the_shipped_file_is_accepted_and_every_line_names_its_place() {
         let (setting, origin) = line.split_once("  # ").unwrap();
         assert!(setting.contains(" = "), "{line}");
         let from_file = origin.starts_with(&format!("{}:", path.display()));
-        assert!(
-            from_file || ["auth.issuers = []", "cluster.peers = []"].contains(&setting.trim_end()),
-            "{line}"
-        );
+        assert!(from_file || origin == "default", "{line}");
     }
     assert_eq!(stderr(&output), "");
 }

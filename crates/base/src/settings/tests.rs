@@ -13,9 +13,35 @@ fn shipped() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/node.toml")
 }
 
+/// The keys that the shipped file sets, for a node in the checkout.
+const SET_FOR_THE_CHECKOUT: [&str; 2] = ["modules.samples", "node.data_dir"];
+
+/// The shipped file with its commented keys set, and without its example of peers.
+fn with_every_key() -> String {
+    let text = std::fs::read_to_string(shipped()).unwrap();
+    let blocks = text.split("\n\n").filter(|block| !block.contains("\n#[["));
+    uncommented(&blocks.collect::<Vec<_>>().join("\n\n"))
+}
+
+fn uncommented(text: &str) -> String {
+    text.lines()
+        .map(|line| match line.strip_prefix('#') {
+            Some(code) if !code.is_empty() && !code.starts_with(' ') => format!("{code}\n"),
+            _ => format!("{line}\n"),
+        })
+        .collect()
+}
+
+fn load_text(text: &str) -> LoadedSettings {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("node.toml");
+    std::fs::write(&file, text).unwrap();
+    Settings::load_with(Some(&file), []).unwrap()
+}
+
 /// The comment above each key of the shipped file, joined to one line.
 fn comments() -> Vec<(String, String)> {
-    let text = std::fs::read_to_string(shipped()).unwrap();
+    let text = with_every_key();
     let mut section = "";
     let mut comment = String::new();
     let mut found = Vec::new();
@@ -35,10 +61,16 @@ fn comments() -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_shipped_file_is_the_embedded_defaults() {
-    let loaded = Settings::load_with(Some(&shipped()), []).unwrap();
+fn the_shipped_file_lists_the_embedded_defaults() {
+    let values = |loaded: LoadedSettings| -> Vec<String> {
+        let entries = loaded.entries().into_iter();
+        entries
+            .filter(|entry| !SET_FOR_THE_CHECKOUT.contains(&entry.key.as_str()))
+            .map(|entry| format!("{} = {}", entry.key, entry.toml()))
+            .collect()
+    };
 
-    assert_eq!(loaded.settings, Settings::default());
+    assert_eq!(values(load_text(&with_every_key())), values(load_text("")));
 }
 
 #[test]
@@ -47,16 +79,16 @@ fn the_embedded_defaults_keep_every_rule() {
 }
 
 #[test]
-fn the_shipped_file_sets_every_key_but_the_lists_of_blocks() {
+fn the_shipped_file_sets_only_what_the_checkout_needs() {
     let loaded = Settings::load_with(Some(&shipped()), []).unwrap();
 
-    let unset: Vec<String> = loaded
+    let set: Vec<String> = loaded
         .entries()
         .into_iter()
-        .filter(|entry| entry.origin == Origin::Default)
+        .filter(|entry| entry.origin != Origin::Default)
         .map(|entry| entry.key)
         .collect();
-    assert_eq!(unset, ["auth.issuers", "cluster.peers"]);
+    assert_eq!(set, SET_FOR_THE_CHECKOUT);
 }
 
 #[test]
@@ -87,18 +119,8 @@ fn the_shipped_file_explains_every_key_with_its_default_and_its_range() {
 #[test]
 fn the_peers_shown_in_the_shipped_file_work_when_uncommented() {
     let text = std::fs::read_to_string(shipped()).unwrap();
-    let uncommented: String = text
-        .lines()
-        .map(|line| match line.strip_prefix('#') {
-            Some(code) if !code.starts_with(' ') => format!("{code}\n"),
-            _ => format!("{line}\n"),
-        })
-        .collect();
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("node.toml");
-    std::fs::write(&file, uncommented).unwrap();
 
-    let settings = Settings::load_with(Some(&file), []).unwrap().settings;
+    let settings = load_text(&uncommented(&text)).settings;
 
     let ids: Vec<u64> = settings.cluster.peers.iter().map(|peer| peer.id).collect();
     assert_eq!(ids, [2, 3]);
